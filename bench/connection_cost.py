@@ -42,16 +42,16 @@ from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.host import netns, run_directory
 from lab.host.run_directory import Run
 from lab.services import NAMESPACE, LabService, ServicePort
-from speaker.connections import loader
-from speaker.connections.attachments import Attachments
-from speaker.connections.flows import FlowTables
-from speaker.connections.installation import Installation
-from speaker.connections.keys import number, pack
-from speaker.connections.layout import Link, Mode, VipFlag
-from speaker.connections.memory import Sizes
-from speaker.connections.program import KeepingProgram, make_settings
-from speaker.controlplane.connections.contents import list_vips
-from speaker.controlplane.connections.vips import KeptServices
+from speaker.features.persistence.contents import list_vips
+from speaker.features.persistence.kernel import loader
+from speaker.features.persistence.kernel.attachments import Attachments
+from speaker.features.persistence.kernel.flows import FlowTables
+from speaker.features.persistence.kernel.keys import number, pack
+from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
+from speaker.features.persistence.kernel.memory import Sizes
+from speaker.features.persistence.kernel.program import KeepingProgram, make_settings
+from speaker.features.persistence.vips import KeptServices
+from speaker.installation import Installation
 
 VIP: Final = "10.9.0.1"
 VIP6: Final = "fd09::1"

@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 SOURCES: Final = ("speaker", "lab")
-SHARED: Final = CHECKOUT / "speaker/connections/bpf/shared.h"
-LAYOUT: Final = CHECKOUT / "speaker/connections/layout.py"
+SHARED: Final = CHECKOUT / "speaker/features/persistence/kernel/bpf/shared.h"
+LAYOUT: Final = CHECKOUT / "speaker/features/persistence/kernel/layout.py"
 CLANG, STRIP = "clang-14", "llvm-strip-14"
 FLAGS: Final = (
     *("-target", "bpfel", "-mcpu=v3", "-O2", "-g", "-fdebug-compilation-dir=.", "-fno-strict-aliasing"),

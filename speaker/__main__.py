@@ -15,16 +15,16 @@ from crier.ops import capabilities
 from crier.ops.capabilities import Capability
 from crier.ops.http import early_port
 from crier.ops.settings.flags import flag_names
-from speaker.connections import loader
-from speaker.connections.installation import Installation
 from speaker.dataplane import child_process
+from speaker.features.persistence.kernel import loader
+from speaker.installation import Installation
 from speaker.settings import PROBES_HOST, PROGRAM, Settings, parse_or_exit
 
 
 def _prepare_keeping(settings: Settings) -> None:
     """Load the BPF program, and give up the capabilities that this process needs for nothing else."""
     if settings.remove_bpf:
-        from speaker.connections import leftovers
+        from speaker.features.persistence.kernel import leftovers
 
         leftovers.remove_all(Installation.of(settings))
     loader.load_for_children(settings)

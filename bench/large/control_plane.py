@@ -27,10 +27,10 @@ from bench.large.objects import MEMORY_LIMIT, SUBNET, SYSTEM, Stage, address_nod
 from crier.net.ebpf.calls import Map
 from lab.errors import LabError
 from speaker import settings
-from speaker.connections import loader
 from speaker.controlplane import main as control_plane
-from speaker.controlplane.connections.paths import Probe
-from speaker.controlplane.connections.probes import ProbeSocket
+from speaker.features.persistence.kernel import loader
+from speaker.features.persistence.paths import Probe
+from speaker.features.persistence.probes import ProbeSocket
 from speaker.ipc import messages
 from speaker.ipc.messages import (
     DesiredState,

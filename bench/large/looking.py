@@ -36,9 +36,9 @@ from crier.kube.client import Api
 from crier.ops.http.server import OPTIONAL_QUERY, Request, Response, Server
 from crier.ops.http.tls import Tls
 from crier_cli.common.election import elect
-from speaker.connections.shares import weigh
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages.build import Snapshot
+from speaker.features.persistence.kernel.shares import weigh
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 

@@ -11,7 +11,7 @@ from lab.nemesis.checker import Verdict
 from lab.nemesis.harm import Harm
 from lab.nemesis.history import Act, Frame, History
 from lab.nemesis.network import Network
-from speaker.connections.layout import Signal
+from speaker.features.persistence.kernel.layout import Signal
 
 SHOWN: Final = 5
 """Number of violations that a report shows with their frames."""

@@ -34,32 +34,32 @@ from crier.ops.pacing import Wakeup
 from crier.ops.settings.flags import USAGE_STATUS
 from crier.ops.settings.without_effect import warn_of_mistakes
 from speaker import settings as speaker_settings
+from speaker.controlplane import health as probes
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
 from speaker.controlplane.cluster.watches import Listeners, Watches
-from speaker.controlplane.connections import local_sharing
-from speaker.controlplane.connections.duties import find_duties
-from speaker.controlplane.connections.keeper import Keeper
-from speaker.controlplane.connections.report import Report
-from speaker.controlplane.egress.lease import ClaimsWriter
+from speaker.controlplane.health import Probes
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2.announced_services import AnnouncedServices
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.node_facts.writer import NodeLeaseWriter
-from speaker.controlplane.pages import health as probes
 from speaker.controlplane.pages.handlers import Documents, Planned
-from speaker.controlplane.pages.health import Probes
 from speaker.controlplane.pages.lan_check import LanCheck
-from speaker.controlplane.pod_failover.driver import NodeReportWriter
 from speaker.controlplane.status import configuration_state as configstate
 from speaker.controlplane.status import events
 from speaker.controlplane.status.service_changes import report_change
 from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS
 from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
-from speaker.controlplane.symmetric.driver import SymmetricRouting
+from speaker.features.egress.lease import ClaimsWriter
+from speaker.features.persistence import local_sharing
+from speaker.features.persistence.duties import find_duties
+from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.report import Report
+from speaker.features.pod_failover.driver import NodeReportWriter
+from speaker.features.symmetric_routing.driver import SymmetricRouting
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
@@ -82,7 +82,7 @@ from speaker.metrics import Metrics
 from speaker.settings import PROBES_HOST, BgpType, Settings
 
 if TYPE_CHECKING:
-    from speaker.controlplane.egress.driver import Egress
+    from speaker.features.egress.driver import Egress
 
 log = logs.get(__name__)
 
@@ -205,7 +205,7 @@ class ControlPlane:
         self._claims = ClaimsWriter(api, settings, self.watches.node_leases, on_error)
 
     def _make_egress(self) -> Egress:
-        from speaker.controlplane.egress.driver import Egress  # other speakers need no memory for it
+        from speaker.features.egress.driver import Egress  # other speakers need no memory for it
 
         return Egress(self._settings, self.dataplane, self.watches, self._keeper, record=self._record)
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.ops.http import early_port
-from speaker.connections import loader
+from speaker.features.persistence.kernel import loader
 
 FD_VARIABLE: Final = "CRIER_DATAPLANE_FD"
 

@@ -16,7 +16,6 @@ from crier.net.ethernet import render_mac
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import Config, Event, Node
-from speaker.connections.lost_nodes import LostNodes
 from speaker.dataplane import bfd
 from speaker.dataplane.core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
@@ -33,6 +32,7 @@ from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.performer import Performer
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
+from speaker.features.persistence.kernel.lost_nodes import LostNodes
 from speaker.ipc.messages import (
     AskLan,
     ConnectionRules,

@@ -15,7 +15,6 @@ from crier.ops import gc_tuning, logs
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import USAGE_STATUS, SettingsError
 from memberlist import Config, Keyring
-from speaker.connections.lost_nodes import LostNodes
 from speaker.dataplane import realtime
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.dataplane import DataPlane
@@ -26,6 +25,7 @@ from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
+from speaker.features.persistence.kernel.lost_nodes import LostNodes
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
 from speaker.settings import PROGRAM, Settings
 

@@ -8,7 +8,6 @@ import msgspec
 import trio
 
 from crier.net.bpf import block
-from speaker.connections.lost_nodes import LostNodes
 from speaker.dataplane.core import DataPlaneCore
 from speaker.dataplane.effects import (
     Command,
@@ -37,6 +36,7 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.reports.snapshots import StatusReports
+from speaker.features.persistence.kernel.lost_nodes import LostNodes
 
 
 class Performer(msgspec.Struct, frozen=True):

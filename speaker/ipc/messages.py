@@ -205,7 +205,7 @@ class Seeds(_Message, frozen=True):
 
 
 class ConnectionRules(_Message, frozen=True):
-    """The state of the BPF program for connection persistence (`speaker/connections`)."""
+    """The state of the BPF program for connection persistence (`speaker/features/persistence/kernel`)."""
 
     ready: bool
     """False while the program is new and knows no other node.  Until then, a new speaker takes no VIP."""

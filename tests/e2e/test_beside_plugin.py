@@ -13,7 +13,7 @@ import trio
 
 from lab.cluster import Cluster
 from lab.node.plugin.settings import PluginSettings
-from speaker.connections import state_file
+from speaker.features.persistence.kernel import state_file
 from tests.e2e.client import Client, open_client
 from tests.tools.waiting import eventually
 

@@ -7,9 +7,9 @@ import pytest
 from lab.host import netns
 from lab.outside.network import SERVER
 from lab.outside.server import PORT
-from speaker.connections.conntrack import is_tracked
-from speaker.connections.keys import PROTOCOLS, address_key
-from speaker.connections.layout import FlowKey
+from speaker.features.persistence.kernel.conntrack import is_tracked
+from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key
+from speaker.features.persistence.kernel.layout import FlowKey
 from tests.e2e.senders import MAIL, open_senders
 from tests.tools.waiting import eventually
 

@@ -13,8 +13,8 @@ import yaml
 from allocator.status.metrics import registry
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
-from speaker.controlplane.connections.report import Report
-from speaker.controlplane.egress.report import list_metrics
+from speaker.features.egress.report import list_metrics
+from speaker.features.persistence.report import Report
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, Hello
 from speaker.metrics import Metrics

@@ -39,11 +39,11 @@ from crier.inspect.speaker_documents import (
     digest,
 )
 from crier.ops.clock import unix_time
-from speaker.connections.shares import Weights, find_portions
 from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.controlplane.l2.plan import L2Plan
+from speaker.features.persistence.kernel.shares import Weights, find_portions
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, NodeGroup, VipStatus
 

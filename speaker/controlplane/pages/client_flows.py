@@ -21,7 +21,7 @@ from crier.inspect.lan_document import RECENT_REPLY, ClientFlows
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.net.netlink import BadNetlink
 from crier.net.route_lookup import NextHop, find_next_hop
-from speaker.connections.conntrack import dump, read_attributes
+from speaker.features.persistence.kernel.conntrack import dump, read_attributes
 
 MAX_FLOWS: Final = 1000
 """Number of recent flows that are enough as a sample."""

@@ -25,8 +25,6 @@ from crier.ops.clock import unix_time
 from crier.ops.http.server import Handler, Queried, Response
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.watches import Watches
-from speaker.controlplane.connections.keeper import Keeper
-from speaker.controlplane.connections.report import Report
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages import build as http_documents
@@ -34,6 +32,8 @@ from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
 from speaker.controlplane.pages.service_check import ask_lan, find_unasked, try_connections
+from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.report import Report
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import AskLan, PingMember
 from speaker.settings import Settings

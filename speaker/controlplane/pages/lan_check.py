@@ -23,10 +23,10 @@ from crier.kube.model.service import Service
 from crier.kube.resources import SERVICES
 from crier.net.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_address
 from crier.ops.http.server import Queried, Response
-from speaker.connections.layout import Signal
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.client_flows import read_client_flows
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
+from speaker.features.persistence.kernel.layout import Signal
 from speaker.ipc.dataplane_state import DataPlaneState
 
 QUERIES: Final = 3

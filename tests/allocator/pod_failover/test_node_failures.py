@@ -16,7 +16,7 @@ from allocator.pod_failover.node_failures import (
     Evidence,
     decide,
 )
-from speaker.controlplane.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
+from speaker.features.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9

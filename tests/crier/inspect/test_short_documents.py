@@ -21,9 +21,9 @@ from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_facts import NodeFacts
 from crier.ops.clock import unix_time
 from crier_cli.common.election import elect, read_availability
-from speaker.connections.shares import weigh
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.pages.build import Snapshot
+from speaker.features.persistence.kernel.shares import weigh
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.crier_cli.builders import cluster, pod

@@ -22,11 +22,11 @@ from pathlib import Path
 from crier.net.ebpf import calls, libbpf
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import capabilities
-from speaker.connections import loader
-from speaker.connections.attachments import Attachments
-from speaker.connections.installation import Installation
+from speaker.features.persistence.kernel import loader
+from speaker.features.persistence.kernel.attachments import Attachments
+from speaker.installation import Installation
 from speaker.ipc.messages import LanLink
-from tests.speaker.connections.programs import NO_BPFFS, PORT, VIPS, Loaded
+from tests.speaker.features.persistence.programs import NO_BPFFS, PORT, VIPS, Loaded
 
 CAPABILITIES = {"NET_ADMIN": 12, "NET_RAW": 13, "SYS_NICE": 23, "PERFMON": 38, "BPF": 39}
 INSTALLATION = Installation("crier-test", "node", NO_BPFFS, NO_BPFFS)

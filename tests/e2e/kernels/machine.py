@@ -29,7 +29,7 @@ BOOT_TIMEOUT: Final = 900
 """Seconds.  A machine has a low priority, so that it disturbs no test with real timers."""
 KVM_TIMEOUT: Final = 5
 """Seconds in which a kernel must boot with KVM.  In a virtual machine, KVM may exist and hang."""
-GUEST_FILES: Final = ("tests/e2e/kernels/guest.py", "tests/speaker/connections/programs.py")
+GUEST_FILES: Final = ("tests/e2e/kernels/guest.py", "tests/speaker/features/persistence/programs.py")
 EMULATORS: Final = {
     "amd64": ("qemu-system-x86_64",),
     "arm64": ("qemu-system-aarch64", "-machine", "virt", "-cpu", "cortex-a72"),

@@ -10,7 +10,7 @@ from tests.e2e.kernels import debian, machine, pytest_guest
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
-TESTS = "tests/speaker/controlplane/egress/test_kernel.py"
+TESTS = "tests/speaker/features/egress/test_kernel.py"
 OLDEST, *NEWER = debian.COMMON
 QUICK = "not short_connections and not large_table"
 """The two load tests take long in an emulator."""

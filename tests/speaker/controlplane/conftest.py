@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import pytest
 
-from speaker.controlplane.pages import health as probes
+from speaker.controlplane import health as probes
 from tests.speaker.controlplane.lab import Cluster, open_cluster, open_real
 from tests.tools.virtual import SEEDS, use_virtual_clock
 

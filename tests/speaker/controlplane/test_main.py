@@ -16,9 +16,9 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.states import MINORITY_ANNOTATION
 from lab.api.faults import FaultRule
+from speaker.controlplane import health as probes
 from speaker.controlplane import kube_proxy
 from speaker.controlplane import main as controlplane
-from speaker.controlplane.pages import health as probes
 from speaker.ipc.messages import (
     DesiredState,
     KubeProxyState,

@@ -18,7 +18,7 @@ import pytest
             {
                 "memberlist.driver.blocking",
                 "bgp_lite.wire.messages",
-                "speaker.connections.layout",
+                "speaker.features.persistence.kernel.layout",
                 "pyroute2",
                 "html",
             },
@@ -35,8 +35,8 @@ def test_modules_that_are_not_needed_take_no_memory(process: str, unneeded: set[
 JOBS = """
 import subprocess, sys, trio
 from speaker import settings
-from speaker.connections import leftovers
-from speaker.connections.installation import Installation
+from speaker.features.persistence.kernel import leftovers
+from speaker.installation import Installation
 from speaker.controlplane.pages import host, path_check
 from speaker.ipc.messages import MemberPinged, MemberStatus
 

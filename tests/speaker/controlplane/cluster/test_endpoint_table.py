@@ -12,7 +12,7 @@ from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
 from speaker.controlplane.cluster.endpoint_table import ELSEWHERE, EndpointTable
-from speaker.controlplane.connections.plan import count_endpoints
+from speaker.features.persistence.plan import count_endpoints
 from tests.speaker.controlplane.builders import node
 
 NAMES = ("a", "b", "c")

@@ -1,0 +1,10 @@
+"""The speaker's optional features.  Layer 2 and BGP work without this folder.
+
+    persistence/        connection persistence and `--balance`: a BPF program keeps each flow on its node
+    symmetric_routing/  sends the replies from a pool through its gateway (`crier.dev/gateways`)
+    egress/             SNATs pods to their Service's address (`--egress`).  It needs the two above.
+    pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
+
+The core never imports a feature.  `speaker/feature_list.py` says when each one is loaded, and its
+`feature.py` implements the hooks of `speaker/controlplane/feature.py`.
+"""

@@ -1,0 +1,304 @@
+"""Gives the planner what the API and the kernel say, and writes its results."""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import closing, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import trio
+
+from crier.inspect.speaker_documents import EgressStatus
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.node import Node
+from crier.kube.model.pool import PoolIndex
+from crier.kube.selected_labels import SelectedLabels
+from crier.kube.watch import watch
+from crier.net.nftables.ruleset import Table
+from crier.net.nftables.table import KernelTable
+from crier.ops import logs
+from crier.ops.metrics import Family
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.features.egress import flows, report, rules
+from speaker.features.egress.exhaustion import ExhaustedPorts
+from speaker.features.egress.gateway_marks import add_gateway_marks
+from speaker.features.egress.lease import ClaimsWriter
+from speaker.features.egress.monitor import Monitor
+from speaker.features.egress.networks import Networks, describe_lan_addresses, find_doubts
+from speaker.features.egress.planner import EgressPlanner
+from speaker.features.egress.propagation import RestartingSpeakers
+from speaker.features.egress.rules import Translation
+from speaker.features.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
+from speaker.features.egress.sources import Sources, find_sources
+from speaker.features.egress.stale_flows import StaleFlows, WrittenPlan
+from speaker.features.persistence.keeper import LEASE_MARGIN, Keeper
+from speaker.features.symmetric_routing.marks import Marks
+from speaker.installation import Installation
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import NodeAddresses
+from speaker.settings import Settings
+
+if TYPE_CHECKING:
+    from speaker.features.symmetric_routing.plan import ReturnPath
+
+log = logs.get(__name__)
+
+CHECK_INTERVAL: Final = 2.0
+"""Seconds between two checks that no other program has deleted the table."""
+RENEW_INTERVAL: Final = 60.0
+"""Seconds between two renewals of the table's lease."""
+REVIEW_INTERVAL: Final = 5.0
+"""Longest time in seconds between two reviews of the problems."""
+
+T = TypeVar("T")
+
+
+class _TimedThread:
+    """Runs functions in a thread, and adds up their CPU time.  A busy machine does not stretch that."""
+
+    def __init__(self) -> None:
+        self.cpu_time = 0.0
+
+    async def run(self, work: Callable[[], T]) -> T:
+        def measure() -> T:
+            began_at = time.thread_time()
+            try:
+                return work()
+            finally:
+                self.cpu_time += time.thread_time() - began_at
+
+        return await trio.to_thread.run_sync(measure)
+
+
+class Egress:
+    """The driver of egress SNAT: watches this node's pods, writes the nftables table, and scans conntrack."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        keeper: Keeper,
+        *,
+        record: Callable[[events.Event], None],
+    ) -> None:
+        self._settings, self._dataplane, self._watches = settings, dataplane, watches
+        self._keeper = keeper
+        self._node = settings.node_name
+        self._planner = EgressPlanner(self._node, random.SystemRandom())
+        self._labels = SelectedLabels()
+        self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
+        self._table = KernelTable(Installation.of(settings).egress_table)
+        self._monitor = Monitor(self._node, self._planner, dataplane, keeper, record)
+        self._due, self._scan_due = Wakeup(), Wakeup()
+        self._sources: Sources | None = None
+        """None before the first plan."""
+        self._of_sources: tuple[object, ...] = (None, None)
+        self._nodes: Mapping[str, Node] = {}
+        self._networks = Networks()
+        self._restarting = RestartingSpeakers()
+        self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
+        self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
+        self._built: tuple[Translation, Table] | None = None
+        self._written: WrittenPlan | None = None
+        """Set while the kernel has the planner's newest result."""
+        self._return_paths: Sequence[ReturnPath] = ()
+        self._has_claims = False
+        self._kernel_error = ""
+        self._renewed_at = -math.inf
+
+    def wake(self) -> None:
+        """Note a change of the Leases, of the members or of this node's interfaces."""
+        self._due.set()
+
+    def set_return_paths(self, paths: Sequence[ReturnPath]) -> None:
+        if paths != self._return_paths:
+            self._return_paths, self._built = paths, None
+            self.wake()
+
+    def set_plan(self, plan: L2Plan, pools: PoolIndex, nodes: Mapping[str, Node]) -> None:
+        self._nodes = nodes
+        if plan.services is not self._of_sources[0] or pools is not self._of_sources[1]:
+            self._of_sources = plan.services, pools
+            sources = find_sources(plan, pools, self._settings.egress_pool_names)
+            self._sources = self._sources if sources == self._sources else sources
+        self.wake()
+
+    async def run(self, api: Api, lease: ClaimsWriter) -> None:
+        """Run until cancelled.  The table outlives this process."""
+        own_pods = partial(watch, field_selector=f"spec.nodeName={self._node}")
+        with closing(self._table):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(own_pods, api, resources.PODS, self._pods, self.wake)
+                nursery.start_soon(self._keep_scanning)
+                while True:
+                    await self._read_lan_addresses()
+                    self._plan(lease)
+                    await self._write_table()
+                    self._steer()
+                    now = trio.current_time()
+                    await self._due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
+
+    # ----------------------------------------------------------------------------------------------- the plan
+
+    def _plan(self, lease: ClaimsWriter) -> None:
+        planner, sources, records = self._planner, self._sources, self._watches.node_leases
+        if sources is None or not records.synced:
+            return
+        planner.claims.update(records.objects.values())
+        self._has_claims = True
+        has_pods = self._labels.need(sources.list_labels()) and self._pods.synced
+        is_ready = has_pods and self._dataplane.addresses is not None
+        if is_ready and (self._pods.take_changes() or sources is not planner.sources):
+            planner.sources = sources
+            planner.set_pods(self._pods.objects.values())
+        if planner.knows_pods:
+            self._monitor.reset_if_idle()
+            now = trio.current_time()
+            planner.update_ports(self._find_dead(), now, self._find_restarting(now))
+            lease.publish(planner.describe_claims(), self._lan_addresses[1])
+
+    def _steer(self) -> None:
+        """Update the maps.  A new pod waits for the table, so that comes first."""
+        if self._sources is not None and self._has_claims:
+            self._keeper.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
+
+    def _find_dead(self) -> set[str]:
+        working = self._dataplane.availability.working if self._dataplane.knows_members else None
+        return self._planner.find_dead(self._nodes, working)
+
+    def _find_restarting(self, now: float) -> AbstractSet[str]:
+        """Return the nodes that cannot learn of a new claim.  Before gossip has joined, that is any node."""
+        if not self._dataplane.knows_members or (members := self._dataplane.members) is None:
+            return self._planner.claims.nodes
+        return self._restarting.update(members.members, now)
+
+    async def _read_lan_addresses(self) -> None:
+        if (own := self._dataplane.addresses) is not None and own != self._lan_addresses[0]:
+            self._lan_addresses = own, await trio.to_thread.run_sync(describe_lan_addresses, own)
+
+    # ---------------------------------------------------------------------------------------------- the table
+
+    def _plan_translation(self) -> Translation:
+        if self._planner.needs_table and (own := self._dataplane.addresses) is not None:
+            self._networks.update(self._nodes, self._watches.node_leases.objects.values(), own)
+        return self._planner.plan_translation(self._networks.surroundings)
+
+    def _build_table(self, wanted: Translation) -> Table:
+        if self._built is None or self._built[0] != wanted:
+            table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
+            marks = Marks(self._settings.return_path_mask)
+            self._built = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
+        return self._built[1]
+
+    async def _renew_lease(self) -> None:
+        """Renew it also for the last speaker's table, which must work until the API is back."""
+        if trio.current_time() >= self._renewed_at + RENEW_INTERVAL:
+            self._renewed_at = trio.current_time()
+            with suppress(FileNotFoundError):
+                await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
+
+    async def _write_table(self) -> None:
+        planner, wanted = self._planner, self._plan_translation()
+        plan = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
+        if plan != self._written:
+            self._written = None
+        try:
+            if planner.needs_table:
+                await trio.to_thread.run_sync(self._table.write, self._build_table(wanted))
+                await self._renew_lease()
+            elif planner.knows_pods:
+                await trio.to_thread.run_sync(self._table.remove)
+            else:  # the previous speaker's table must stay until the pods are known
+                await self._renew_lease()
+        except OSError as problem:
+            if str(problem.strerror) != self._kernel_error:
+                log.warning("egress_table_not_written", error=problem)
+            self._kernel_error = str(problem.strerror)
+            self._written = None
+            return
+        self._kernel_error, self._written = "", plan
+        if self._is_scan_due():
+            self._scan_due.set()
+
+    # ---------------------------------------------------------------------------------------------- the flows
+
+    async def _keep_scanning(self) -> None:
+        """Scan conntrack and review the problems, now and then.  Never returns."""
+        review_at = trio.current_time() + REVIEW_INTERVAL
+        while True:
+            poll_interval = BURST_POLL_INTERVAL if self._planner.fewest_shared_ports else math.inf
+            await self._scan_due.wait(min(review_at, trio.current_time() + poll_interval))
+            if self._is_scan_due():
+                await self._scan()
+            elif trio.current_time() < review_at:
+                continue
+            review_at = trio.current_time() + REVIEW_INTERVAL
+            await self._review()
+
+    def _is_scan_due(self) -> bool:
+        planner = self._planner
+        if not planner.own or self._written is None:
+            return False
+        if any(each.needs_count for each in planner.own.values()):
+            return True
+        return self._schedule.is_due(flows.count_entries(), planner.fewest_shared_ports, trio.current_time())
+
+    async def _scan(self) -> None:
+        entries, worker = flows.count_entries(), _TimedThread()
+        try:
+            await self._count_flows(worker)
+            self.wake()  # more ports must not wait for the sweep
+            if self._schedule.take_sweep(trio.current_time()):
+                await self._sweep(worker)
+        except OSError as problem:
+            log.warning("egress_flows_not_counted", error=problem)
+        self._schedule.note_scan(worker.cpu_time, entries, trio.current_time())
+
+    async def _sweep(self, worker: _TimedThread) -> None:
+        if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
+            log.info("egress_stale_flows_deleted", count=deleted)
+
+    async def _count_flows(self, worker: _TimedThread) -> None:
+        planner = self._planner
+        counted = dict(planner.own)
+        for each in counted.values():
+            each.begin_count()
+        scan = self._monitor.begin_scan()
+        failed_inserts = await worker.run(flows.count_failed_inserts)
+        usage = await worker.run(partial(flows.scan, counted, planner.may_keep_flows, scan.sample.add))
+        for address, each in counted.items():
+            each.end_count(usage[address].ports, usage[address].most_to_one_destination)
+        ports = {address: each.total for address, each in planner.ports.items()}
+        self._exhausted.update(usage, ports, failed_inserts, trio.current_time())
+        self._monitor.end_scan(scan, self._networks.surroundings)
+
+    # -------------------------------------------------------------------------------------------- the reports
+
+    async def _review(self) -> None:
+        pods, around = self._planner.pods, self._networks.surroundings
+        doubts = (
+            await trio.to_thread.run_sync(find_doubts, pods, around, self._return_paths)
+            if pods.of_services
+            else {}
+        )
+        await self._monitor.review(around, self._kernel_error, doubts, self._exhausted)
+
+    def _list_facts(self) -> report.Facts:
+        return self._monitor.list_facts(has_table=not self._kernel_error)
+
+    def describe(self) -> EgressStatus:
+        return report.describe(self._list_facts())
+
+    def metrics(self) -> Iterator[Family]:
+        return report.list_metrics(self._list_facts)

@@ -1,0 +1,318 @@
+"""Judges from conntrack whether the replies to SNATed flows reach this node's pods.  Does no I/O.
+
+A flow without a reply is watched over several scans.  Three places show how far its reply gets:
+
+    the interface (BPF)   conntrack    the pod
+    no                    no           no         UNREPLIED      a dead server, or no return path
+    yes                   no           no         DROPPED        by the network plugin, or a firewall
+    yes                   yes          no         NOT_FORWARDED  rp_filter, or a firewall
+
+One flow proves the last two.  The first is a fault only for TCP, and only if a dead server cannot explain it.
+All times are seconds of CLOCK_MONOTONIC, as in the BPF program.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from enum import Enum, auto
+from ipaddress import ip_address, ip_network
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Final, NamedTuple
+
+from crier.kube.model.addresses import Address, Network
+from crier.net.packets import SYN
+from speaker.features.egress.flows import Flow
+from speaker.features.egress.return_paths import DoubtfulNetwork
+from speaker.features.egress.sample import (
+    MAX_DESTINATIONS,
+    TCP_ESTABLISHED,
+    TCP_SYN_RECV,
+    TCP_SYN_SENT,
+    Destination,
+    Sample,
+    is_replied,
+)
+from speaker.features.persistence.kernel.layout import Arrival
+
+RECENT: Final = 120.0
+"""Seconds for which an observation counts."""
+REPLY_TIMEOUT: Final = 4.0
+"""Seconds from the scan that finds a flow until it must have a reply.  TCP retransmits twice meanwhile."""
+WATCH_TIME: Final = 35.0
+"""Seconds for which a flow is watched.  A server retransmits its SYN-ACK for about as long."""
+MAX_WATCHED: Final = 1024
+_UDP_LOOKBACK: Final = 10.0
+"""Seconds before a UDP flow was found in which a reply is its own.  An earlier flow with the same ports must
+have been idle for longer, or it would still have the entry."""
+_REFUSAL_LOOKBACK: Final = 120.0
+"""The same for an ICMP error: conntrack's timeout in the state SYN_SENT."""
+_UNACKNOWLEDGED_TIMEOUT: Final = 300
+"""conntrack lowers the timeout of a connection to this while data is unacknowledged."""
+_REMOTE_PREFIX: Final = {4: 24, 6: 64}
+"""The assumed size of a network behind a router."""
+
+
+class Loss(Enum):
+    UNREPLIED = auto()
+    DROPPED = auto()
+    NOT_FORWARDED = auto()
+
+
+class Fault(NamedTuple):
+    loss: Loss
+    servers: tuple[Address, ...]
+    networks: tuple[Network, ...] = ()
+    """Those of the servers; empty if the fault is not limited to certain networks."""
+
+
+class Verdict(NamedTuple):
+    """The evidence about the replies to one VIP on this node."""
+
+    replied_at: float | None = None
+    replying: tuple[Network, ...] = ()
+    """The networks from which replies have arrived lately."""
+    unreplied: tuple[Address, ...] = ()
+    """The servers whose last flow has got no reply.  That alone is no fault."""
+    faults: tuple[Fault, ...] = ()
+    connections: int = 0
+    with_handshakes: frozenset[Network] = frozenset()
+    """The networks among `replying` whose replies have certainly reached a pod."""
+
+
+class _Watch(NamedTuple):
+    flow: Flow
+    """Its state in the last scan."""
+    since: float
+
+
+class _Failure(NamedTuple):
+    loss: Loss
+    pod: bytes
+    since: float
+
+
+class _History:
+    """The last success and the last failure of each destination of one VIP."""
+
+    def __init__(self) -> None:
+        self.replies: dict[Destination, float] = {}
+        """When a new flow has got a reply."""
+        self.traffic: dict[Destination, float] = {}
+        """When an established connection has.  That refutes no failure: firewalls let those go on."""
+        self.failures: dict[Destination, _Failure] = {}
+        self.overflowed_at = -math.inf
+        """The time of the last reply for which there was no room.  It may have come from any network."""
+        self.connections = 0
+
+    def add_reply(self, destination: Destination, now: float) -> None:
+        self.failures.pop(destination, None)
+        self.replies.pop(destination, None)  # so that the oldest stays first
+        self.replies[destination] = now
+        if len(self.replies) > MAX_DESTINATIONS:
+            self.overflowed_at = max(self.overflowed_at, self.replies.pop(next(iter(self.replies))))
+
+    def add_traffic(self, destination: Destination, now: float) -> None:
+        if destination not in self.failures and len(self.traffic) < MAX_DESTINATIONS:
+            self.traffic[destination] = now
+
+    def add_failure(self, destination: Destination, failure: _Failure) -> None:
+        if self.replies.get(destination, -math.inf) > failure.since:
+            return
+        self.replies.pop(destination, None)
+        self.traffic.pop(destination, None)
+        # The retransmissions of a reply are far apart, so a new flow often shows less than an older one.
+        known = self.failures.pop(destination, failure)
+        shows_less = failure.loss is Loss.UNREPLIED and known.loss is not Loss.UNREPLIED
+        keeps_known = shows_less and failure.since < known.since + WATCH_TIME
+        self.failures[destination] = known if keeps_known else failure
+        if len(self.failures) > MAX_DESTINATIONS:
+            del self.failures[next(iter(self.failures))]
+
+    def forget_before(self, oldest: float) -> None:
+        self.replies = {each: at for each, at in self.replies.items() if at >= oldest}
+        self.traffic = {each: at for each, at in self.traffic.items() if at >= oldest}
+        self.failures = {each: found for each, found in self.failures.items() if found.since >= oldest}
+
+
+class Evidence:
+    """Remembers which servers have replied to SNATed flows, and judges whether the return path works."""
+
+    def __init__(self, *, inherits_flows: bool) -> None:
+        """`inherits_flows`: conntrack may have entries from the time of an earlier speaker."""
+        self._seen = None if inherits_flows else bytearray()
+        self._scanned_at = -math.inf
+        self._watches: dict[int, _Watch] = {}
+        self._histories: dict[bytes, _History] = defaultdict(_History)
+
+    def list_watched(self) -> list[Flow]:
+        return [each.flow for each in self._watches.values()]
+
+    def begin_scan(self, now: float) -> Sample:
+        return Sample(now, self._seen, frozenset(self._watches))
+
+    def end_scan(self, sample: Sample, arrivals: Mapping[int, Arrival], now: float) -> None:
+        """`arrivals`: the last reply to each watched flow at the interface, as read before the scan."""
+        for vip, destinations in sample.replied.items():
+            for destination in destinations:
+                self._histories[vip].add_reply(destination, now)
+        for vip in sample.overflowed:
+            self._histories[vip].overflowed_at = now
+        for vip in {*self._histories, *sample.connections}:
+            self._histories[vip].connections = sample.connections[vip]
+        for number, watch in self._watches.items():
+            if flow := sample.watched.get(number):
+                self._follow(watch, flow, arrivals.get(number), sample.began_at)
+        self._renew_watches(sample, now)
+        self._seen, self._scanned_at = sample.seen, now
+
+    def _follow(self, watch: _Watch, flow: Flow, arrival: Arrival | None, now: float) -> None:
+        history = self._histories[flow.address]
+        if flow.tcp_state == watch.flow.tcp_state == TCP_ESTABLISHED:
+            timeout_if_idle = watch.flow.timeout - (now - self._scanned_at) + 1
+            is_acknowledged = flow.timeout > max(timeout_if_idle, _UNACKNOWLEDGED_TIMEOUT)
+            has_reply = arrival and not arrival.is_icmp_error and arrival.second >= int(self._scanned_at)
+            if is_acknowledged and has_reply:
+                history.add_traffic(Destination.of(flow), now)
+        elif now >= watch.since + REPLY_TIMEOUT and (loss := _find_loss(watch, flow, arrival)):
+            history.add_failure(Destination.of(flow), _Failure(loss, flow.pod, watch.since))
+
+    def _renew_watches(self, sample: Sample, now: float) -> None:
+        self._watches = {
+            number: _Watch(sample.watched[number], watch.since)
+            for number, watch in self._watches.items()
+            if number in sample.watched and now < watch.since + WATCH_TIME
+        }
+        candidates = (flow for chosen in sample.candidates.values() for flow in chosen.values())
+        for flow in candidates:
+            # Connections that work must leave room for those that do not.
+            if len(self._watches) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
+                self._watches[flow.id] = _Watch(flow, now)
+
+    def forget(
+        self, vips: Iterable[Address], is_snated: Callable[[Address, Address], bool], now: float
+    ) -> None:
+        """Forget old observations, other VIPs, and failures whose pod and server no longer get SNAT."""
+        for vip in self._histories.keys() - {each.packed for each in vips}:
+            del self._histories[vip]
+        for history in self._histories.values():
+            history.forget_before(now - RECENT)
+            for destination, failure in tuple(history.failures.items()):
+                if not is_snated(ip_address(failure.pod), ip_address(destination.server)):
+                    del history.failures[destination]
+
+    def has_failures_in(self, networks: Collection[Network]) -> bool:
+        servers = _list_servers(each for history in self._histories.values() for each in history.failures)
+        return any(server in network for network in networks for server in servers)
+
+    def judge(
+        self,
+        vip: Address,
+        subnets: Iterable[Network],
+        doubts: Collection[DoubtfulNetwork],
+        alive: Iterable[Address],
+    ) -> Verdict:
+        """`subnets`: the directly connected ones.  `alive`: the hosts that answer this node's ARP or NDP."""
+        known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
+        on_link = [each.network for each in doubts if each.kind != "other_interface"]
+        history = self._histories[vip.packed]
+        suspects = {host for host in alive if any(host in each for each in on_link)}
+        successes = history.replies | history.traffic
+        networks = {
+            each.server: _find_network(each.server, known) for each in (*successes, *history.failures)
+        }
+        return Verdict(
+            max((*history.replies.values(), *history.traffic.values()), default=None),
+            tuple(sorted({networks[each.server] for each in successes}, key=str)),
+            _list_servers(history.failures),
+            tuple(_Faults(history, networks, suspects).find()),
+            history.connections,
+            frozenset(networks[each.server] for each in successes if each.protocol == IPPROTO_TCP),
+        )
+
+
+def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | None:
+    if is_replied(flow):
+        return None
+    if arrival and arrival.is_icmp_error:
+        # A refusal has found its way back.  conntrack does not note it, and leaves the entry unreplied.
+        if arrival.second >= watch.since - _REFUSAL_LOOKBACK:
+            return None
+        arrival = None  # it concerned an earlier flow with the same ports
+    if flow.protocol == IPPROTO_UDP:
+        return Loss.DROPPED if arrival and arrival.second >= watch.since - _UDP_LOOKBACK else None
+    if flow.tcp_state == TCP_SYN_SENT:
+        has_syn_ack = arrival and arrival.tcp_flags & SYN and arrival.second >= int(watch.since)
+        return Loss.DROPPED if has_syn_ack else Loss.UNREPLIED
+    return Loss.NOT_FORWARDED if flow.tcp_state == watch.flow.tcp_state == TCP_SYN_RECV else None
+
+
+def _find_network(server: bytes, known: Iterable[Network]) -> Network:
+    address = ip_address(server)
+    smallest = max((each for each in known if address in each), key=lambda each: each.prefixlen, default=None)
+    return smallest or ip_network((address, _REMOTE_PREFIX[address.version]), strict=False)
+
+
+def _list_servers(destinations: Iterable[Destination]) -> tuple[Address, ...]:
+    return tuple(map(ip_address, sorted({each.server for each in destinations})))
+
+
+class _Faults:
+    """Finds the failures that neither a later reply refutes nor a dead server explains."""
+
+    def __init__(
+        self, history: _History, networks: Mapping[bytes, Network], suspects: Container[Address]
+    ) -> None:
+        """`suspects`: the hosts that are up, but whose return path is doubtful."""
+        self._history, self._networks, self._suspects = history, networks, suspects
+        self._last_replies: dict[tuple[int, Network | None], float] = {}
+        """By protocol and network.  None stands for any network."""
+        for each, at in history.replies.items():
+            self._last_replies[each.protocol, networks[each.server]] = at
+            self._last_replies[each.protocol, None] = at
+
+    def find(self) -> Iterator[Fault]:
+        dropped, not_forwarded, unexplained = [], [], []
+        for each, failure in self._history.failures.items():
+            network = self._networks[each.server]
+            if failure.loss is Loss.DROPPED and failure.since >= self._replied_at(each.protocol, None):
+                dropped.append(each)
+            elif failure.loss is Loss.NOT_FORWARDED and failure.since >= self._replied_at(
+                IPPROTO_TCP, network
+            ):
+                not_forwarded.append(each)
+            elif each.protocol == IPPROTO_TCP:
+                unexplained.append(each)
+        if not_forwarded:
+            yield self._make_fault(Loss.NOT_FORWARDED, not_forwarded)
+        if dropped:
+            yield Fault(Loss.DROPPED, _list_servers(dropped))
+        else:
+            yield from self._find_unreplied(unexplained)
+
+    def _find_unreplied(self, failed: Collection[Destination]) -> Iterator[Fault]:
+        by_network = defaultdict(list)
+        for each in failed:
+            by_network[self._networks[each.server]].append(each)
+        cut_off = [
+            each for network, its in by_network.items() if self._is_cut_off(its, network) for each in its
+        ]
+        if cut_off:
+            yield self._make_fault(Loss.UNREPLIED, cut_off)
+        elif self._is_cut_off(failed, None):
+            yield Fault(Loss.UNREPLIED, _list_servers(failed))
+
+    def _is_cut_off(self, failed: Iterable[Destination], network: Network | None) -> bool:
+        replied_at = self._replied_at(IPPROTO_TCP, network)
+        servers = _list_servers(each for each in failed if self._history.failures[each].since > replied_at)
+        if (IPPROTO_TCP, network) in self._last_replies:
+            return len(servers) >= 3  # another server has worked when it was last tried
+        return len(servers) >= 2 or any(each in self._suspects for each in servers)
+
+    def _replied_at(self, protocol: int, network: Network | None) -> float:
+        return max(self._last_replies.get((protocol, network), -math.inf), self._history.overflowed_at)
+
+    def _make_fault(self, loss: Loss, failed: Collection[Destination]) -> Fault:
+        networks = sorted({self._networks[each.server] for each in failed}, key=str)
+        return Fault(loss, _list_servers(failed), tuple(networks))

@@ -1,0 +1,151 @@
+"""Collects the evidence about this node's egress, and reports it as status, Events and metrics."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from ipaddress import ip_address
+from typing import NamedTuple
+
+import trio
+
+from crier.kube.model.addresses import Address, parse_address, valid_addresses
+from crier.ops import logs
+from speaker.controlplane.pages.path_check import neighbours
+from speaker.controlplane.status import events
+from speaker.features.egress import report
+from speaker.features.egress.evidence import Evidence, Verdict
+from speaker.features.egress.exhaustion import ExhaustedPorts
+from speaker.features.egress.flows import Flow
+from speaker.features.egress.planner import EgressPlanner
+from speaker.features.egress.problems import LastingProblems, NodeState, find_bypassing, is_snated
+from speaker.features.egress.return_paths import DoubtfulNetwork
+from speaker.features.egress.rules import Surroundings
+from speaker.features.egress.sample import Sample
+from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.kernel import conntrack
+from speaker.features.persistence.kernel.keys import address_text, widen
+from speaker.features.persistence.kernel.layout import Arrival, FlowKey
+from speaker.ipc.dataplane_state import DataPlaneState
+
+log = logs.get(__name__)
+
+
+class Scan(NamedTuple):
+    """A scan of conntrack, and what the BPF program had seen before it."""
+
+    sample: Sample
+    arrivals: Mapping[int, Arrival]
+    untracked: Mapping[Address, Address]
+
+
+class Monitor:
+    """Turns the conntrack scans and the BPF program's observations into the problems of egress SNAT."""
+
+    def __init__(
+        self,
+        node: str,
+        planner: EgressPlanner,
+        dataplane: DataPlaneState,
+        keeper: Keeper,
+        record: Callable[[events.Event], None],
+    ) -> None:
+        self._node, self._planner, self._dataplane = node, planner, dataplane
+        self._keeper, self._record = keeper, record
+        self._evidence = Evidence(inherits_flows=True)
+        self._problems = LastingProblems()
+        self._bypassing: frozenset[Address] = frozenset()
+        self._verdicts: dict[Address, Verdict] = {}
+        self._exhausted = ExhaustedPorts()
+
+    def reset_if_idle(self) -> None:
+        """Start afresh if the node has no source ports.  Then all flows of the next scan will be new."""
+        if self._planner.knows_pods and not self._planner.own:
+            self._evidence = Evidence(inherits_flows=False)
+
+    def begin_scan(self) -> Scan:
+        """Give each flow to `Scan.sample`, and then call `end_scan`.  Raises OSError."""
+        arrivals, untracked = {}, {}
+        if program := self._keeper.program:
+            for flow in self._evidence.list_watched():
+                if arrival := program.find_reply(_make_reply_key(flow)):
+                    arrivals[flow.id] = arrival
+            for pod, key in program.take_untranslated().items():
+                if not conntrack.is_tracked(key):
+                    untracked[parse_address(address_text(pod))] = parse_address(address_text(key.vip))
+        return Scan(self._evidence.begin_scan(time.monotonic()), arrivals, untracked)
+
+    def end_scan(self, scan: Scan, around: Surroundings) -> None:
+        self._evidence.end_scan(scan.sample, scan.arrivals, time.monotonic())
+        translated = set(map(ip_address, scan.sample.pods_with_new_flows))
+        self._bypassing = find_bypassing(
+            self._bypassing, scan.untracked, self._planner.senders, around, translated
+        )
+
+    async def review(
+        self,
+        around: Surroundings,
+        kernel_error: str,
+        doubts: Mapping[str, tuple[DoubtfulNetwork, ...]],
+        exhausted: ExhaustedPorts,
+    ) -> None:
+        """Update the problems, and record an Event for each new one.  `doubts`: by Service."""
+        self._exhausted = exhausted
+        await self._judge(
+            around, {each for found in doubts.values() for each in found} - self._problems.disproved
+        )
+        pods = self._planner.pods
+        state = self._read_state(kernel_error, doubts) if pods.of_services else NodeState(self._node)
+        for key, problem in self._problems.update(pods, state, trio.current_time()):
+            log.warning("egress_problem", service=key, kind=problem.kind, why=problem.text)
+            service = pods.of_services[key].source.service
+            self._record(events.egress_problem(service, self._node, problem.text, problem.annotation))
+
+    async def _judge(self, around: Surroundings, doubts: set[DoubtfulNetwork]) -> None:
+        planner, alive = self._planner, list[Address]()
+        if self._evidence.has_failures_in(
+            {each.network for each in doubts if each.kind != "other_interface"}
+        ):
+            alive += valid_addresses(await trio.to_thread.run_sync(neighbours))
+        self.reset_if_idle()
+        self._evidence.forget(
+            planner.own, lambda pod, to: is_snated(planner.senders.get(pod), around, to), time.monotonic()
+        )
+        subnets = {subnet for subnet, _ in around.subnets}
+        self._verdicts = {
+            vip: self._evidence.judge(vip, subnets, [each for each in doubts if each.address == vip], alive)
+            for vip in planner.own
+        }
+
+    def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
+        planner, keeper = self._planner, self._keeper
+        running = [each for each in self._dataplane.member_statuses if each.reachable]
+        return NodeState(
+            self._node,
+            planner.ports.keys(),
+            {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
+            set(keeper.paths.find_unreached()) if keeper.works else {each.name for each in running},
+            {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
+            kernel_error,
+            self._bypassing,
+            self._verdicts,
+            doubts,
+            self._exhausted.recent,
+        )
+
+    def list_facts(self, *, has_table: bool) -> report.Facts:
+        planner = self._planner
+        return report.Facts(
+            planner.pods,
+            planner.ports if has_table else {},
+            {address: each.used_ports for address, each in planner.own.items()},
+            self._problems.of_services,
+            self._verdicts,
+            self._exhausted.drops,
+            time.monotonic(),
+        )
+
+
+def _make_reply_key(flow: Flow) -> FlowKey:
+    ports = flow.server_port.to_bytes(2), flow.port.to_bytes(2)
+    return FlowKey(widen(flow.server), widen(flow.address), *ports, flow.protocol)

@@ -1,0 +1,97 @@
+"""Follows this node's interfaces and routes, and the addresses of all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from typing import TYPE_CHECKING, Final
+
+from bgp_lite.host.addresses import addresses as read_addresses
+from crier.kube.model.addresses import Address, Network
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts, format_addresses, parse_addresses
+from crier.net.route_lookup import NextHop, find_next_hop
+from speaker.features.egress.gateway_marks import find_path
+from speaker.features.egress.pods import NodePods, SelectedPods
+from speaker.features.egress.return_paths import (
+    DoubtfulNetwork,
+    find_doubtful_networks,
+    list_destinations,
+)
+from speaker.features.egress.rules import Surroundings
+from speaker.features.egress.translation import find_surroundings
+from speaker.ipc.messages import NodeAddresses
+
+if TYPE_CHECKING:
+    from speaker.features.symmetric_routing.plan import ReturnPath
+
+_BEHIND_DEFAULT_ROUTE: Final = {4: ip_address("192.88.99.1"), 6: ip_address("2000::1")}
+"""Unused public addresses (RFC 7526 retired the first).  Only their routes are looked up."""
+
+
+class Networks:
+    """Tracks which interfaces, subnets and next hops lead out of the cluster, and so need SNAT."""
+
+    def __init__(self) -> None:
+        self.surroundings = Surroundings()
+        self._inputs: tuple[object, ...] = ()
+
+    def update(self, nodes: Mapping[str, Node], records: Iterable[NodeFacts], own: NodeAddresses) -> None:
+        published = [each.lan_addresses for each in records]
+        # The data plane knows neither link-local gateways nor those of routing daemons.
+        defaults = filter(None, map(_look_up, _BEHIND_DEFAULT_ROUTE.values()))
+        gateways = {*own.default_gateways, *(str(each.gateway) for each in defaults if each.gateway)}
+        if self._inputs != (inputs := (nodes, published, own, gateways)):
+            self._inputs = inputs
+            self.surroundings = find_surroundings(
+                nodes.values(),
+                (link.name for link in own.links),
+                gateways,
+                lan_addresses=(each for text in published for each in parse_addresses(text)),
+                subnets=((ip_network(each.subnet), each.interface) for each in own.subnets),
+            )
+
+
+def describe_lan_addresses(own: NodeAddresses) -> str:
+    """Return the value of `LAN_ADDRESSES_ANNOTATION`.  Call it in a thread."""
+    names, indexes = {link.name for link in own.links}, {link.index for link in own.links}
+    found = {ip_address(each.address) for each in own.addresses if each.interface in names}
+    with suppress(OSError):
+        found |= {each.ip for each in read_addresses() if each.index in indexes and each.ip.is_link_local}
+    return format_addresses(found)
+
+
+def find_doubts(
+    pods: NodePods, around: Surroundings, paths: Sequence[ReturnPath] = ()
+) -> dict[str, tuple[DoubtfulNetwork, ...]]:
+    """Return the doubtful networks of each Service.  Call it in a thread."""
+    return {
+        key: find_doubtful_networks(selected.source, around, _find_exits(selected, around, paths))
+        for key, selected in pods.of_services.items()
+        if selected.chosen
+    }
+
+
+def _find_exits(
+    selected: SelectedPods, around: Surroundings, paths: Sequence[ReturnPath]
+) -> dict[Network, str]:
+    exits = {}
+    pods = {address.version: address for pod in selected.chosen for address in pod.addresses}
+    for address in selected.source.addresses:
+        if find_path(address, paths):  # the pool's gateway replaces the default route
+            pods.pop(address.version, None)
+    for version, pod in pods.items():
+        for network in list_destinations(selected.source.request, version):
+            next_hop = _look_up(
+                network.network_address if network.prefixlen else _BEHIND_DEFAULT_ROUTE[version], pod
+            )
+            if next_hop is not None and next_hop.gateway is not None and around.leads_outside(next_hop):
+                exits[network] = next_hop.interface
+    return exits
+
+
+def _look_up(destination: Address, pod: Address | None = None) -> NextHop | None:
+    with suppress(OSError):  # the interface has just gone
+        return find_next_hop(destination, pod)
+    return None

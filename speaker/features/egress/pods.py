@@ -1,0 +1,74 @@
+"""Finds the Service from whose addresses each pod of this node sends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.egress_ports import MAX_ADDRESSES
+from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.selector_index import SelectorIndex
+from speaker.features.egress.sources import Source, Sources
+
+
+@dataclass(slots=True)
+class SelectedPods:
+    """The pods of this node that one Service selects."""
+
+    source: Source
+    chosen: list[LocalPod] = field(default_factory=list)
+    """They send from its addresses."""
+    refused: list[LocalPod] = field(default_factory=list)
+    """They have the node's network, or the Service may not use its pool."""
+    older_services: set[str] = field(default_factory=set)
+    """The Services from whose addresses the other pods send."""
+
+
+@dataclass(slots=True)
+class NodePods:
+    """This node's pods that get SNAT, by their Service and by their IP address."""
+
+    of_services: dict[str, SelectedPods] = field(default_factory=dict)
+    """Only the Services that select any."""
+    by_address: dict[Address, Source | None] = field(default_factory=dict)
+    """The IP addresses of all pods, each with the pod's Service if it has one."""
+    expected: set[str] = field(default_factory=set)
+    """The UIDs of the chosen pods whose IP addresses are not known yet."""
+
+    def list_wanted(self) -> list[Address]:
+        """Return the addresses for which this node needs ports."""
+        used = (each.source for each in self.of_services.values() if each.chosen)
+        return list(islice(dict.fromkeys(a for source in used for a in source.addresses), MAX_ADDRESSES))
+
+
+def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
+    """Give a pod of several Services the oldest one, so that a new Service changes nothing for it."""
+    index: SelectorIndex[Source] = SelectorIndex()
+    for source in sources.services:
+        index.add(source.service.namespace, source.request.selector, source)
+    found = NodePods()
+    # The API may still show an earlier pod with the same IP address.
+    for pod in sorted(pods, key=lambda each: each.created):
+        if not pod.has_ended:
+            _add_pod(found, pod, index.find(pod.namespace, pod.labels))
+    return found
+
+
+def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
+    chosen: Source | None = None
+    for source in selecting:
+        key = source.service.key
+        selected = found.of_services.get(key) or found.of_services.setdefault(key, SelectedPods(source))
+        if pod.host_network or source.refused_pool:
+            selected.refused.append(pod)
+        elif chosen is None:
+            chosen = source
+            selected.chosen.append(pod)
+        elif source.addresses != chosen.addresses:
+            selected.older_services.add(chosen.service.key)
+    if not pod.host_network:
+        found.by_address |= dict.fromkeys(pod.addresses, chosen)
+    if chosen is not None and not pod.addresses:
+        found.expected.add(pod.uid)

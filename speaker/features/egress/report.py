@@ -1,0 +1,111 @@
+"""Makes the part of `/status` about egress, and its metrics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from crier.inspect.speaker_documents import (
+    EGRESS_DOUBTS,
+    EgressAddress,
+    EgressProblem,
+    EgressService,
+    EgressStatus,
+)
+from crier.kube.model.addresses import Address
+from crier.ops.metrics import Family, Reported, reading
+from speaker.features.egress.evidence import Verdict
+from speaker.features.egress.pods import NodePods, SelectedPods
+from speaker.features.egress.reply_problems import MAX_SUBJECTS
+from speaker.features.egress.rules import SourcePorts
+
+
+class Facts(NamedTuple):
+    pods: NodePods
+    ports: Mapping[Address, SourcePorts]
+    used_ports: Mapping[Address, int]
+    problems: Mapping[str, tuple[EgressProblem, ...]]
+    verdicts: Mapping[Address, Verdict] = {}
+    exhaustion_drops: Mapping[Address, int] = {}
+    now: float = 0.0
+
+
+def describe(facts: Facts) -> EgressStatus:
+    selected = sorted(facts.pods.of_services.items())
+    return EgressStatus(True, tuple(_describe_service(key, each, facts) for key, each in selected))
+
+
+def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressService:
+    addresses = selected.source.addresses if selected.chosen else ()
+    has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
+    sending = {pod.name for pod in selected.chosen if pod.addresses and has_ports}
+    return EgressService(
+        key,
+        tuple(sorted(sending)),
+        tuple(sorted({pod.name for pod in selected.chosen} - sending)),
+        tuple(_describe_address(each, facts) for each in addresses),
+        facts.problems.get(key, ()),
+    )
+
+
+def _describe_address(address: Address, facts: Facts) -> EgressAddress:
+    ports = facts.ports.get(address, SourcePorts(()))
+    count = sum(map(len, ports.shared_out))
+    verdict = facts.verdicts.get(address, Verdict())
+    return EgressAddress(
+        str(address),
+        count,
+        facts.used_ports.get(address, 0),
+        bool(ports.kept),
+        reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
+        replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),
+        unreplied=tuple(map(str, verdict.unreplied[:MAX_SUBJECTS])),
+        connections=verdict.connections,
+    )
+
+
+def _count_problems(facts: Facts) -> Counter[tuple[str]]:
+    """Leave out the doubts, because they must cause no alert."""
+    kinds = ({each.kind for each in found} - EGRESS_DOUBTS for found in facts.problems.values())
+    return Counter((kind,) for of_service in kinds for kind in of_service)
+
+
+def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
+    def list_addresses() -> list[EgressAddress]:
+        facts = read()
+        return [_describe_address(each, facts) for each in facts.used_ports]
+
+    yield Reported(
+        "crier_egress_ports",
+        "Source ports of a Service's address that this node has for new flows of its pods.",
+        "gauge",
+        lambda: [((each.address,), each.ports) for each in list_addresses()],
+        ("address",),
+    )
+    yield Reported(
+        "crier_egress_ports_used",
+        "Source ports of a Service's address that flows of this node's pods have.",
+        "gauge",
+        lambda: [((each.address,), each.used_ports) for each in list_addresses()],
+        ("address",),
+    )
+    yield Reported(
+        "crier_egress_port_exhaustion_drops_total",
+        "First packets that conntrack has dropped because SNAT found no free source port.",
+        "counter",
+        lambda: [((str(address),), count) for address, count in read().exhaustion_drops.items()],
+        ("address",),
+    )
+    yield reading(
+        "crier_egress_pods",
+        "Pods of this node that send from the address of their Service.",
+        lambda: sum(len(each.pods) for each in describe(read()).services),
+    )
+    yield Reported(
+        "crier_egress_problems",
+        "Services whose pods on this node cannot send from their address, by the reason.",
+        "gauge",
+        lambda: _count_problems(read()).items(),
+        ("kind",),
+    )

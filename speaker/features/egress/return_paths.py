@@ -1,0 +1,72 @@
+"""Finds the networks of this node from which replies to a VIP are doubtful.  Does no I/O.
+
+Flows to them get the VIP all the same: only the user knows whether their hosts expect it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from ipaddress import ip_network
+from typing import Final, Literal, NamedTuple
+
+from crier.kube.model.addresses import Address, Network
+from crier.kube.model.egress import EgressRequest
+from speaker.features.egress.rules import Surroundings
+from speaker.features.egress.sources import Source
+
+EVERYTHING: Final[Mapping[int, Network]] = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
+
+
+class DoubtfulNetwork(NamedTuple):
+    kind: Literal["other_subnet", "other_interface", "routed_vip"]
+    """- `other_subnet`: it is directly connected, but the VIP is in another subnet.  It may have no router.
+    - `other_interface`: its route, usually the default route, does not leave by the VIP's interface.
+    - `routed_vip`: it is directly connected, and the VIP is in no subnet or has only BGP.  A router sees
+      only the replies, and a stateful one drops them.
+    """
+    network: Network
+    interface: str
+    address: Address
+    vip_subnet: Network | None = None
+
+
+def list_destinations(request: EgressRequest, version: int) -> list[Network]:
+    """Return the networks whose routes matter to a Service."""
+    return [each for each in request.destinations or EVERYTHING.values() if each.version == version]
+
+
+def find_doubtful_networks(
+    source: Source, around: Surroundings, exits: Mapping[Network, str]
+) -> tuple[DoubtfulNetwork, ...]:
+    """`exits`: the interface of each of `list_destinations` that pods reach with SNAT by a router."""
+    found = (each for address in source.addresses for each in _list_doubts(address, source, around, exits))
+    return tuple(
+        each
+        for each in dict.fromkeys(found)
+        if not around.contains(each.network)
+        and not any(_contains(other, each.network) for other in source.request.exceptions)
+    )
+
+
+def _list_doubts(
+    address: Address, source: Source, around: Surroundings, exits: Mapping[Network, str]
+) -> Iterator[DoubtfulNetwork]:
+    on_link = {name: subnet for subnet, name in around.subnets if source.in_layer2 and address in subnet}
+    vip_subnet = next(iter(on_link.values()), None)
+    for destination in list_destinations(source.request, address.version):
+        for subnet, name in around.subnets:
+            if (
+                subnet not in on_link.values()
+                and subnet.version == address.version
+                and subnet.overlaps(destination)
+            ):
+                common = max(subnet, destination, key=lambda each: each.prefixlen)
+                yield DoubtfulNetwork(
+                    "other_subnet" if on_link else "routed_vip", common, name, address, vip_subnet
+                )
+        if on_link and destination in exits and exits[destination] not in on_link:
+            yield DoubtfulNetwork("other_interface", destination, exits[destination], address, vip_subnet)
+
+
+def _contains(outer: Network, inner: Network) -> bool:
+    return outer.prefixlen <= inner.prefixlen and inner.network_address in outer

@@ -1,0 +1,110 @@
+"""Deletes a pod's UDP entry in conntrack if its source is not what a new flow would get.
+
+NAT rules see only the first packet of a flow, and a UDP entry lives as long as its pod sends.  After the
+deletion, the next datagram gets the right source.  A TCP connection would not survive that, so it stays.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from enum import Enum, auto
+from functools import lru_cache
+from ipaddress import ip_address
+from itertools import islice
+from typing import Final, NamedTuple
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.egress_ports import PORTS_IN_BLOCK, REST, Blocks
+from crier.net.route_lookup import NextHop, find_next_hop
+from speaker.features.egress import flows
+from speaker.features.egress.flows import IPS_SEEN_REPLY, Flow
+from speaker.features.egress.rules import Translation
+
+MAX_DELETIONS: Final = 4096
+"""Limit for one sweep, and for the flows whose deletions are remembered."""
+MAX_TRIES: Final = 3
+"""A flow that returns stale so often is left alone.  Other NAT rules or fwmarks decide its source."""
+
+
+class WrittenPlan(NamedTuple):
+    """The plan that the kernel's table has now."""
+
+    translation: Translation
+    held: Mapping[Address, Blocks]
+    """The ports whose replies come to this node."""
+
+
+class Mismatch(Enum):
+    ADDRESS = auto()
+    FOREIGN_PORT = auto()
+    """The replies go to another node."""
+    REWRITTEN_PORT = auto()
+    """A new flow would keep the pod's source port, if that is free."""
+
+
+def find_mismatch(
+    flow: Flow, plan: WrittenPlan, route: Callable[[Address, Address], NextHop | None]
+) -> Mismatch | None:
+    """Compare a flow with what the rules give to a new one.  `route` gets the destination and the pod."""
+    pod, server, around = ip_address(flow.pod), ip_address(flow.server), plan.translation.surroundings
+    sender = plan.translation.senders.get(pod)
+    if sender is None or sender.address is None or flow.is_to_service:
+        return None
+    gets_snat = sender.selects(server) and around.is_outside(server)
+    if gets_snat:
+        if (next_hop := route(server, pod)) is None:
+            return None
+        gets_snat = around.leads_outside(next_hop)
+    if gets_snat != (flow.address == sender.address.packed):
+        return Mismatch.ADDRESS
+    if not gets_snat:
+        return None
+    if not plan.held[sender.address] & (REST | 1 << flow.port // PORTS_IN_BLOCK):
+        return Mismatch.FOREIGN_PORT
+    kept = (*plan.translation.ports[sender.address].kept, *(own for own, _ in sender.udp_ports))
+    is_rewritten = flow.port != flow.pod_port and any(flow.pod_port in each for each in kept)
+    return Mismatch.REWRITTEN_PORT if is_rewritten else None
+
+
+class StaleFlows:
+    """Deletes the UDP entries in conntrack that have an outdated SNAT, with a limit on retries."""
+
+    def __init__(self) -> None:
+        self._tries: Counter[int] = Counter()
+        """The deletions of each flow since it last had the right source, by the hash of its tuple."""
+
+    def sweep(self, read_plan: Callable[[], WrittenPlan | None]) -> int:
+        """Return the number of deleted entries.  Call it in a thread.  Raises OSError.
+
+        The plan may change during a sweep.  `read_plan` returns None while the table is being written.
+        """
+        stale = list(islice(self._find(read_plan), MAX_DELETIONS))
+        # The kernel gives a new flow the port of another flow of its socket.  So these must go together.
+        flows.delete(sorted(stale, key=lambda each: (each.pod, each.pod_port)))
+        self._tries = Counter(dict(list(self._tries.items())[-MAX_DELETIONS:]))
+        return len(stale)
+
+    def _find(self, read_plan: Callable[[], WrittenPlan | None]) -> Iterator[Flow]:
+        route, plan = lru_cache(maxsize=1024)(find_next_hop), read_plan()
+        for flow in flows.dump_udp(plan.translation.senders if plan else ()):
+            if (plan := read_plan()) is None:
+                continue
+            key, stale = hash(flow.original_tuple), _list_stale(flow, find_mismatch(flow, plan, route))
+            if not stale:
+                del self._tries[key]
+            elif self._tries[key] < MAX_TRIES:
+                self._tries[key] += 1
+                yield from stale
+
+
+def _list_stale(flow: Flow, mismatch: Mismatch | None) -> tuple[Flow, ...]:
+    """Return the entries that must go before a flow gets the right source."""
+    if mismatch is None:
+        return ()
+    holder = flows.find_port_holder(flow) if mismatch is Mismatch.REWRITTEN_PORT else None
+    if holder is None:
+        return (flow,)
+    # A peer that still sends to the port makes an entry that leads to no pod.
+    is_stray = holder.pod == flow.server and not holder.is_to_service and not holder.status & IPS_SEEN_REPLY
+    return (holder, flow) if is_stray else ()

@@ -1,0 +1,33 @@
+"""Deletes expired flows, and adds the second tables before the first ones are full."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from crier.ops import logs
+from speaker.features.persistence.kernel.flows import FlowTables
+from speaker.features.persistence.kernel.program import KeepingProgram
+
+log = logs.get(__name__)
+
+CHECK_INTERVAL: Final = 1.0
+SWEEP_INTERVAL: Final = 30.0
+"""Seconds between two passes over all flows.  A million flows take 0.3 s."""
+
+
+async def keep_clean(program: KeepingProgram, tables: FlowTables) -> None:
+    """Run until cancelled."""
+    while True:
+        added = program.read_counters().added
+        try:
+            connections = await trio.to_thread.run_sync(tables.sweep)
+            if await trio.to_thread.run_sync(tables.connections.make_room, connections):
+                log.info("connection_table_grown", connections=connections, limit=tables.full_size)
+        except OSError as problem:
+            log.warning("flows_not_cleaned", error=problem)
+        with trio.move_on_after(SWEEP_INTERVAL):
+            await trio.sleep(CHECK_INTERVAL)
+            while program.read_counters().added - added < tables.unseen_limit:  # noqa: ASYNC110
+                await trio.sleep(CHECK_INTERVAL)

@@ -1,0 +1,49 @@
+"""Judges from the tests at each interface whether the program works.  Does no I/O."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from speaker.features.persistence.kernel.attachments import Position
+from speaker.ipc.messages import LanLink
+
+
+class Result(NamedTuple):
+    """The state of the program at one interface, or at one port of a bridge."""
+
+    link: LanLink
+    position: Position | OSError
+    is_reached: bool
+    """True if a test frame has reached the program."""
+
+
+@dataclass(frozen=True, slots=True)
+class HookResults:
+    """The results of the test frames at each interface to which the BPF program is attached."""
+
+    results: tuple[Result, ...] = ()
+
+    @property
+    def works(self) -> bool:
+        """True if a frame has gone through the program at some interface."""
+        return any(each.is_reached for each in self.results)
+
+    @property
+    def has_failed(self) -> bool:
+        """True if the program cannot be attached to any interface."""
+        return bool(self.results) and all(isinstance(each.position, OSError) for each in self.results)
+
+    def find_problem(self) -> str | None:
+        """Return why frames of some interface miss the program."""
+        reached = {each.link for each in self.results if each.is_reached}  # a port of a bridge may be down
+        for link, position, _ in self.results:
+            if isinstance(position, OSError):
+                return f"the BPF program cannot be attached to {link.name}: {position.strerror}"
+            if position is Position.BEHIND:
+                return f"another program gets the frames of {link.name} before Crier's"
+            if link not in reached:
+                return f"a test frame does not reach the BPF program on {link.name}"
+            if position is Position.WITHOUT_EGRESS:
+                return f"the BPF program does not see the frames that leave {link.name}"
+        return None

@@ -1,0 +1,155 @@
+"""Keeps the program first at each LAN interface, and tests that frames reach it there."""
+
+from __future__ import annotations
+
+import math
+import random
+import socket
+import struct
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from crier.ops import logs
+from crier.ops.pacing import RateLimit, Wakeup
+from speaker.features.persistence import probes
+from speaker.features.persistence.hook_results import HookResults, Result
+from speaker.features.persistence.kernel.attachments import Attachments, Position
+from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.path_tests import ANSWER_TIME
+from speaker.ipc.messages import LanLink
+
+log = logs.get(__name__)
+
+CHECK_INTERVAL: Final = 1.0
+"""Seconds between two looks at the order of tcx programs.  The kernel does not report changes."""
+TEST_INTERVAL: Final = 10.0
+"""Seconds between two tests of a program that works, and between two looks at classic filters."""
+QUICK_LOOKS, PAUSE = 20, 0.1
+"""So many looks in a row have no pause.  Then there is one of so many seconds, because another program may
+insist on the first place, too."""
+_TC_EVENTS: Final = 0x8
+"""RTMGRP_TC: changes of qdiscs and classic filters."""
+_INTERFACE_OF_EVENT: Final = struct.Struct("=20xi")
+"""The index of the interface follows the netlink header and the address family (`struct tcmsg`)."""
+
+
+class HookWatch:
+    """The task that attaches the BPF program to the LAN interfaces, and tests it there."""
+
+    def __init__(
+        self,
+        program: KeepingProgram,
+        attachments: Attachments,
+        *,
+        changed: Callable[[], None],
+        restored: Callable[[], None],
+    ) -> None:
+        """`changed` is called if `results` may have changed.  `restored`: if the program had been removed."""
+        self._program = program
+        self._attachments = attachments
+        self._changed = changed
+        self._restored = restored
+        self._hooks: Mapping[int, LanLink] = {}
+        self._attached: set[int] = set()
+        self._test_at = -math.inf
+        self._due = Wakeup()
+        self._rng = random.SystemRandom()
+        self.results = HookResults()
+
+    @property
+    def is_attached(self) -> bool:
+        return bool(self._attached)
+
+    @property
+    def sees_answers(self) -> bool:
+        """False if a network plugin may give an answer its VIP only after the program has seen it."""
+        shared = tuple(self._attachments.shares_egress.values())
+        return bool(shared) and not any(shared)
+
+    def set_hooks(self, hooks: Mapping[int, LanLink]) -> None:
+        """Apply the interfaces that the map `links` has."""
+        if hooks != self._hooks:
+            self._hooks = hooks
+            self._test_at = -math.inf
+            self._due.set()
+
+    async def run(self) -> None:
+        """Run until cancelled.  The program stays attached."""
+        looks = RateLimit(QUICK_LOOKS, PAUSE, max_keys=1)
+        async with trio.open_nursery() as nursery:
+            if not self._attachments.uses_tcx:
+                nursery.start_soon(self._follow_filters)
+            while True:
+                await self._check()
+                if not looks.take(None, trio.current_time()):
+                    await trio.sleep(PAUSE)
+                is_urgent = self._attachments.uses_tcx or self.results.find_problem()
+                await self._due.wait(trio.current_time() + (CHECK_INTERVAL if is_urgent else TEST_INTERVAL))
+
+    async def _follow_filters(self) -> None:
+        """Look at once when a filter changes.  A plugin's new filter runs before all older ones."""
+        with trio.socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as events:
+            await events.bind((0, _TC_EVENTS))
+            while True:
+                try:
+                    event = await events.recv(_INTERFACE_OF_EVENT.size)
+                except OSError:  # events were lost
+                    self._due.set()
+                    continue
+                if _INTERFACE_OF_EVENT.unpack(event)[0] in self._hooks:  # and not that of a pod
+                    self._due.set()
+
+    async def _check(self) -> None:
+        hooks = self._hooks
+        positions = await trio.to_thread.run_sync(
+            self._put_first, hooks.keys(), self._attached - hooks.keys()
+        )
+        self._report_moves(positions, hooks)
+        self._attached = {hook for hook, position in positions.items() if isinstance(position, Position)}
+        is_calm = (
+            all(each is Position.FIRST for each in positions.values()) and not self.results.find_problem()
+        )
+        if is_calm and trio.current_time() < self._test_at:
+            return
+        self._test_at = trio.current_time() + TEST_INTERVAL
+        self._changed()  # a program that was attached just now needs its lease
+        reached = await self._test({hook: hooks[hook] for hook in self._attached})
+        self.results = HookResults(tuple(Result(hooks[at], positions[at], at in reached) for at in hooks))
+        self._changed()
+
+    def _put_first(self, hooks: Iterable[int], former: Iterable[int]) -> dict[int, Position | OSError]:
+        positions: dict[int, Position | OSError] = {}
+        for hook in hooks:
+            try:
+                positions[hook] = self._attachments.put_first(hook)
+            except OSError as problem:
+                positions[hook] = problem
+        for hook in former:
+            self._attachments.detach(hook)
+        return positions
+
+    def _report_moves(
+        self, positions: Mapping[int, Position | OSError], hooks: Mapping[int, LanLink]
+    ) -> None:
+        if any(positions.get(hook) is Position.MISSING for hook in self._attached):
+            self._restored()
+        for hook, position in positions.items():
+            if position is Position.OVERTAKEN:
+                log.info("bpf_program_moved_to_front", interface=hooks[hook].name)
+
+    async def _test(self, hooks: Mapping[int, LanLink]) -> set[int]:
+        """Let a frame arrive on each of these interfaces.  Return those on which the program has seen it."""
+        tests = {self._rng.randrange(1, 1 << 32): hook for hook in hooks}
+        try:
+            for number, hook in tests.items():
+                with suppress(OSError):
+                    self._program.expect_answer(number)
+                    self._program.inject(hook, probes.encode_own_test(hooks[hook].mac, number))
+            if not tests.keys() <= self._program.find_answered():
+                await trio.sleep(ANSWER_TIME)  # another CPU may have got the frame
+            return {tests[number] for number in tests.keys() & self._program.find_answered()}
+        finally:
+            self._program.forget_tests(tests)

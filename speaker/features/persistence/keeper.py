@@ -1,0 +1,312 @@
+"""Leads the speaker's BPF program through its life: from the take-over from its predecessor to its removal.
+
+`lifecycle.py` decides when each step is due, and `writer.py` fills the maps meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+import trio
+
+from crier.net.ebpf.hooks import has_tcx
+from crier.ops import logs
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.features.persistence import cleaning
+from speaker.features.persistence.contents import Steering, list_hooks
+from speaker.features.persistence.duties import Duties
+from speaker.features.persistence.hook_results import HookResults
+from speaker.features.persistence.hook_watch import HookWatch
+from speaker.features.persistence.kernel import conntrack, layout, leftovers, loader, memory
+from speaker.features.persistence.kernel.attachments import Attachments
+from speaker.features.persistence.kernel.flows import FlowTables
+from speaker.features.persistence.kernel.keys import address_text
+from speaker.features.persistence.kernel.layout import Mode
+from speaker.features.persistence.kernel.program import KeepingProgram, make_settings
+from speaker.features.persistence.kernel.state_file import StateFile
+from speaker.features.persistence.lifecycle import Attract, Lifecycle
+from speaker.features.persistence.spares import SpareHolder
+from speaker.features.persistence.writer import MapWriter
+from speaker.installation import Installation
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import ConnectionRules, LanLink
+from speaker.settings import BpfHook, Settings
+
+log = logs.get(__name__)
+
+RENEW_INTERVAL: Final = 1.0
+"""Seconds between two renewals of the program's lease."""
+LEASE_MARGIN: Final = 120
+"""Without a speaker, the program works so many seconds longer than its node keeps its VIPs."""
+
+
+class Keeper:
+    """Does nothing until the data plane has reported an interface."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        *,
+        find_routed: Callable[[], Iterable[str]],
+        send: Callable[[ConnectionRules], None],
+        record: Callable[[events.Event], None],
+        on_ready: Callable[[], None],
+    ) -> None:
+        """`find_routed` returns the VIPs that this node announces by BGP.
+
+        `send` passes a message to the data plane.  `record` sends a Kubernetes Event.
+        """
+        self._settings = settings
+        self._dataplane = dataplane
+        self._send = send
+        self._record = record
+        self._on_ready = on_ready
+        self._installation = Installation.of(settings)
+        self._state_file = StateFile(self._installation.state_file)
+        self._lifecycle = Lifecycle(is_wanted=settings.keep_connections, balances=settings.balance)
+        self._writer = MapWriter(
+            settings,
+            dataplane,
+            self._state_file,
+            find_routed=find_routed,
+            takes_new=lambda: self._lifecycle.takes_new,
+            sees_answers=lambda: self._hooks is not None and self._hooks.sees_answers,
+        )
+        self.paths = self._writer.paths
+        self.spreading = self._writer.spreading
+        self._changed = Wakeup()
+        """Wakes the steps of `_live` that wait for something."""
+        self.program: KeepingProgram | None = None
+        self.tables: FlowTables | None = None
+        self._hooks: HookWatch | None = None
+        self.error: str | None = None
+        """The reason why there is no program, or why its maps cannot be written."""
+        self._has_begun = False
+        """True once the data plane has reported an interface."""
+        self._open_program()
+
+    def _open_program(self) -> None:
+        try:
+            self.program = KeepingProgram(loader.inherit(os.environ))
+        except loader.NotLoaded as problem:
+            self._fail(str(problem))
+            return
+        except OSError as problem:
+            self._fail(f"the maps of the BPF program cannot be opened: {problem}")
+            return
+        earlier = self.program.read_settings()  # those of the last control plane, if it had the same program
+        self._lifecycle.resume(Mode(earlier.mode), takes_new=bool(earlier.takes_new))
+        self.program.forget_all_tests()
+
+    def _fail(self, why: str) -> None:
+        if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
+            log.warning("connections_not_kept", why=why)
+            if why != loader.NOT_TRIED:
+                self._record(events.connections_not_kept(self._dataplane.hello.node, why))
+        self.error = why
+
+    # ------------------------------------------------------------------------------------------------ inputs
+
+    def set_plan(self, plan: L2Plan) -> None:
+        self._lifecycle.note_plan(trio.current_time())
+        self._writer.set_plan(plan)
+
+    def set_duties(self, duties: Duties) -> None:
+        self._writer.set_duties(duties)
+
+    def set_steering(self, steering: Steering) -> None:
+        self._writer.set_steering(steering)
+
+    def update(self) -> None:
+        """Apply the newest reports of the data plane."""
+        self._writer.update_links()
+        if self._writer.links and not self._has_begun:
+            self._begin()
+        self._writer.update_members()
+        self._changed.set()
+
+    def _begin(self) -> None:
+        self._has_begun = True
+        if self.program is not None:
+            self._writer.restore_paths()
+            self._lifecycle.note_first_interface()
+            self._tell()
+
+    def _note_links(self, hooks: dict[int, LanLink]) -> None:
+        if self._hooks is not None:
+            self._hooks.set_hooks(hooks)
+
+    def _note_writes(self, problem: OSError | None) -> None:
+        if problem is None:
+            self.error = None
+        else:
+            self._fail(f"Linux {os.uname().release} refuses the BPF program: {problem.strerror}")
+        self._changed.set()
+
+    # ----------------------------------------------------------------------------------------------- results
+
+    @property
+    def hook_results(self) -> HookResults:
+        return HookResults() if self._hooks is None else self._hooks.results
+
+    @property
+    def is_ready(self) -> bool:
+        """False while this node must attract no packets, because it could not find their connections yet."""
+        return self._lifecycle.is_ready
+
+    @property
+    def works(self) -> bool:
+        """True if the program decides, and a test frame has gone through it."""
+        return self._lifecycle.decides and self.hook_results.works
+
+    def _tell(self) -> None:
+        """Let the data plane, and through it the other speakers, know what the program does."""
+        results = self.hook_results
+        has_failed = self.error is not None or results.has_failed
+        now = trio.current_time()
+        for effect in self._lifecycle.review(now, is_tested=results.works, has_failed=has_failed):
+            if isinstance(effect, Attract):
+                self._on_ready()
+            else:
+                self._send(effect)
+
+    async def count_connections(self) -> dict[str, int] | None:
+        """Return the number of open connections that this node serves, by VIP; None if it is unknown."""
+        if self.tables is None or not self.works:
+            return None
+        try:
+            found = await trio.to_thread.run_sync(self.tables.count)
+        except OSError:
+            return None
+        return {address_text(vip): number for vip, number in found.items()}
+
+    # --------------------------------------------------------------------------------- the program's life
+
+    async def run(self) -> None:
+        """Run until cancelled, or until keeping is turned off.  The program outlives this process."""
+        await self._wait_until(lambda: self._has_begun)
+        if (program := self.program) is None:
+            await trio.to_thread.run_sync(leftovers.remove_tables)  # they would go on with old nodes
+            return
+        sizes = memory.choose_sizes(memory.read_limit())
+        tables = FlowTables(program.maps, self._installation.pin_dir, sizes.overflow, sizes.streams)
+        with closing(tables) as self.tables:
+            async with trio.open_nursery() as nursery:
+                await self._live(program, self.tables, nursery)
+                nursery.cancel_scope.cancel()
+        self.program = self.tables = self._hooks = None
+        self._lifecycle.note_program_removed()
+        self._tell()
+        program.end_lease()
+        await trio.to_thread.run_sync(leftovers.remove_all, self._installation)
+        log.info("bpf_program_removed")
+
+    async def _live(self, program: KeepingProgram, tables: FlowTables, nursery: trio.Nursery) -> None:
+        """Take each step from the first write to the program's end, and start the tasks on the way."""
+        lifecycle, writer = self._lifecycle, self._writer
+        attachments = self._prepare_attachments(program)
+        nursery.start_soon(
+            partial(writer.run, program, links_written=self._note_links, done=self._note_writes)
+        )
+        nursery.start_soon(self._keep_renewing)
+        if self.spreading is not None:
+            nursery.start_soon(self.spreading.run)
+        await self._wait_until(lambda: lifecycle.may_attach(has_vips=writer.has_written(program, "vips")))
+
+        restored = partial(self._record, events.rules_restored(self._dataplane.hello.node))
+        self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
+        writer.wake()
+        nursery.start_soon(hooks.run)
+        nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
+        await self._wait_until(lambda: hooks.results.works and writer.knows_members)
+
+        nursery.start_soon(writer.path_tests.run, program)
+        lifecycle.note_tests(trio.current_time())
+        has_all = await self._adopt_flows(tables, memory.count_spare_flows(memory.read_limit()))
+        await self._wait_until(partial(self._may_take_over, program))
+        await self._take_over(attachments)
+        if not has_all:  # the predecessor's tables have gone with it
+            await self._adopt_flows(tables, None)
+
+        nursery.start_soon(cleaning.keep_clean, program, tables)
+        await self._wait_until(lambda: lifecycle.must_go(trio.current_time()))
+
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await self._changed.wait()
+
+    def _prepare_attachments(self, program: KeepingProgram) -> Attachments:
+        """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
+        ids = frozenset(each.id for copy in program.copies for each in copy)
+        is_noted = self._state_file.update(programs=self._state_file.state.programs | ids)
+        # Without the state file, only the name of a classic filter shows the next speaker which one is ours.
+        use_tcx = is_noted and self._settings.bpf_hook is BpfHook.AUTO and has_tcx()
+        return Attachments(self._installation, program.copies, use_tcx=use_tcx)
+
+    async def _adopt_flows(self, tables: FlowTables, most: int | None) -> bool:
+        """Add at most so many flows from conntrack.  Return False if it has more."""
+        try:
+            await trio.to_thread.run_sync(tables.open)
+            return await trio.to_thread.run_sync(tables.adopt, most)
+        except OSError as problem:
+            log.warning("flows_not_adopted", error=problem)
+            return True
+
+    def _may_take_over(self, program: KeepingProgram) -> bool:
+        return self._lifecycle.may_take_over(
+            trio.current_time(),
+            reaches_all=self._writer.reaches_all,
+            has_nodes=self._writer.has_written(program, "orders"),
+        )
+
+    async def _take_over(self, attachments: Attachments) -> None:
+        self._lifecycle.begin_take_over()
+        self._renew()
+        hooks = frozenset(list_hooks(self._writer.links))
+        former = self._state_file.state.interfaces - hooks
+        remove = partial(leftovers.remove_programs, self._installation)
+        await trio.to_thread.run_sync(leftovers.remove_tables)
+        await trio.to_thread.run_sync(partial(remove, hooks, keep=attachments.ids))
+        await trio.to_thread.run_sync(partial(remove, former, keep=frozenset()))
+        links = self._writer.links
+        self._state_file.update(programs=attachments.ids, interfaces=frozenset(list_hooks(links)))
+        self._lifecycle.note_predecessor_removed()
+        self._renew()
+        hook = "tcx" if attachments.uses_tcx else "tc"
+        log.info("connections_kept", interfaces=[link.name for link in links], hook=hook)
+
+    # --------------------------------------------------------------------------------------------- the lease
+
+    async def _keep_renewing(self) -> None:
+        """Renew the lease, also while a long write is under way.  Never returns."""
+        while True:
+            self._renew()
+            self._writer.wake()  # VIPs settle with time, and a write that has failed is repeated
+            now = trio.current_time()
+            await trio.sleep_until(min(now + RENEW_INTERVAL, self._lifecycle.next_deadline(now)))
+
+    def _renew(self) -> None:
+        if (program := self.program) is None:
+            return
+        lifecycle = self._lifecycle
+        lifecycle.note_can_serve(self._dataplane.can_serve())
+        if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
+            program.renew(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
+        lifecycle.note_needed(program.read_counters().needed, trio.current_time())
+        self._tell()
+        self._changed.set()
+
+    def _list_settings(self) -> layout.Settings:
+        node, chosen = self._dataplane.hello.node, self._settings
+        return make_settings(node, chosen.connection_wait, spreads=chosen.balance)._replace(
+            mode=self._lifecycle.mode,
+            takes_new=self._lifecycle.takes_new,
+            open_time=conntrack.read_open_time(),
+        )

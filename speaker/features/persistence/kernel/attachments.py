@@ -1,0 +1,99 @@
+"""Keeps the program first at the ingress and the egress of interfaces.  Call the methods in a thread."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from crier.net.ebpf.calls import Program
+from crier.net.ebpf.hooks import Attached, ClassicTc, Direction, Hook, Tcx, has_tcx
+from speaker.features.persistence.kernel import state_file
+from speaker.features.persistence.kernel.program import Copy
+from speaker.installation import PREFIX, Installation
+
+
+class Position(enum.Enum):
+    """The result of `Attachments.put_first` for the ingress of an interface."""
+
+    FIRST = enum.auto()
+    MISSING = enum.auto()
+    """The program was not attached.  Now it is first."""
+    OVERTAKEN = enum.auto()
+    """Another program was in front of it.  Now it is first."""
+    BEHIND = enum.auto()
+    """Another program is in front of it, and there is no place before that one."""
+    WITHOUT_EGRESS = enum.auto()
+    """It is first, but cannot be attached to the egress.  So strays are not dropped, and no spare returns."""
+
+
+class Attachments:
+    """Attaches the BPF program to interfaces, ahead of the programs of other software, and detaches it."""
+
+    def __init__(self, installation: Installation, copies: Sequence[Copy], *, use_tcx: bool) -> None:
+        self._installation = installation
+        self._copies = copies
+        self.uses_tcx = use_tcx
+        self._open_hook: Callable[[int, Direction], Hook] = Tcx if use_tcx else ClassicTc
+        self.ids = frozenset(program.id for copy in copies for program in copy)
+        self.shares_egress: dict[int, bool] = {}
+        """For each interface: True if another program may change the frames that leave, after this one."""
+
+    def put_first(self, interface: int) -> Position:
+        """Attach the program, or move it to the front.  Raises OSError."""
+        ingress = self._open_hook(interface, Direction.INGRESS)
+        position = self._put_first(ingress, [copy.ingress for copy in self._copies])
+        try:
+            egress = self._open_hook(interface, Direction.EGRESS)
+            self._put_first(egress, [copy.egress for copy in self._copies])
+            self.shares_egress[interface] = bool(self._find_foreign(egress.list_programs()))
+        except OSError:  # the program keeps connections all the same
+            position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
+        if (
+            not self.uses_tcx
+            and has_tcx()
+            and self._find_foreign(Tcx(interface, Direction.INGRESS).list_programs())
+        ):
+            return Position.BEHIND
+        return position
+
+    def _put_first(self, hook: Hook, copies: Sequence[Program]) -> Position:
+        listed = hook.list_programs()
+        ours = [each for each in listed if each.id in self.ids]
+        for extra in ours[1:]:  # a control plane has ended in the middle of a move
+            hook.detach(extra)
+        if not ours:
+            hook.attach(copies[0], self._installation.name)
+            return Position.BEHIND if self._find_ahead(hook.list_programs()) else Position.MISSING
+        if not (ahead := self._find_ahead(listed)):
+            return Position.FIRST
+        if ahead[0].priority < ours[0].priority:  # it has taken the priority for another kind of filter
+            return Position.BEHIND
+        # The new copy comes before the old one goes, so no frame misses both.
+        hook.attach(next(copy for copy in copies if copy.id != ours[0].id), self._installation.name)
+        hook.detach(ours[0])
+        return Position.OVERTAKEN
+
+    def _find_ahead(self, listed: Sequence[Attached]) -> list[Attached]:
+        """Return the programs of other software that get a frame before this one."""
+        place = next((at for at, each in enumerate(listed) if each.id in self.ids), len(listed))
+        return self._find_foreign(listed[:place])
+
+    def _find_foreign(self, listed: Sequence[Attached]) -> list[Attached]:
+        """Leave out all programs of Crier.  Two installations would overtake each other again and again."""
+        others = [each for each in listed if not each.name.startswith(PREFIX)]
+        if not others:
+            return []
+        files = [self._installation.state_file, *self._installation.list_other_state_files()]
+        known = {number for file in files for number in state_file.read(file).programs}
+        return [each for each in others if each.id not in known]
+
+    def detach(self, interface: int) -> None:
+        """Remove the program from an interface, which may be gone."""
+        self.shares_egress.pop(interface, None)
+        for direction in Direction:
+            with suppress(OSError):
+                hook = self._open_hook(interface, direction)
+                for each in hook.list_programs():
+                    if each.id in self.ids:
+                        hook.detach(each)

@@ -1,0 +1,225 @@
+"""Cleans, grows, fills and counts the tables of flows.
+
+A method may take a second for a million flows, so call it in a thread.  All raise OSError.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from crier.net.ebpf.calls import Map
+from speaker.features.persistence.kernel import conntrack, pins
+from speaker.features.persistence.kernel.keys import PROTOCOLS, number
+from speaker.features.persistence.kernel.layout import (
+    FLOW,
+    FLOW_KEY,
+    Flow,
+    FlowFlag,
+    FlowKey,
+    Port,
+    PortFlag,
+    PortKey,
+)
+from speaker.features.persistence.kernel.node_ids import NO_NODE
+
+_SECOND_TABLES: Final = {"connections": (0, pins.MORE_CONNECTIONS), "streams": (1, pins.MORE_STREAMS)}
+"""The slot in the map `overflow`, and the name of the pin."""
+_WORDS: Final = FLOW.size // 4
+_EXPIRES: Final = Flow(expires=1).pack().index(1) // 4
+"""The place of `expires` among the 32-bit words of a flow."""
+_ADOPTED: Final = int(FlowFlag.ADOPTED)
+_CLOSED_FLAGS: Final = frozenset(
+    flags
+    for flags in range(2 * max(FlowFlag))
+    if FlowFlag.SERVER_FIN in FlowFlag(flags)
+    or (FlowFlag.CLIENT_FIN in FlowFlag(flags) and FlowFlag.ANSWERED not in FlowFlag(flags))
+)
+"""The flags of connections that need this node no longer: the last FIN that can be seen has been seen."""
+
+
+def _read_clock() -> int:
+    return int(time.monotonic())
+
+
+class GrowingTable:
+    """A table of flows, and a second one that is added when the first is half full."""
+
+    def __init__(self, maps: Mapping[str, Map], name: str, pin_dir: Path, more_size: int) -> None:
+        self.first, self._overflow, self._pin_dir = maps[name], maps["overflow"], pin_dir
+        slot, self._name = _SECOND_TABLES[name]
+        self._slot = number(slot)
+        # A map `overflow` that an earlier release has pinned has only one slot, beside a large `streams`.
+        self._more_size = more_size if slot < self._overflow.max_entries else 0
+        self._more: Map | None = None
+
+    def open(self) -> None:
+        """Find the second table, if an earlier control plane has added it."""
+        if self._more is not None or (slot := self._overflow.get(self._slot)) is None:
+            return
+        if (fd := pins.find(self._pin_dir, self._name)) is not None:
+            if (found := Map(fd)).id == int.from_bytes(slot, "little"):
+                self._more = found
+                return
+            os.close(fd)
+        # A table that cannot be cleaned would fill up.  `adopt` finds its flows again.
+        self._overflow.delete(self._slot)
+
+    def close(self) -> None:
+        if self._more is not None:
+            os.close(self._more.fd)
+            self._more = None
+
+    @property
+    def parts(self) -> list[Map]:
+        return [self.first] if self._more is None else [self.first, self._more]
+
+    @property
+    def full_size(self) -> int:
+        return self.first.max_entries + (self._more_size if self._more is None else self._more.max_entries)
+
+    @property
+    def can_grow(self) -> bool:
+        return self._more is None and self._more_size > 0
+
+    def grow(self) -> None:
+        if self.can_grow:
+            more = Map.create_hash(self._name, FLOW_KEY.size, FLOW.size, self._more_size)
+            pins.pin(self._pin_dir, self._name, more.fd)
+            self._overflow.put(self._slot, number(more.fd))
+            self._more = more
+
+    def make_room(self, flows: int) -> bool:
+        """Grow if so many flows fill half of the first table.  Return whether it has grown."""
+        must_grow = self.can_grow and flows >= self.first.max_entries // 2
+        if must_grow:
+            self.grow()
+        return must_grow
+
+    def find(self, key: bytes) -> Flow | None:
+        values = (table.get(key) for table in self.parts)
+        return next((Flow.unpack(value) for value in values if value is not None), None)
+
+    def sweep(self) -> int:
+        """Delete the flows that have expired.  Return the number of the others."""
+        return sum(map(_sweep, self.parts))
+
+
+class FlowTables:
+    """Maintains the BPF maps of flows: removes expired entries, grows the maps, and counts the flows."""
+
+    def __init__(
+        self, maps: Mapping[str, Map], pin_dir: Path, overflow_size: int, all_streams: int = 0
+    ) -> None:
+        """`overflow_size`: of the second table of connections.  `all_streams`: of both tables for UDP."""
+        self._maps = maps
+        self.connections = GrowingTable(maps, "connections", pin_dir, overflow_size)
+        self.streams = GrowingTable(
+            maps, "streams", pin_dir, max(0, all_streams - maps["streams"].max_entries)
+        )
+
+    def open(self) -> None:
+        self.connections.open()
+        self.streams.open()
+
+    def close(self) -> None:
+        self.connections.close()
+        self.streams.close()
+
+    @property
+    def full_size(self) -> int:
+        return self.connections.full_size
+
+    @property
+    def unseen_limit(self) -> float:
+        """The number of new flows between two sweeps: a quarter of a table that can still grow."""
+        small = (each for each in (self.connections, self.streams) if each.can_grow)
+        return min((each.first.max_entries // 4 for each in small), default=math.inf)
+
+    def grow(self) -> None:
+        self.connections.grow()
+
+    def list_connection_tables(self) -> list[Map]:
+        return self.connections.parts
+
+    def sweep(self) -> int:
+        """Delete the flows that have expired, and make room for UDP.  Return the number of connections."""
+        _sweep(self._maps["clients"])
+        self.streams.make_room(self.streams.sweep())
+        return self.connections.sweep()
+
+    def adopt(self, most: int | None = None) -> bool:
+        """Add the flows to VIPs that conntrack knows.  They may be older than the program.
+
+        Return False if it has stopped because it has added `most` flows.
+        """
+        now, added, seen = _read_clock(), 0, Counter[GrowingTable]()
+        for key, seconds_left in conntrack.find_flows(self._maps["vips"].read().keys()):
+            if added == most:
+                return False
+            flow = Flow(expires=now + seconds_left, flags=_ADOPTED).pack()
+            table = self.streams if key.protocol == PROTOCOLS["UDP"] else self.connections
+            seen[table] += 1
+            with suppress(OSError):  # the table is full; `crier_keep_set_full_total` will show that
+                if table.find(key.pack()) is None:
+                    table.make_room(seen[table])
+                    added += table.parts[-1].add(key.pack(), flow)
+        return True
+
+    def count(self) -> Counter[bytes]:
+        """Return the number of open connections that this node serves, by VIP."""
+        by_port = Counter[tuple[bytes, bytes, int]]()
+        has_adopted = False
+        for key, flags in self._list_own_connections():
+            if flags & _ADOPTED:
+                has_adopted = True
+            elif flags not in _CLOSED_FLAGS:
+                by_port[key.vip, key.vip_port, key.protocol] += 1
+        if has_adopted:
+            by_port.update((key.vip, key.vip_port, key.protocol) for key in self._list_still_tracked())
+        found = Counter[bytes]()
+        for port, count in by_port.items():
+            if not self._is_gone(PortKey(*port)):
+                found[PortKey(*port).vip] += count
+        return found
+
+    def _list_own_connections(self) -> Iterator[tuple[FlowKey, int]]:
+        now = _read_clock()
+        for table in self.list_connection_tables():
+            for keys, values in table.read_batches():
+                flows = map(Flow._make, FLOW.iter_unpack(values))
+                for key, flow in zip(FLOW_KEY.iter_unpack(keys), flows, strict=True):
+                    if flow.node == NO_NODE and flow.expires >= now:
+                        yield FlowKey._make(key), flow.flags
+
+    def _list_still_tracked(self) -> Iterator[FlowKey]:
+        """Yield the adopted connections that are open.  The program does not see the end of a local pod's."""
+        for key, _ in conntrack.find_flows(self._maps["vips"].read().keys()):
+            flow = self.connections.find(key.pack())
+            if flow is not None and flow.flags & _ADOPTED:
+                yield key
+
+    def _is_gone(self, key: PortKey) -> bool:
+        value = self._maps["ports"].get(key.pack())
+        return value is not None and bool(Port.unpack(value).flags & PortFlag.GONE)
+
+
+def _sweep(table: Map) -> int:
+    """Delete the expired entries of a table.  Return the number of the others."""
+    now, remaining = _read_clock(), 0
+    for keys, values in table.read_batches():
+        times = memoryview(values).cast("I")[_EXPIRES::_WORDS]
+        expired = [at for at, expires in enumerate(times) if expires < now]
+        remaining += len(times) - len(expired)
+        for at in expired:
+            key = keys[at * FLOW_KEY.size : (at + 1) * FLOW_KEY.size]
+            value = table.get(key)
+            if value is not None and Flow.unpack(value).expires < now:  # a new flow may have the ports by now
+                table.delete(key)
+    return remaining

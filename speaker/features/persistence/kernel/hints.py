@@ -1,0 +1,36 @@
+"""Builds the array that spares most frames the hash tables.  `bpf/hints.h` reads it."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from speaker.features.persistence.kernel.keys import Entries
+from speaker.features.persistence.kernel.layout import Bound, HintFlag, Port, PortFlag, PortKey
+
+_GOLDEN_RATIO: Final = 0x9E3779B1
+_WORDS: Final = struct.Struct("<4I")
+_VIP, _GONE = int(HintFlag.VIP), int(PortFlag.GONE)
+
+
+def _hash(address: bytes) -> int:
+    first, second, third, last = _WORDS.unpack(address)
+    product: int = (first ^ second ^ third ^ last) * _GOLDEN_RATIO & 0xFFFF_FFFF
+    return product >> 32 - Bound.HINT_BITS
+
+
+def build(
+    vips: Entries, ports: Entries, senders: Iterable[bytes] = (), untranslated: Iterable[bytes] = ()
+) -> bytes:
+    """Return the array for these entries of the maps with the same names."""
+    hints = bytearray(1 << Bound.HINT_BITS)
+    for address in vips:
+        hints[_hash(address)] = _VIP
+    for key, value in ports.items():
+        if Port.unpack(value).flags & _GONE:
+            hints[_hash(PortKey.unpack(key).vip)] |= HintFlag.GONE
+    for addresses, flag in ((senders, int(HintFlag.SENDS)), (untranslated, int(HintFlag.POD))):
+        for address in addresses:
+            hints[_hash(address)] |= flag
+    return bytes(hints)

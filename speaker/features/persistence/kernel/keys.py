@@ -1,0 +1,46 @@
+"""Converts addresses and ports to the bytes that the maps have."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from typing import Final, TypeAlias
+
+from speaker.features.persistence.kernel.layout import PortKey
+
+Entries: TypeAlias = Mapping[bytes, bytes]
+Contents: TypeAlias = dict[str, Entries]
+"""The entries of several maps, by the names that they have in `bpf/maps.h`."""
+
+PROTOCOLS: Final = {"TCP": 6, "UDP": 17, "SCTP": 132}
+IPV4_PREFIX: Final = bytes(10) + b"\xff\xff"
+"""The maps have an IPv4 address as ::ffff:a.b.c.d."""
+
+
+def number(value: int) -> bytes:
+    """Return the index of an interface, or of an entry in an array, as a key."""
+    return value.to_bytes(4, "little")
+
+
+def pack(address: str) -> bytes:
+    """Return the 4 or 16 bytes that an address has in a packet."""
+    return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
+
+
+def widen(packed: bytes) -> bytes:
+    """Return the 16 bytes that an address of a packet has in the maps."""
+    return IPV4_PREFIX + packed if len(packed) == 4 else packed
+
+
+def address_key(address: str) -> bytes:
+    return widen(pack(address))
+
+
+def address_text(key: bytes) -> str:
+    if key.startswith(IPV4_PREFIX):
+        return socket.inet_ntop(socket.AF_INET, key[len(IPV4_PREFIX) :])
+    return socket.inet_ntop(socket.AF_INET6, key)
+
+
+def port_key(address: str, protocol: str, port: int) -> bytes:
+    return PortKey(address_key(address), port.to_bytes(2), PROTOCOLS[protocol]).pack()

@@ -1,0 +1,65 @@
+"""Removes what earlier speakers of this installation have left in the kernel.  Call it in a thread."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
+from contextlib import closing, suppress
+from typing import Final
+
+from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx
+from crier.net.nftables.ruleset import NFPROTO_INET, NFPROTO_NETDEV
+from crier.net.nftables.table import KernelTable
+from speaker.features.persistence.kernel import pins, state_file
+from speaker.installation import Installation
+
+_TABLES: Final = ((NFPROTO_NETDEV, "crier"), (NFPROTO_INET, "crier"), (NFPROTO_NETDEV, "crier-balance"))
+"""The family and the name of each nftables table with which releases up to 400494e kept connections."""
+
+
+def remove_tables(tables: Iterable[tuple[int, str]] = _TABLES) -> None:
+    for family, name in tables:
+        # The speaker may lack the capability NET_ADMIN.
+        with suppress(OSError), closing(KernelTable(name, family)) as table:
+            table.remove()
+
+
+def remove_egress_table(installation: Installation) -> None:
+    remove_tables([(NFPROTO_INET, installation.egress_table)])
+
+
+def remove_programs(installation: Installation, interfaces: Iterable[int], *, keep: AbstractSet[int]) -> None:
+    """Detach the installation's programs from these interfaces, except those with the ids in `keep`."""
+    known = state_file.read(installation.state_file).programs
+    for interface in interfaces:
+        for direction in Direction:
+            for hook in (Tcx(interface, direction), ClassicTc(interface, direction)):
+                with suppress(OSError):  # the interface is gone, or the kernel has no such hook
+                    for each in hook.list_programs():
+                        is_ours = each.name == installation.name if each.name else each.id in known
+                        if is_ours and each.id not in keep:
+                            hook.detach(each)
+
+
+def remove_all(installation: Installation) -> None:
+    """Remove programs, pins, the state file and nftables tables."""
+    interfaces = [index for index, _ in socket.if_nameindex()]
+    had_filter = [index for index in interfaces if _has_filter(installation, index)]
+    remove_programs(installation, state_file.read(installation.state_file).interfaces, keep=frozenset())
+    remove_programs(installation, had_filter, keep=frozenset())
+    for interface in had_filter:
+        with suppress(OSError):
+            ClassicTc(interface, Direction.INGRESS).remove_unused_qdisc()
+    remove_tables()
+    remove_egress_table(installation)
+    pins.remove(installation.pin_dir)
+    with suppress(OSError):
+        installation.state_file.unlink()
+
+
+def _has_filter(installation: Installation, interface: int) -> bool:
+    with suppress(OSError):
+        filters = ClassicTc(interface, Direction.INGRESS).list_programs()
+        return any(each.name == installation.name for each in filters)
+    return False

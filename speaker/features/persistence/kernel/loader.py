@@ -1,0 +1,148 @@
+"""Loads the program, and passes its file descriptors to each control plane.
+
+The kernel's verifier needs the capability PERFMON, which also lets a process read the kernel's memory.  So
+the speaker's first process loads the program before it does anything else, and then drops that capability for
+itself and its children.  It keeps the descriptors open, so the maps outlive a control plane.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import re
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from crier.net.ebpf import libbpf
+from crier.net.ebpf.calls import Map
+from crier.ops import capabilities
+from crier.ops.capabilities import Capability
+from speaker.features.persistence.kernel import memory, pins
+from speaker.features.persistence.kernel.memory import Sizes
+from speaker.installation import Installation
+from speaker.settings import Settings
+
+OBJECT: Final = Path(__file__).parent / "bpf" / "keep.bpf.o"
+VARIABLE: Final = "CRIER_BPF_PROGRAM"
+"""Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
+_FOR_BALANCE: Final = ("clients", "shares", "sharing")
+_FOR_EGRESS: Final = ("senders", "untranslated")
+_UNUSED_SIZE: Final = 1
+"""The size of a map that the program names, but never uses."""
+NOT_TRIED: Final = "the speaker has not loaded its BPF program"
+"""The reason in a control plane that no speaker has started."""
+OLDEST_ON_ARM: Final = (5, 18)
+"""Before it, arm64 has no atomic OR and AND for BPF."""
+OLDEST_LINUX: Final = (5, 12)
+"""The first version with all features that the program uses.  A vendor may add them to an older one."""
+
+
+class Descriptors(NamedTuple):
+    """File descriptors, by the names in the source."""
+
+    maps: dict[str, int]
+    copies: list[dict[str, int]]
+    """Two copies of the programs.  tcx attaches each program only once, so the speaker needs a second one to
+    get in front of another program without a gap."""
+
+    def list_all(self) -> list[int]:
+        return [fd for named in (self.maps, *self.copies) for fd in named.values()]
+
+
+class NotLoaded(Exception):
+    """The text says what the node or the pod lacks."""
+
+
+def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool = True) -> Descriptors:
+    """Load the program with the flows of its predecessor, if they are pinned.  Raises NotLoaded."""
+    chosen = {"connections": sizes.connections, "streams": sizes.first_streams, "clients": sizes.clients}
+    if not balances:
+        chosen |= dict.fromkeys(_FOR_BALANCE, _UNUSED_SIZE)
+    if not has_egress:
+        chosen |= dict.fromkeys(_FOR_EGRESS, _UNUSED_SIZE)
+    earlier = _find_earlier_maps(pin_dir)
+    if balances and earlier and Map(earlier["clients"]).max_entries == _UNUSED_SIZE:
+        os.close(earlier.pop("clients"))
+    try:
+        first = libbpf.load(OBJECT, sizes=chosen, reuse=earlier)
+        try:
+            second = libbpf.load(OBJECT, reuse=first.maps)
+        except OSError:
+            first.close()
+            raise
+    except OSError as problem:
+        raise NotLoaded(_explain(problem)) from None
+    finally:
+        _close(earlier)
+    _close(second.maps)
+    if not earlier:
+        pins.remove(pin_dir)
+    for name in pins.PASSED_ON:
+        if name not in earlier and not pins.pin(pin_dir, name, first.maps[name]):
+            break  # the node has no bpffs
+    return Descriptors(first.maps, [first.programs, second.programs])
+
+
+def _close(named: Mapping[str, int]) -> None:
+    for fd in named.values():
+        os.close(fd)
+
+
+def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
+    """Return the pinned maps if all are there, and their program has followed the flows until now."""
+    found = {name: fd for name in pins.PASSED_ON if (fd := pins.find(pin_dir, name)) is not None}
+    if len(found) == len(pins.PASSED_ON):
+        lease = Map(found["lease"]).get(bytes(4)) or b""
+        if int.from_bytes(lease, "little") > time.monotonic_ns():
+            return found
+    _close(found)
+    return {}
+
+
+def _explain(problem: OSError) -> str:
+    if isinstance(problem, libbpf.NoLibrary):
+        return str(problem.strerror)
+    missing = capabilities.find_missing(Capability.BPF, Capability.NET_ADMIN, Capability.PERFMON)
+    # Without PERFMON the verifier is stricter, and has many ways to say no.
+    if missing and problem.errno != errno.ENOSYS:
+        return f"the speaker lacks the capability {', '.join(each.name for each in missing)}"
+    release = os.uname().release
+    why = str(problem.strerror)
+    oldest = OLDEST_ON_ARM if os.uname().machine == "aarch64" else OLDEST_LINUX
+    if tuple(map(int, re.findall(r"\d+", release)[:2])) < oldest:
+        why = f"it needs Linux {'.'.join(map(str, oldest))} or newer; {why}"
+    return f"Linux {release} refuses the BPF program: {why}"
+
+
+def load_for_children(settings: Settings) -> None:
+    """Load the program if the speaker needs it, and put the result into this process's environment."""
+    installation = Installation.of(settings)
+    os.environ.pop(VARIABLE, None)
+    # With keeping turned off, the program takes over only to serve the connections that have moved.
+    if settings.membership and (settings.keep_connections or installation.state_file.exists()):
+        try:
+            sizes = memory.choose_sizes(memory.read_limit())
+            loaded = load(installation.pin_dir, sizes, balances=settings.balance, has_egress=settings.egress)
+        except NotLoaded as problem:
+            os.environ[VARIABLE] = json.dumps(str(problem))
+        else:
+            os.environ[VARIABLE] = json.dumps(loaded)
+
+
+def inherit(environ: Mapping[str, str]) -> Descriptors:
+    """Return the result of `load_for_children`.  Raises NotLoaded."""
+    result = json.loads(environ.get(VARIABLE, json.dumps(NOT_TRIED)))
+    if isinstance(result, str):
+        raise NotLoaded(result)
+    return Descriptors(*result)
+
+
+def list_inherited(environ: Mapping[str, str]) -> list[int]:
+    """Return the file descriptors that a child process with this environment needs."""
+    try:
+        return inherit(environ).list_all()
+    except NotLoaded:
+        return []

@@ -1,0 +1,205 @@
+"""Reads and writes the maps of the loaded program.  The methods raise OSError if the kernel refuses."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from crier.net.ebpf.calls import Map, Program
+from speaker.features.persistence.kernel import hints, layout
+from speaker.features.persistence.kernel.keys import Entries, number
+from speaker.features.persistence.kernel.layout import (
+    Answer,
+    Arrival,
+    Counters,
+    FlowKey,
+    Limits,
+    Mode,
+    Rate,
+    Traffic,
+)
+from speaker.features.persistence.kernel.loader import Descriptors
+from speaker.features.persistence.kernel.node_ids import node_id
+
+SECOND: Final = 1_000_000_000
+"""The program counts in nanoseconds."""
+SPEAKER_TIME: Final = 3
+"""Seconds after the last `renew` at which the program begins to test the other nodes by itself."""
+WRITTEN: Final = (
+    *("members", "listening", "peers", "orders", "traffic", "links"),
+    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips"),
+)
+"""The maps that the speaker fills.  An entry refers only to maps that come earlier."""
+_WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
+_ONLY: Final = number(0)
+"""The key in a map with one entry."""
+
+
+def limit_rate(per_second: float, at_once: int) -> bytes:
+    interval = round(SECOND / per_second)
+    return Rate(interval, interval * at_once).pack()
+
+
+def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
+    """Return the settings of a program in standby.  docs/keeping.md explains the limits."""
+    return layout.Settings(
+        node=node_id(node),
+        questions=limit_rate(20_000, 250_000),
+        udp_port=limit_rate(1_000, 20_000),
+        handshakes=limit_rate(8_000, 16_000),
+        pings=limit_rate(1_000, 1_000),
+        connection_wait=connection_wait,
+        open_time=86400,
+        half_closed_time=3600,  # both as kube-proxy sets them for conntrack
+        mode=Mode.STANDBY,
+        spreads=spreads,
+    )
+
+
+class Copy(NamedTuple):
+    """One copy of the programs that are attached."""
+
+    ingress: Program
+    egress: Program
+
+
+class KeepingProgram:
+    """`write` may take a second, so call it in a thread.  The other methods take microseconds."""
+
+    def __init__(self, descriptors: Descriptors) -> None:
+        self.maps = {name: Map(fd) for name, fd in descriptors.maps.items()}
+        self.copies = [
+            Copy(Program(each["crier_ingress"]), Program(each["crier_egress"])) for each in descriptors.copies
+        ]
+        self._injector = Program(descriptors.copies[0]["crier_inject"])
+        self._written: dict[str, Entries] = {}
+
+    # ------------------------------------------------------------------------------------------------ writes
+
+    def read_settings(self) -> layout.Settings:
+        return layout.Settings.unpack(self._read_only_entry("settings"))
+
+    def write_settings(self, settings: layout.Settings) -> None:
+        self.maps["settings"].put(_ONLY, settings.pack())
+
+    def renew(self, settings: layout.Settings, lease: int) -> None:
+        """Say that the speaker runs, and let the program work for `lease` seconds from now."""
+        now = time.monotonic_ns()
+        self.write_settings(settings._replace(speaker_until=now + SPEAKER_TIME * SECOND))
+        self.maps["lease"].put(_ONLY, (now + lease * SECOND).to_bytes(8, "little"))
+
+    def end_lease(self) -> None:
+        self.maps["lease"].put(_ONLY, bytes(8))
+
+    def has(self, contents: Mapping[str, Entries]) -> bool:
+        """Return whether `write` has written these entries last."""
+        return contents.items() <= self._written.items()
+
+    def write(self, contents: Mapping[str, Entries]) -> None:
+        """Let these maps have exactly these entries.  A short value is filled with zeros.
+
+        All additions come before all deletions, so no entry refers to a missing one.
+        """
+        names = [
+            name for name in WRITTEN if name in contents and contents[name] is not self._written.get(name)
+        ]
+        before = {name: self._take_written(name) for name in names}
+        for name in names:
+            self._add(self.maps[name], before[name], contents[name])
+        if _WITH_HINTS.intersection(names):
+            self._write_hints(contents)
+        for name in reversed(names):
+            for key in before[name].keys() - contents[name].keys():
+                self.maps[name].delete(key)
+            self._written[name] = contents[name]
+
+    def _write_hints(self, contents: Mapping[str, Entries]) -> None:
+        entries = {
+            name: contents[name] if name in contents else self.maps[name].read() for name in _WITH_HINTS
+        }
+        self.maps["hints"].put(_ONLY, hints.build(**entries))
+
+    def _take_written(self, name: str) -> Entries:
+        """Return the entries of a map.  They are read from the kernel at first, and after an error."""
+        written = self._written.pop(name, None)
+        return self.maps[name].read() if written is None else written
+
+    @staticmethod
+    def _add(target: Map, before: Entries, wanted: Entries) -> None:
+        if len(before) + len(wanted) > target.max_entries:  # there may be no room for both
+            for key in before.keys() - wanted.keys():
+                target.delete(key)
+        for key, value in wanted.items():
+            if before.get(key) != value:
+                target.put(key, value.ljust(target.value_size, b"\0"))
+
+    # ------------------------------------------------------------------------------------------------- tests
+
+    def expect_answer(self, test: int) -> None:
+        """Let the program note the answer to the test with this number."""
+        self.maps["tests"].put(test.to_bytes(4), b"\0")
+
+    def read_answers(self) -> dict[int, Answer]:
+        """Return the answers that have come, by the numbers of their tests."""
+        return {
+            int.from_bytes(keys[4 * at : 4 * at + 4]): Answer(answer)
+            for keys, values in self.maps["tests"].read_batches()
+            for at, answer in enumerate(values)
+            if answer != Answer.NONE
+        }
+
+    def find_answered(self) -> set[int]:
+        return set(self.read_answers())
+
+    def forget_tests(self, tests: Iterable[int]) -> None:
+        for test in tests:
+            self.maps["tests"].delete(test.to_bytes(4))
+
+    def forget_all_tests(self) -> None:
+        self.forget_tests(map(int.from_bytes, self.maps["tests"].read()))
+
+    def inject(self, interface: int, frame: bytes) -> None:
+        """Let a frame arrive on an interface, as if it came from the LAN."""
+        before_cb = bytes(48)  # of `struct __sk_buff`
+        self._injector.run(frame, context=before_cb + number(interface))
+
+    # ------------------------------------------------------------------------------------------------- reads
+
+    def _read_only_entry(self, name: str) -> bytes:
+        value = self.maps[name].get(_ONLY)
+        assert value is not None, "an array has all its entries"
+        return value
+
+    def read_counters(self) -> Counters:
+        of_cpus = layout.COUNTERS.iter_unpack(self._read_only_entry("counters"))
+        return Counters(*map(sum, zip(*of_cpus, strict=True)))
+
+    def read_traffic(self) -> dict[bytes, Traffic]:
+        """Return what this node has given to each node."""
+        counters = self.read_counters()
+        others = {
+            node: Traffic(*map(sum, zip(*layout.TRAFFIC.iter_unpack(value), strict=True)))
+            for node, value in self.maps["traffic"].read().items()
+        }
+        return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
+
+    def take_untranslated(self) -> dict[bytes, FlowKey]:
+        """Return the pods that have sent from their own address since the last call, each with one flow.
+
+        The pod is the `client` of that flow, and its destination the `vip`.
+        """
+        pods = self.maps["untranslated"]
+        found = {pod: FlowKey.unpack(flow) for pod, flow in pods.read().items() if any(flow)}
+        for pod in found.keys() & self._written.get("untranslated", {}).keys():
+            pods.put(pod, bytes(pods.value_size))
+        return found
+
+    def find_reply(self, flow: FlowKey) -> Arrival | None:
+        """Return the last reply or ICMP error that has reached this node's interface, if the cache has it."""
+        value = self.maps["unclaimed"].get(flow.pack())
+        return None if value is None else Arrival.unpack(value)
+
+    def was_full(self) -> bool:
+        """Return whether a connection has found no room in the last seconds."""
+        return Limits.unpack(self._read_only_entry("limits")).full_until > time.monotonic_ns()

@@ -1,0 +1,178 @@
+"""Decides which node gets which flows of a Service.  Does no I/O.
+
+Each flow has a hash below the size of its table of shares.  For each hash, the table names the node that
+gets its flows, and a second one for the case that the first has failed.  All speakers compute the same
+tables from the same nodes.
+
+The method is weighted rendezvous hashing: for each hash, every node draws a number, and the largest
+wins.  So if a node comes or goes, only its own share moves.  The numbers of a node are evenly distributed
+over the hashes, which makes the shares more even than random numbers would.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import math
+from array import array
+from collections.abc import Mapping, Sequence, Sized
+from itertools import islice
+from typing import Final, NamedTuple, TypeAlias
+
+from speaker.features.persistence.kernel.keys import Contents, Entries
+from speaker.features.persistence.kernel.layout import Block, BlockKey, Bound, SharingKey
+from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
+
+SIZES: Final = (1024, 256, 64, 16)
+"""Numbers of hashes in a table.  With 1024, the shares of three equal nodes differ by 7 % at most."""
+MAX_ELEMENTS: Final = 1 << 18
+"""Largest number of rows of all tables together, unless all have the smallest size."""
+MAX_BLOCKS: Final = 32768
+MAX_SHARING: Final = 16384
+"""The sizes of the maps `shares` and `sharing`.  The owner serves a port whose table does not fit."""
+
+
+class Weights(tuple[tuple[str, int], ...]):  # noqa: SLOT001 - it keeps `table`
+    """The nodes that serve, sorted by name, and the weight of each.  Thousands of ports can share them."""
+
+    @functools.cached_property
+    def table(self) -> bytes:
+        """The number of their table of shares."""
+        return node_id(repr(self))
+
+
+class Port(NamedTuple):
+    """One port of a VIP."""
+
+    address: str
+    protocol: str
+    port: int
+
+
+class Share(NamedTuple):
+    """The nodes that get the new flows of a port."""
+
+    weights: Weights
+    sticky: bool = False
+    """True if all flows of a client go to one node."""
+
+
+Shares: TypeAlias = Mapping[Port, Share]
+
+
+class Table(NamedTuple):
+    """Names a table of shares."""
+
+    number: bytes
+    rows: int
+
+
+class Tables:
+    """Lists the entries of the maps that describe shares, and computes only new tables."""
+
+    def __init__(self) -> None:
+        self.of_ports: dict[Port, Table] = {}
+        self.losers: set[bytes] = set()
+        """The nodes that have lost a hash with the last change, but not the connections with this hash."""
+        self._blocks: dict[Table, Entries] = {}
+        self._owners: dict[Table, list[bytes]] = {}
+        """The first node of each row."""
+
+    def list_entries(self, shares: Shares) -> Contents:
+        """Return the entries of `shares` and `sharing`, and update `of_ports` and `losers`."""
+        weights = {share.weights.table: share.weights for share in shares.values()}
+        tables = {number: Table(number, rows) for number, rows in choose_sizes(weights).items()}
+        for table in tables.values():
+            if table not in self._blocks:
+                self._compute(table, weights[table.number])
+        before = self.of_ports
+        self.of_ports = {port: tables[share.weights.table] for port, share in shares.items()}
+        changes = {(before[port], table) for port, table in self.of_ports.items() if port in before}
+        self.losers = {node for old, new in changes if old != new for node in self._find_losers(old, new)}
+        self._blocks = {table: self._blocks[table] for table in tables.values()}
+        self._owners = {table: self._owners[table] for table in tables.values()}
+        blocks = (entry for entries in self._blocks.values() for entry in entries.items())
+        return {"shares": dict(islice(blocks, MAX_BLOCKS)), "sharing": _list_sharing(shares)}
+
+    def _compute(self, table: Table, weights: Weights) -> None:
+        rows = divide(weights, table.rows)
+        first = [node_id(name) for name, _ in rows]
+        second = [node_id(name) if name else NO_NODE for _, name in rows]
+        blocks = {}
+        for number, start in enumerate(range(0, len(rows), Bound.ROWS_IN_BLOCK)):
+            part = slice(start, start + Bound.ROWS_IN_BLOCK)
+            block = Block(b"".join(first[part]), b"".join(second[part]))
+            blocks[BlockKey(table.number, table.rows, number).pack()] = block.pack()
+        self._blocks[table] = blocks
+        self._owners[table] = first
+
+    def _find_losers(self, old: Table, new: Table) -> set[bytes]:
+        before, after = self._owners[old], self._owners[new]
+        if len(before) != len(after):
+            return set(before)
+        return {was for was, now in zip(before, after, strict=True) if was != now}
+
+
+def _list_sharing(shares: Shares) -> Entries:
+    sticky = {share.weights.table: share.weights for share in shares.values() if share.sticky}
+    keys = (SharingKey(table, node_id(node)).pack() for table in sticky for node, _ in sticky[table])
+    return dict.fromkeys(islice(keys, MAX_SHARING), b"")
+
+
+def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
+    """Return the size of each table.  If there are too many, those with the fewest nodes shrink first."""
+    for hashes in (*SIZES, 4, 1, 0):
+        sizes = {
+            table: min((size for size in SIZES if size >= hashes * len(nodes)), default=SIZES[0])
+            for table, nodes in tables.items()
+        }
+        if sum(sizes.values()) <= MAX_ELEMENTS:
+            break
+    return sizes
+
+
+def weigh(nodes: Mapping[str, int]) -> Weights:
+    return Weights(sorted((name, weight) for name, weight in nodes.items() if weight > 0))
+
+
+def divide(weights: Weights, size: int) -> list[tuple[str, str]]:
+    """Return for each hash the node that gets its flows, and the second choice; "" if there is none."""
+    if len(weights) < 2:
+        return [(weights[0][0], "")] * size if weights else []
+    scores = _scores(size)
+    draws = [(name, _draw(name, size), 1.0 / weight) for name, weight in weights]
+    table = []
+    for at in range(size):
+        best, second = -math.inf, -math.inf
+        first_name, second_name = "", ""
+        for name, ranks, factor in draws:
+            score = scores[ranks[at]] * factor
+            if score > best:
+                second, second_name, best, first_name = best, first_name, score, name
+            elif score > second:
+                second, second_name = score, name
+        table.append((first_name, second_name))
+    return table
+
+
+def find_portions(weights: Weights) -> dict[str, float]:
+    """Return the part of the flows that each node gets, between 0 and 1."""
+    total = sum(weight for _, weight in weights)
+    return {name: weight / total for name, weight in weights}
+
+
+@functools.lru_cache(maxsize=4)
+def _scores(size: int) -> tuple[float, ...]:
+    """Return the logarithms of evenly distributed numbers between 0 and 1."""
+    return tuple(math.log((rank + 0.5) / size) for rank in range(size))
+
+
+@functools.lru_cache(maxsize=8192)
+def _draw(node: str, size: int) -> Sequence[int]:
+    """Return a permutation of the hashes that depends only on the node's name."""
+    octets = hashlib.shake_128(node.encode("utf-8", "surrogateescape")).digest(4 * size)
+    numbers = [octets[at : at + 4] for at in range(0, len(octets), 4)]
+    ranks = array("H", [0]) * size
+    for rank, at in enumerate(sorted(range(size), key=numbers.__getitem__)):
+        ranks[at] = rank
+    return ranks

@@ -1,0 +1,85 @@
+"""Finds the Services with `crier.dev/share-local` whose packets this node cannot bring to their pods.
+
+The owner of a shared address passes each port to the nodes of its own Service, which needs `--balance`.
+Does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from crier.kube.model.annotations import BALANCE_ANNOTATION
+from crier.kube.model.service import Service
+from crier.ops.text import some
+from speaker.controlplane.l2.plan import PlannedService
+from speaker.features.persistence.kernel.shares import Weights
+
+REVIEW_INTERVAL: Final = 5.0
+LASTING: Final = 3
+"""Number of reviews in a row after which a problem is reported.  A speaker's start causes a short one."""
+
+
+class NodeState(NamedTuple):
+    name: str
+    in_layer2: Container[str]
+    """The Services that this node announces in layer 2."""
+    in_bgp: Container[str]
+    has_program: bool
+    find_weights: Callable[[str], Weights] | None
+    """None without `--balance`."""
+
+
+class LocalSharing:
+    """Reviews the Services with `crier.dev/share-local`, and reports those that this node cannot serve."""
+
+    def __init__(self) -> None:
+        self._services: Mapping[str, PlannedService] = {}
+        self._groups: list[list[PlannedService]] = []
+        self._reviews: Counter[tuple[str, str]] = Counter()
+
+    def review(self, services: Mapping[str, PlannedService], node: NodeState) -> list[tuple[Service, str]]:
+        """Return the problems that are new and have lasted."""
+        if services is not self._services:
+            self._services, self._groups = services, _group_by_address(services)
+        found = (problem for group in self._groups for problem in _find_problems(group, node))
+        self._reviews = Counter({problem: self._reviews[problem] + 1 for problem in found})
+        return [
+            (services[key].service, why) for (key, why), count in self._reviews.items() if count == LASTING
+        ]
+
+
+def _group_by_address(services: Mapping[str, PlannedService]) -> list[list[PlannedService]]:
+    groups: dict[str, list[PlannedService]] = {}
+    for planned in services.values():
+        for address in planned.addresses if planned.service.shares_local else ():
+            groups.setdefault(address, []).append(planned)
+    return [group for group in groups.values() if len(group) > 1]
+
+
+def _find_problems(group: list[PlannedService], node: NodeState) -> Iterator[tuple[str, str]]:
+    is_routed = any(each.service.key in node.in_bgp for each in group)
+    is_owner = any(each.service.key in node.in_layer2 for each in group)
+    for each in (each for each in group if each.service.is_local):
+        if is_routed:
+            yield (
+                each.service.key,
+                "BGP routes all ports of an address alike; use a pool that has only layer 2",
+            )
+        elif is_owner and (why := _explain_owner(each, node)):
+            yield each.service.key, why
+
+
+def _explain_owner(planned: PlannedService, node: NodeState) -> str:
+    if node.find_weights is None:
+        return f"the speaker of {node.name} runs without --balance; add the component balance"
+    if planned.service.refuses_balance:
+        return f"it has {BALANCE_ANNOTATION}: false; remove that"
+    if not node.has_program:
+        return f"{node.name} has the address, but no working BPF program; see crier doctor"
+    with_pods = planned.vips[0].only_on if planned.vips else None
+    if with_pods and node.name not in with_pods and not node.find_weights(planned.service.key):
+        causes = "it is drained, or lacks --balance, the BPF program or a path"
+        return f"{node.name} cannot pass them to {some(with_pods)}: {causes}; see crier doctor"
+    return ""

@@ -1,0 +1,162 @@
+"""Says how well the program works: the texts for `/status`, and the metrics."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator
+from typing import Final
+
+from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
+from crier.ops.metrics import Family, Reported, reading
+from crier.ops.text import some
+from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.kernel.layout import Counters
+from speaker.features.persistence.kernel.node_ids import node_id
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.settings import Settings
+
+SETS: Final = {
+    "opening": "recent",
+    "mine": "connections",
+    "closing": "recent",
+    "moved": "connections",
+    "streams": "streams",
+    "clients": "clients",
+    "fragments": "fragments",
+}
+"""The values of the label `set`, and the map that has each kind of flow."""
+
+
+class Report:
+    """Builds the status and the metrics of connection persistence and of balancing."""
+
+    def __init__(self, settings: Settings, dataplane: DataPlaneState, keeper: Keeper) -> None:
+        self._settings = settings
+        self._dataplane = dataplane
+        self._keeper = keeper
+
+    def describe_keeping(self, connections: dict[str, int] | None = None) -> KeepingStatus:
+        if not self._settings.keep_connections:
+            return KeepingStatus(connections=connections)
+        problem, silent = (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_gap()
+        return KeepingStatus(True, problem, connections, silent)
+
+    def describe_balancing(self) -> BalancingStatus:
+        if not self._settings.balance:
+            return BalancingStatus()
+        if obstacle := self._find_obstacle():
+            return BalancingStatus(True, obstacle)
+        return BalancingStatus(True, *self._find_missing_shares())
+
+    def _find_obstacle(self) -> str:
+        """Return why the program does not work."""
+        keeper = self._keeper
+        if not self._dataplane.hello.membership:
+            return "gossip is turned off, so the speaker knows no other node"
+        if problem := keeper.error or keeper.hook_results.find_problem():
+            return problem
+        if not self._dataplane.links:
+            return "no interface leads to a LAN"
+        return "" if keeper.works else "the BPF program has not been tested yet"
+
+    def _find_gap(self) -> tuple[str, tuple[str, ...]]:
+        """Return why the program misses some connections, and the nodes that do not answer."""
+        keeper = self._keeper
+        if keeper.is_ready and (unreached := tuple(keeper.paths.find_unreached())):
+            return (
+                f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it",
+                unreached,
+            )
+        if keeper.program is not None and keeper.program.was_full():
+            return "the kernel's table of connections is full", ()
+        return "", ()
+
+    def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
+        if self._dataplane.can_serve() is False:
+            return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
+        if refusing := tuple(self._keeper.paths.find_refusing()):
+            return f"a connection that it passes on to {some(refusing)} gets no answer", refusing
+        return self._find_gap() if self._keeper.paths.find_unreached() else ("", ())
+
+    def metrics(self) -> Iterator[Family]:
+        yield reading(
+            "crier_keep_enabled",
+            "1 unless --keep-connections is off.",
+            lambda: self._settings.keep_connections,
+        )
+        yield reading(
+            "crier_keep_working",
+            "1 if a test frame has gone through the BPF program that keeps connections.",
+            lambda: self._keeper.works,
+        )
+        yield reading(
+            "crier_keep_questions_total",
+            "Packets that this node has sent to another one in search of their connection.",
+            lambda: self._read_counters().questions,
+        )
+        yield reading(
+            "crier_keep_searches_refused_total",
+            "Searches for a connection that ended because there were too many.",
+            lambda: self._read_counters().not_asked,
+        )
+        yield reading(
+            "crier_keep_spares_used_total",
+            "Datagrams whose search went on with their spare, because a node that was asked did not answer.",
+            lambda: self._read_counters().rescued,
+        )
+        yield Reported(
+            "crier_keep_set_full_total",
+            "Packets whose flow did not fit into a table of the kernel.",
+            "counter",
+            self._count_full,
+            ("set",),
+        )
+        yield Reported(
+            "crier_keep_set_limit",
+            "Largest number of flows in the table that has each set.",
+            "gauge",
+            self._list_limits,
+            ("set",),
+        )
+        yield Reported(
+            "crier_keep_paths",
+            "Paths from this node's interfaces to other nodes that it asks for connections.",
+            "gauge",
+            lambda: zip([("answers",), ("silent",)], self._keeper.paths.count(), strict=True),
+            ("state",),
+        )
+        for name, what in (("connections", "Connections to"), ("packets", "Packets for")):
+            if self._settings.balance:
+                yield Reported(
+                    f"crier_balance_{name}_total",
+                    f"{what} VIPs of this node, by the node that serves them.",
+                    "counter",
+                    functools.partial(self._count_by_node, name),
+                    ("served_by",),
+                )
+
+    def _read_counters(self) -> Counters:
+        return Counters() if self._keeper.program is None else self._keeper.program.read_counters()
+
+    def _count_full(self) -> list[tuple[tuple[str], float]]:
+        counters = self._read_counters()
+        return [((name,), getattr(counters, f"{name}_full")) for name in SETS]
+
+    def _list_limits(self) -> list[tuple[tuple[str], float]]:
+        program, tables = self._keeper.program, self._keeper.tables
+        if program is None or tables is None:
+            return [((name,), 0) for name in SETS]
+        sizes = {name: each.max_entries for name, each in program.maps.items()} | {
+            "connections": tables.full_size,
+            "streams": tables.streams.full_size,
+        }
+        return [((name,), sizes[table]) for name, table in SETS.items()]
+
+    def _count_by_node(self, name: str) -> list[tuple[tuple[str], float]]:
+        if self._keeper.program is None:
+            return []
+        names = {node_id(member.name): member.name for member in self._dataplane.member_statuses}
+        counted = self._keeper.program.read_traffic()
+        return [
+            ((names[node],), getattr(traffic, name)) for node, traffic in counted.items() if node in names
+        ]

@@ -1,0 +1,141 @@
+"""Reports nodes that are down to the controller, in a Lease of this speaker.
+
+The controller then takes the pods of such a node out of all Services (`allocator/pod_failover/driver.py`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from crier.kube import resources
+from crier.kube.access import SHORT_CONNECTION_TIMEOUT
+from crier.kube.client import Api
+from crier.kube.errors import NotFound
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import speaker_name
+from crier.kube.model.node_report import NodeReport, report_document
+from crier.net import tcp_check
+from crier.ops import logs
+from crier.ops.clock import unix_time
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.status.writers import Writer
+from speaker.features.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.settings import Settings
+
+ATTEMPTS: Final = 8
+"""Number of connections for one question.  If a fifth of all packets is lost, one attempt in three fails."""
+ATTEMPT_INTERVAL: Final = 0.025
+ANSWER_TIME: Final = 0.25
+"""Seconds from the first connection until a node counts as silent."""
+
+
+async def connect(address: str, port: int) -> Answer:
+    """Find out whether the kernel at an address answers.  Try several times, because packets may be lost."""
+    answer = Answer.NONE
+
+    async def attempt() -> None:
+        nonlocal answer
+        problem = await tcp_check.connect(address, port, ANSWER_TIME)
+        if problem is None or isinstance(problem, ConnectionRefusedError):
+            answer = Answer.REFUSED if problem else Answer.ACCEPTED
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + ANSWER_TIME
+        for _ in range(ATTEMPTS):
+            nursery.start_soon(attempt)
+            await trio.sleep(ATTEMPT_INTERVAL)
+        await trio.sleep(ANSWER_TIME)
+    return answer
+
+
+log = logs.get(__name__)
+
+FIELD_MANAGER: Final = "crier-speaker"
+
+
+class NodeReportWriter(Writer):
+    """Asks the nodes whose speakers gossip cannot reach, and writes the report."""
+
+    kind = resources.LEASES.kind
+
+    def __init__(
+        self,
+        api: Api,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        on_error: Callable[[str], None],
+    ) -> None:
+        # The dead node may have had an API server.  So each report uses a new connection.
+        super().__init__(api.with_patience(SHORT_CONNECTION_TIMEOUT), settings, on_error)
+        self._dataplane = dataplane
+        self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes
+        self._lost = LostNodes(settings.node_name)
+        self._written: tuple[str, dict[str, float], bool] | None = None
+        """The UID of the speaker's Node, the reported nodes and `is_chosen`, as this process wrote them; None
+        before the first write."""
+        self._chosen: frozenset[str] | None = None
+        self._is_read = False
+        self._members_changed = Wakeup()
+
+    def update(self) -> None:
+        """Request a check of the gossip members, because they or the speakers' pods have changed."""
+        self._members_changed.set()
+
+    async def ask_nodes(self) -> None:
+        """Ask the nodes of lost speakers whether they still work.  Never returns."""
+        async with trio.open_nursery() as nursery:
+            while True:
+                await self._members_changed.wait(self._lost.next_deadline())
+                now = trio.current_time()
+                self._chosen = choose_nodes(self._node, self._list_speakers())
+                self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now, self._chosen)
+                for question in self._lost.due(now):
+                    nursery.start_soon(self._ask, question)
+                self.wake()
+
+    async def _ask(self, question: Question) -> None:
+        answer = await connect(question.address, question.port)
+        self._lost.answered(question, answer, trio.current_time(), unix_time())
+        self._members_changed.set()
+
+    async def write(self) -> float:
+        if not self._is_read:
+            # A previous process may have reported nodes that gossip has forgotten since.
+            self._lost.down = {**await self._read(), **self._lost.down}
+            self._is_read = True
+            self.update()
+        node = self._nodes.objects.get(self._node)
+        if node is None:
+            return math.inf  # the Node was deleted, and Kubernetes deletes the Lease with it
+        # The first Lease is written before any failure.  So the controller notices at once if a speaker may
+        # not write, or runs without --pod-failover.
+        down, is_chosen = dict(self._lost.down), self._chosen is not None
+        if (node.uid, down, is_chosen) != self._written:
+            log.info("down_nodes_reported", nodes=sorted(down))
+            lease = report_document(self._node, node.uid, down, unix_time(), is_chosen=is_chosen)
+            try:
+                await self._api.apply(
+                    resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
+                )
+            finally:
+                self._api.close()
+            self._written = node.uid, down, is_chosen
+        return math.inf
+
+    async def _read(self) -> dict[str, float]:
+        try:
+            lease = await self._api.get(resources.LEASES, speaker_name(self._node), namespace=self._namespace)
+            return dict(NodeReport.decode(lease).down)
+        except NotFound:
+            return {}
+        except DecodeError as problem:
+            log.warning("report_unreadable", error=problem)
+            return {}

@@ -1,0 +1,120 @@
+"""Gives the planner what the API and the kernel say, and writes its result."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from crier.election.cluster_state import ClusterView
+from crier.inspect.speaker_documents import GatewayStatus
+from crier.kube.model.advertisement import L2Advertisement
+from crier.kube.model.gateways import Gateway
+from crier.net.policy_routing import resolve_neighbor
+from speaker.features.symmetric_routing.kernel import KernelRouting
+from speaker.features.symmetric_routing.marks import Marks
+from speaker.features.symmetric_routing.plan import (
+    PoolGateway,
+    ReturnPath,
+    ReturnPathPlanner,
+    Uplink,
+    locate_gateways,
+    read_annotations,
+)
+from speaker.features.symmetric_routing.rules import Layout
+from speaker.installation import Installation
+from speaker.ipc.messages import LanLink, NodeAddresses
+from speaker.settings import Settings
+
+REPLY_TIME: Final = 0.1
+"""Seconds that a gateway has to reply to ARP or NDP in this round."""
+
+
+class Worker:
+    """Runs one round of symmetric routing: resolves the gateways, plans, and writes to the kernel."""
+
+    def __init__(self, settings: Settings, installation: Installation) -> None:
+        layout = Layout(
+            Marks(settings.return_path_mask), settings.return_path_table, settings.return_path_priority
+        )
+        self._node = settings.node_name
+        self._kernel = KernelRouting(installation.return_path_table, installation.return_path_file, layout)
+        self._planner = ReturnPathPlanner(layout.marks.max_gateways, self._kernel.footprint.numbers)
+        self._gateways: dict[str, tuple[Gateway, ...]] = {}
+        self.paths: list[ReturnPath] = []
+
+    def close(self) -> None:
+        self._kernel.close()
+
+    async def remove(self) -> None:
+        """Raises OSError."""
+        await trio.to_thread.run_sync(self._kernel.write, (), (), {})
+
+    async def update(
+        self, annotations: Mapping[str, str], view: ClusterView, own: NodeAddresses
+    ) -> tuple[GatewayStatus, ...]:
+        """Write or repair the return paths.  `annotations`: by the name of the pool."""
+        self._gateways = read_annotations(annotations, self._gateways)
+        wanted, error = list(self._locate(view, own)), ""
+        try:
+            replying = await _find_replying({each.uplink for each in wanted if each.uplink})
+            self._planner.avoid(await trio.to_thread.run_sync(self._kernel.find_taken_numbers))
+            paths = self._planner.plan(wanted, replying, trio.current_time())
+            addresses = [ip_address(each.address) for each in own.addresses]
+            await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)
+            self.paths = paths
+        except OSError as problem:
+            error = f"{problem.filename}: {problem.strerror}" if problem.filename else str(problem.strerror)
+        return self._planner.describe(wanted, error, trio.current_time())
+
+    def _locate(self, view: ClusterView, own: NodeAddresses) -> Iterator[PoolGateway]:
+        assert view.configuration is not None
+        node = view.nodes.get(self._node)
+        known_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
+        for name, gateways in sorted(self._gateways.items()):
+            if pool := view.configuration.pools.pools.get(name):
+                of_pool = view.configuration.attached[name]
+                ads = [ad for ad in of_pool if node is None or ad.selects_node(node.labels)]
+                with_named = _add_named_interfaces(own, ads or of_pool)
+                for each in locate_gateways(pool, gateways, ads or of_pool, with_named, known_subnets):
+                    if each.uplink or ads or not of_pool:  # other nodes need not be on that network
+                        yield each
+
+
+def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) -> NodeAddresses:
+    """Add the interfaces that the L2Advertisements name without a pattern.
+
+    The data plane takes a veth without an address for the link to a pod, but the user knows better.
+    """
+    links = list(own.links)
+    for name in sorted({name for ad in ads for name in ad.interfaces} - {link.name for link in links}):
+        with suppress(OSError, ValueError):  # this node has no such interface
+            links.append(LanLink(socket.if_nametoindex(name), name, mac=b""))
+    return replace(own, links=tuple(links))
+
+
+async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:
+    replying = await trio.to_thread.run_sync(_resolve, uplinks)
+    if replying != uplinks:
+        await trio.sleep(REPLY_TIME)
+        replying |= await trio.to_thread.run_sync(_resolve, uplinks - replying)
+    return replying
+
+
+def _resolve(uplinks: Iterable[Uplink]) -> set[Uplink]:
+    """Raises PermissionError.  Any other error concerns one uplink, whose interface may just have gone."""
+    found = set()
+    for each in uplinks:
+        try:
+            if resolve_neighbor(each.ifindex, each.gateway.ip):
+                found.add(each)
+        except PermissionError:
+            raise
+        except OSError:
+            continue
+    return found

@@ -1,1 +1,0 @@
-"""Tests speaker/controlplane/egress/."""

@@ -1,0 +1,224 @@
+"""Shows which pods send from which address, and what a speaker says if they cannot."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+import msgspec
+import pytest
+
+from crier.election.candidates import ServiceOptions
+from crier.kube.model.local_pod import LocalPod
+from speaker.controlplane.cluster.unready_senders import UnreadySenders
+from speaker.controlplane.l2.plan import plan
+from speaker.features.egress import report
+from speaker.features.egress.problems import (
+    PROBLEM_GRACE_PERIOD,
+    LastingProblems,
+    NodeState,
+    find_bypassing,
+)
+from speaker.features.egress.rules import Surroundings
+from speaker.features.persistence.kernel.keys import address_key
+from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
+from speaker.features.persistence.kernel.shares import Port
+from tests.speaker.controlplane import builders
+from tests.speaker.features.egress.builders import VIP, VIPS, planned, pod, service, settle, sources_of
+
+POD, OTHER_POD = "10.244.1.2", "10.244.1.3"
+SECOND_NODE = f"{VIP}=1/ff00/0"
+
+
+def list_sources(planner):
+    return {str(each): sender.address and str(sender.address) for each, sender in planner.senders.items()}
+
+
+def list_problems(planner, now=PROBLEM_GRACE_PERIOD, **state):
+    problems, state = LastingProblems(), NodeState("a", planner.ports.keys())._replace(**state)
+    found = problems.update(planner.pods, state, 0.0) + problems.update(planner.pods, state, now)
+    return [(key, each.kind, *each.subjects) for key, each in found]
+
+
+def test_only_living_pods_of_the_service_send():
+    pods = (
+        pod("mail", POD, "fd00:244::2"),
+        pod("web", OTHER_POD, app="web"),
+        pod("foreign", "10.244.1.4", namespace="other"),
+        pod("ended", "10.244.1.5", has_ended=True),
+    )
+    assert list_sources(planned(sources_of(service()), *pods)) == {POD: VIPS[0], "fd00:244::2": VIPS[1]}
+    assert list_sources(planned(sources_of(service(addresses=VIPS[:1])), *pods)) == {POD: VIPS[0]}
+    assert not planned(sources_of(service(sends=False)), *pods).needs_table
+    assert not planned(sources_of(service(to="nonsense")), *pods).needs_table
+
+
+def test_the_newest_pod_has_an_ip_address_that_two_name():
+    pods = pod("new", POD, app="web", created="2"), pod("old", POD, created="1")
+    assert list_sources(planned(sources_of(service()), *pods)) == {}
+
+
+@pytest.mark.parametrize("addresses", [(), ("203.0.113.9",)])
+def test_pods_wait_for_an_address_of_a_pool(addresses):
+    assert list_sources(planned(sources_of(service(addresses=addresses)), pod("mail", POD))) == {POD: None}
+
+
+def test_a_pod_of_two_services_keeps_the_older_one():
+    older, newer = service("z", created="1"), service("a", ["10.20.30.6"], created="2")
+    planner = planned(sources_of(newer, older), pod("mail", POD))
+    assert list_sources(planner) == {POD: VIPS[0]}
+    assert list_problems(planner) == [("default/a", "two_services", "default/z")]
+
+
+def test_a_service_without_an_address_says_so_and_does_not_keep_pods_from_another():
+    pending = service("pending", (), created="1")
+    assert list_problems(planned(sources_of(pending), pod("mail", POD))) == [("default/pending", "no_ports")]
+    assert list_sources(planned(sources_of(pending, service(created="2")), pod("mail", POD))) == {
+        POD: VIPS[0]
+    }
+
+
+def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
+    tcp, udp = service("a-tcp"), service("b-udp", ports=[("UDP", 5060)])
+    other = service("other", ports=[("UDP", 123)], app="time")
+    planner = planned(sources_of(tcp, udp, other), pod("mail", POD))
+    assert [list(own) for own, _ in planner.senders[ip_address(POD)].udp_ports] == [[5060]]
+    assert list_problems(planner) == []
+
+
+def test_a_typing_error_ends_no_open_flow():
+    pods = [pod("mail", POD)]
+    planner = planned(sources_of(service()), *pods)
+    wrong = sources_of(service(to="192.0.2.0/33"))
+    settle(planner, wrong, pods)
+    planner.own[VIP].begin_count()
+    planner.own[VIP].end_count({40000})
+    settle(planner, wrong, pods)
+    assert not planner.needs_table
+    assert planner.may_keep_flows(ip_address(POD), VIP)
+    assert planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])][40000 // 256 * 8 :][
+        :8
+    ] == node_id("a")
+    assert not settle(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
+    assert not settle(planner, sources_of(service(sends=False)), pods).may_keep_flows(ip_address(POD), VIP)
+
+
+def test_pods_with_the_network_of_the_node_are_refused():
+    planner = planned(sources_of(service()), pod("mail", "10.20.30.101", host_network=True))
+    assert not planner.needs_table
+    assert list_problems(planner) == [("default/mail", "host_network", "mail")]
+
+
+def test_an_administrator_limits_the_pools():
+    planner = planned(sources_of(service(), allowed_pools=["partners"]), pod("mail", POD))
+    assert not planner.needs_table
+    assert list_problems(planner) == [("default/mail", "pool", "default")]
+    assert planned(sources_of(service(), allowed_pools=["default"]), pod("mail", POD)).needs_table
+
+
+@pytest.mark.parametrize("others", [{}, {"b": f"{VIP}=1/{(1 << 248) - 1:x}/0"}])
+def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
+    closed = {25, 40000, 64000, 64001}
+    neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], sends=False)
+    ports = planned(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
+    assert ports.shared_out
+    assert not any(port in each for port in closed for each in ports.shared_out + ports.kept)
+
+
+def test_only_the_single_node_with_pods_gets_the_answers_for_the_udp_port_of_the_service():
+    neighbor = service("dns", ports=[("UDP", 53)], sends=False)
+    sources = sources_of(service(ports=[("UDP", 5060), ("TCP", 5060)]), neighbor)
+
+    def find_nodes(**others):
+        steering = planned(sources, pod("mail", POD), **others).plan_steering(sources, set())
+        return [steering.ports[Port(VIPS[0], *port)] for port in (("UDP", 5060), ("TCP", 5060), ("UDP", 53))]
+
+    assert find_nodes() == [node_id("a"), NO_NODE, NO_NODE]
+    assert find_nodes(b=SECOND_NODE) == [NO_NODE] * 3
+
+
+def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
+    planner = planned(sources_of(service()), pod("mail", POD))
+    owners = dict.fromkeys(VIPS, "b")
+    assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
+    assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
+    assert list_problems(planner, owners=owners, not_passing={"c"}) == []
+    assert list_problems(planner, not_passing={"a", "c"}) == [("default/mail", "not_passed_on", "c")]  # BGP
+    assert list_problems(planner, kernel_error="no such file") == [("default/mail", "no_rules")]
+
+
+def test_a_node_without_ports_says_so():
+    full = f"{VIP}=1/{(1 << 256) - 1:x}/0"
+    planner = planned(sources_of(service(addresses=VIPS[:1])), pod("mail", POD), b=full)
+    assert list_sources(planner) == {POD: None}
+    assert list_problems(planner) == [("default/mail", "no_ports", VIPS[0])]
+
+
+def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
+    planner = planned(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
+    own, around = ip_address(POD), Surroundings(inside=frozenset({ip_network("10.244.0.0/16")}))
+
+    def find(target, before=frozenset(), translated=()):
+        seen = {own: ip_address(target)} if target else {}
+        return find_bypassing(before, seen, planner.senders, around, set(translated))
+
+    assert find("10.9.9.9") == find("", {own}) == {own}
+    assert find("10.244.2.2") == find("192.0.2.1") == find("10.9.9.9", {own}, [own]) == set()
+    assert list_problems(planner, bypassing={own}) == [("default/mail", "bypassed", "mail")]
+
+
+def test_status_and_metrics_name_pods_and_ports():
+    planner = planned(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
+    facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
+    (found,) = report.describe(facts).services
+    assert (found.pods, found.waiting) == (("old",), ("new",))
+    assert {each.name: list(each.samples()) for each in report.list_metrics(lambda: facts)} == {
+        "crier_egress_ports": [((VIPS[0],), 16128)],
+        "crier_egress_ports_used": [((VIPS[0],), 7)],
+        "crier_egress_port_exhaustion_drops_total": [((VIPS[0],), 3)],
+        "crier_egress_pods": [((), 1)],
+        "crier_egress_problems": [],
+    }
+
+
+def test_a_pod_whose_node_has_booted_has_no_address():
+    def decode(**status):
+        metadata = {
+            "name": "mail",
+            "namespace": "default",
+            "uid": "mail",
+            "labels": {"app": "mail", "x": "y"},
+        }
+        return LocalPod.decode(msgspec.json.encode({"metadata": metadata, "status": status}), {"app"})
+
+    running = decode(podIPs=[{"ip": POD}])
+    assert running == decode(podIP=POD) == pod("mail", POD)
+    no_sandbox = [{"type": "PodReadyToStartContainers", "status": "False"}]
+    assert decode(podIP=POD, conditions=no_sandbox) == replace(running, addresses=())
+
+
+@pytest.mark.parametrize("policy", ["Cluster", "Local"])
+def test_all_nodes_may_announce_the_address_until_a_pod_is_ready(policy):
+    def find_candidates(sending, *endpoints):
+        sending = replace(sending, external_traffic_policy=policy)
+        pieces, nodes = [builders.slice_of("mail", *endpoints)], builders.nodes("a", "b")
+        view, unready = (
+            builders.view([sending], pieces, nodes, builders.configuration(builders.ad_object())),
+            UnreadySenders(),
+        )
+        unready.update(view.services, view.services, view.slices)
+        made = plan(replace(view, slices={**view.slices, **unready.slices}), "a", ServiceOptions())
+        return {node for vip in made.vips for node in vip.candidates}
+
+    assert find_candidates(service(), builders.endpoint("b", ready=False)) == {"a", "b"}
+    assert find_candidates(service(sends=False), builders.endpoint("b", ready=False)) == set()
+    assert find_candidates(service(), builders.endpoint("b")) == ({"b"} if policy == "Local" else {"a", "b"})
+
+
+def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
+    planner = planned(sources_of(service()), b="", c="", d="", e="", f="")
+    nodes = {name: builders.node(name) for name in "abcde"}
+    nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
+    nodes["e"] = replace(nodes["e"], without_speaker=True)
+    assert planner.find_dead(nodes, working={"a", "b"}) == {"d", "e", "f"}
+    assert planner.find_dead(nodes, working=None) == set()

@@ -1,0 +1,375 @@
+"""Shows that nodes get source ports of their own, however late their watches are."""
+
+from __future__ import annotations
+
+import random
+from itertools import combinations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crier.kube.model.egress_ports import REST, Claim, format_claims, list_blocks, parse_claims
+from speaker.features.egress.planner import EgressPlanner
+from speaker.features.egress.ports import REST_TIME, between
+from speaker.features.egress.propagation import PROPAGATION_TIME, STARTUP_TIMEOUT, RestartingSpeakers
+from speaker.features.persistence.kernel.keys import address_key
+from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
+from speaker.ipc.messages import MemberStatus
+from tests.speaker.features.egress.builders import VIP, pod, records, service, sources_of
+
+SOURCES = sources_of(service(addresses=[str(VIP)]))
+
+
+class Node:
+    """A speaker and its kernel.  Its watch has shown it the first `seen` versions of the Leases."""
+
+    def __init__(self, cluster, name):
+        self.cluster, self.name = cluster, name
+        self.has_pod, self.flows, self.dead = False, set(), set()
+        self.restart()
+
+    def restart(self):
+        self.planner = EgressPlanner(self.name, self.cluster.rng)
+        self.planner.sources = SOURCES
+        self.seen = len(self.cluster.history)
+        self.decide()
+
+    def decide(self):
+        self.planner.claims.update(records(**self.cluster.history[self.seen - 1]))
+        self.planner.set_pods([pod("mail", "10.244.0.2")] if self.has_pod else [])
+        self.planner.update_ports(self.dead, self.cluster.now, self.cluster.restarting)
+
+    def watch(self, count=1 << 30):
+        self.seen = min(self.seen + count, len(self.cluster.history))
+        self.decide()
+
+    def write(self):
+        leases = self.cluster.history[-1] | {self.name: self.planner.describe_claims()}
+        if leases != self.cluster.history[-1]:
+            self.cluster.history.append(leases)
+
+    def count(self):
+        if own := self.planner.own.get(VIP):
+            own.begin_count()
+            own.end_count(self.flows, len(self.flows))
+            self.decide()
+
+    def set_pod(self, has_pod):
+        self.has_pod = has_pod
+        self.flows = self.flows if has_pod else set()
+        self.decide()
+
+    def open_flow(self):
+        if ports := self.planner.ports.get(VIP):
+            self.flows.add(self.cluster.rng.choice(self.cluster.rng.choice(ports.shared_out + ports.kept)))
+
+    @property
+    def ports(self):
+        found = self.planner.ports.get(VIP)
+        return {port for each in found.shared_out for port in each} if found else set()
+
+    @property
+    def keeps_source_ports(self):
+        return VIP in self.planner.ports and bool(self.planner.ports[VIP].kept)
+
+
+class Cluster:
+    def __init__(self, count, seed=0):
+        self.rng, self.history, self.now = random.Random(seed), [{}], 0.0
+        self.restarting = set()
+        self.nodes = [Node(self, f"node-{number}") for number in range(count)]
+
+    def rest(self, nodes=None):
+        for _ in range(30):
+            before = len(self.history)
+            for node in nodes or self.nodes:
+                node.watch()
+                node.count()
+                node.write()
+            if len(self.history) == before:
+                return
+        pytest.fail("the speakers do not stop writing")
+
+    def settle(self, nodes=None):
+        """Rest, and let the time pass in which the other nodes learn of new blocks."""
+        self.rest(nodes)
+        self.now += PROPAGATION_TIME
+        self.rest(nodes)
+
+    def steer(self):
+        """Return a function that says to which node an owner passes the answers for a port."""
+        owner = EgressPlanner("owner", self.rng)
+        owner.claims.update(records(**self.history[-1]))
+        table = owner.plan_steering(SOURCES, set()).senders.get(address_key(str(VIP)), bytes(2048))
+        return lambda port: table[port // 256 * 8 :][:8]
+
+    def check_flows(self, nodes=None):
+        find_node = self.steer()
+        for node in nodes or self.nodes:
+            assert {find_node(port) for port in node.flows} <= {node_id(node.name)}
+
+
+def with_pods(count, seed=0):
+    cluster = Cluster(count, seed)
+    for node in cluster.nodes:
+        node.set_pod(True)
+        node.write()
+    cluster.settle()
+    return cluster
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_no_flow_loses_its_port_in_any_order_of_events(seed):
+    cluster = Cluster(4, seed)
+    rng = cluster.rng
+    for _ in range(400):
+        node, chance = rng.choice(cluster.nodes), rng.random()
+        cluster.now += 0.005
+        if chance < 0.3:
+            node.watch(rng.choice((1, 1, 3)))
+        elif chance < 0.55:
+            node.write()
+        elif chance < 0.65:
+            node.count()
+        elif chance < 0.87:
+            node.open_flow()
+        elif chance < 0.92:
+            node.flows = set(sorted(node.flows)[::2])
+        elif chance < 0.98:
+            node.set_pod(rng.random() < 0.6)
+        else:
+            node.restart()
+        for one, other in combinations(cluster.nodes, 2):
+            assert one.flows.isdisjoint(other.flows)
+    cluster.rest()
+    cluster.check_flows()
+    assert all(bool(node.ports) == node.has_pod for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("count", [2, 3, 20, 60])
+@pytest.mark.variants
+def test_nodes_that_start_together_get_different_ports(count):
+    cluster = with_pods(count)
+    find_node = cluster.steer()
+    for node in cluster.nodes:
+        assert len(node.ports) >= (2047 if count <= 15 else 255)
+        assert {find_node(port) for port in node.ports} == {node_id(node.name)}
+
+
+def test_the_flows_of_a_node_that_was_alone_keep_their_ports():
+    cluster = Cluster(3)
+    first, *others = cluster.nodes
+    first.set_pod(True)
+    cluster.rest()
+    assert first.keeps_source_ports
+    first.flows = {123, 5060, 20000, 40000, 51820}
+    for node in others:
+        node.set_pod(True)
+    for _ in range(6):
+        for node in cluster.nodes:
+            node.write()
+            node.watch()
+            node.count()
+            assert first.ports
+            cluster.check_flows()
+    assert all(node.ports and not node.keeps_source_ports for node in cluster.nodes)
+
+    for node in others:
+        node.set_pod(False)
+    cluster.settle()
+    assert first.keeps_source_ports
+    cluster.check_flows()
+
+
+def test_others_get_ports_while_the_speaker_of_the_first_node_is_away():
+    cluster = Cluster(3)
+    first, second, third = cluster.nodes
+    first.set_pod(True)
+    cluster.rest()
+    first.flows = set(range(32768, 61000, 100))
+    for node in (second, third):
+        node.set_pod(True)
+        cluster.rest([second, third])
+    assert second.ports
+    assert not third.ports
+    assert third.planner.next_deadline(cluster.now) == REST_TIME
+
+    cluster.now = REST_TIME
+    cluster.rest([second, third])
+    assert third.ports
+    cluster.check_flows()
+
+
+def test_a_restart_changes_no_port_and_writes_nothing():
+    cluster = with_pods(3)
+    before, writes = [node.ports for node in cluster.nodes], len(cluster.history)
+    for node in cluster.nodes:
+        node.restart()
+    assert [node.ports for node in cluster.nodes] == before
+    cluster.rest()
+    assert len(cluster.history) == writes
+
+
+def keep_busy(cluster, node, count):
+    """Give a node so many flows to one destination, as far as it gets ports for them."""
+    for _ in range(8):
+        node.flows = set(sorted(node.ports)[:count])
+        cluster.now += PROPAGATION_TIME
+        cluster.rest()
+
+
+@pytest.mark.parametrize(("count", "ports"), [(2, 16128), (3, 10752), (10, 3072)])
+def test_an_idle_node_has_ports_for_a_burst(count, ports):
+    assert {len(node.ports) for node in with_pods(count).nodes} == {ports}
+
+
+@pytest.mark.parametrize("count", [2, 3, 10])
+def test_a_busy_node_gets_the_free_ports_and_returns_them(count):
+    cluster = with_pods(count)
+    busy, *others = cluster.nodes
+    share = len(busy.ports)
+    keep_busy(cluster, busy, 20000)
+    assert len(busy.ports) >= share + 28000
+    assert all(len(node.ports) == share and busy.ports.isdisjoint(node.ports) for node in others)
+    keep_busy(cluster, busy, 10)
+    assert busy.planner.own[VIP].claim.held.bit_count() * 256 == share
+
+
+def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
+    cluster = with_pods(10)
+    busy = cluster.nodes[0]
+    busy.flows = busy.ports
+    cluster.rest()
+    assert busy.ports == busy.flows
+    cluster.now = busy.planner.next_deadline(cluster.now)
+    busy.decide()
+    assert busy.ports > busy.flows
+
+
+def with_small_claims():
+    """Return three nodes whose earlier speakers have claimed eight blocks each, and no reserve."""
+    cluster = Cluster(3)
+    blocks = [between(first, first + 2048) for first in (63488, 51200, 24576)]
+    claims = [format_claims({VIP: Claim(serial, held)}) for serial, held in enumerate(blocks, 1)]
+    cluster.history.append({node.name: claim for node, claim in zip(cluster.nodes, claims, strict=True)})
+    for node in cluster.nodes:
+        node.has_pod = True
+    return cluster
+
+
+@pytest.mark.parametrize("owner_stops", ["before", "meanwhile"])
+@pytest.mark.parametrize("change", ["upgrade", "second restart", "many flows", "other pods leave"])
+def test_new_flows_stay_in_the_ports_that_a_restarting_owner_knows(change, owner_stops):
+    cluster = with_small_claims()
+    node, *others = cluster.nodes
+    find_node_at_owner = cluster.steer()
+    if change == "other pods leave":
+        cluster.history.append(cluster.history[-1] | {each.name: "" for each in others})
+    node.flows = set(range(63488, 65000)) if change == "many flows" else set()
+    cluster.restarting = {"owner"} if owner_stops == "before" or change == "second restart" else set()
+    node.restart()
+    cluster.rest([node])
+    cluster.restarting = {"owner"}
+    node.decide()
+    cluster.now += 60
+    if change == "second restart":
+        node.restart()
+    cluster.rest([node])
+    assert len(node.ports) == 2048
+    assert {find_node_at_owner(port) for port in node.ports} == {node_id(node.name)}
+
+    cluster.restarting = set()
+    cluster.settle([node])
+    assert len(node.ports) > 2048
+
+
+def test_a_speaker_that_stops_after_it_has_read_the_claim_delays_nothing():
+    cluster = with_pods(10)
+    busy = cluster.nodes[0]
+    busy.flows = busy.ports
+    cluster.restarting = {"first"}
+    cluster.settle()
+    assert busy.ports == busy.flows
+    cluster.restarting = {"second"}
+    busy.decide()
+    assert busy.ports > busy.flows
+
+
+@pytest.mark.parametrize(
+    ("afterwards", "delay"),
+    [
+        ({"reachable": True, "keeps": True}, PROPAGATION_TIME),
+        ({"reachable": True, "keeps": False}, STARTUP_TIMEOUT),
+        ({"reachable": False}, 0),
+    ],
+    ids=["it has loaded the BPF program", "it cannot", "its node fails"],
+)
+def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwards, delay):
+    def update(now, **state):
+        return set(speakers.update([MemberStatus("a", "", 0, "alive", **state)], now))
+
+    speakers = RestartingSpeakers()
+    assert not update(0, reachable=True, keeps=False), "it has never been away"
+    assert update(1, reachable=False, away=True) == update(900, reachable=False, away=True) == {"a"}
+    assert bool(update(1000, **afterwards)) == bool(update(1000 + delay * 0.9, **afterwards)) == bool(delay)
+    assert not update(1000 + delay, **afterwards)
+
+
+def test_a_node_asks_ahead_while_its_flows_grow():
+    busy = with_pods(3).nodes[0]
+    busy.flows = set(sorted(busy.ports)[:2000])
+    busy.count()
+    assert busy.planner.own[VIP].claim.asked
+
+
+def test_late_nodes_get_ports_although_bursts_have_left_flows_in_all_reserves():
+    cluster = Cluster(22)
+    for number, node in enumerate(cluster.nodes):
+        node.set_pod(True)
+        cluster.rest(cluster.nodes[: number + 1])
+        assert node.ports
+        for each in cluster.nodes[: number + 1] if number else ():
+            each.flows |= {port for port in each.ports if port % 256 == 0}
+    cluster.check_flows()
+
+
+def test_the_last_pod_leaves_no_claim():
+    cluster = with_pods(2)
+    for node in cluster.nodes:
+        node.set_pod(False)
+    cluster.rest()
+    assert set(cluster.history[-1].values()) == {""}
+    assert cluster.steer()(40000) == NO_NODE
+
+
+def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
+    cluster = with_pods(2)
+    dead, living = cluster.nodes
+    old_port = min(dead.ports)
+    living.dead = {dead.name}
+    cluster.settle([living])
+    assert living.keeps_source_ports
+    living.flows = {old_port}
+    cluster.check_flows()
+
+    living.dead = set()
+    cluster.rest()
+    assert dead.ports
+    assert old_port not in dead.ports
+    cluster.check_flows()
+
+
+def test_the_format_of_the_annotation():
+    text = f"10.20.30.5=7/1{'0' * 64}/f0"
+    assert parse_claims(text) == {VIP: Claim(7, REST, 0xF0)}
+    assert format_claims(parse_claims(text)) == text
+    assert list(list_blocks(REST | 0xF0)) == [4, 5, 6, 7]
+
+
+@given(
+    st.text()
+    | st.from_regex(r"(10\.0\.0\.\d{1,3}=\d{1,17}/[0-9a-f]{1,67}/[0-9a-f]{1,67},?){1,3}", fullmatch=True)
+)
+def test_any_annotation_gives_claims_within_the_bounds(text):
+    assert all(max(each.held, each.asked) < 2 * REST for each in parse_claims(text).values())

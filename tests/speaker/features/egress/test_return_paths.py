@@ -1,0 +1,62 @@
+"""Shows which networks of a node have a doubtful return path to a VIP."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address, ip_network
+
+import msgspec
+
+from crier.kube.model.node import Node
+from speaker.features.egress.return_paths import find_doubtful_networks
+from speaker.features.egress.translation import find_surroundings
+from tests.speaker.features.egress.builders import VIPS, service, sources_of
+
+LAN, STORAGE, PODS = "10.20.30.0/24", "10.50.0.0/24", "10.244.1.0/24"
+
+
+def find(subnets, default="eth0", in_layer2=True, **annotations):
+    (source,) = sources_of(service(addresses=VIPS[:1], **annotations)).services
+    pairs = [(ip_network(each), name) for each, name in subnets.items()]
+    around = find_surroundings([Node(name="a", pod_ranges=(PODS,))], ["eth0", "eth1"], [], subnets=pairs)
+    exits = {ip_network("0.0.0.0/0"): default}
+    found = find_doubtful_networks(source._replace(in_layer2=in_layer2), around, exits)
+    return [(each.kind, str(each.network), each.interface) for each in found]
+
+
+def test_networks_without_snat_are_not_doubtful():
+    assert find({LAN: "eth0", "172.17.0.0/16": "docker0", PODS: "eth1", "fd50::/64": "eth1"}) == []
+
+
+def test_a_second_subnet_is_doubtful_until_an_annotation_leaves_it_out():
+    subnets = {LAN: "eth0", STORAGE: "eth1"}
+    assert find(subnets) == find(subnets, but="10.50.0.7") == [("other_subnet", STORAGE, "eth1")]
+    assert find(subnets, to="10.50.0.7") == [("other_subnet", "10.50.0.7/32", "eth1")]
+    assert find(subnets, but="10.50.0.0/16") == find(subnets, to="192.0.2.0/24") == []
+
+
+def test_a_default_route_on_another_interface_is_doubtful():
+    assert find({LAN: "eth0"}, default="eth1") == [("other_interface", "0.0.0.0/0", "eth1")]
+    assert find({LAN: "eth0"}, default="eth1", to=LAN) == []
+
+
+def test_the_own_subnet_is_doubtful_for_a_routed_vip():
+    assert find({STORAGE: "eth0"}) == [("routed_vip", STORAGE, "eth0")]
+    assert find({LAN: "eth0"}, in_layer2=False) == [("routed_vip", LAN, "eth0")]
+
+
+def test_calico_names_the_next_hop_of_a_node_without_a_speaker():
+    annotations = {"projectcalico.org/IPv4Address": "10.50.0.12/24", "projectcalico.org/IPv6Address": "?"}
+    node = Node.decode(msgspec.json.encode({"metadata": {"name": "b", "annotations": annotations}}))
+    assert find_surroundings([node], ["eth0"], []).next_hops == {ip_address("10.50.0.12")}
+
+
+def test_no_node_can_claim_the_default_gateway():
+    around = find_surroundings([], ["eth0"], ["fe80::1"], lan_addresses=[ip_address("fe80::1")])
+    assert around.next_hops == set()
+
+
+def test_an_unused_pod_range_does_not_hide_the_lan():
+    node = Node(name="a", internal_ips=("10.20.30.101",), pod_ranges=(LAN,))
+    around = find_surroundings([node], ["eth0"], [])
+    assert around.is_outside(ip_address("10.20.30.100"))
+    assert not around.is_outside(ip_address("10.20.30.101"))

@@ -1,0 +1,1 @@
+"""Tests speaker/features/persistence/kernel/."""

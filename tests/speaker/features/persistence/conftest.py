@@ -1,0 +1,36 @@
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.speaker.features.persistence.nodes import running_cluster
+from tests.speaker.features.persistence.played import PlayedLan, open_played_nodes
+
+
+@pytest.fixture(scope="module")
+def lan_of_nodes():
+    with running_cluster() as made:
+        yield made
+
+
+@pytest.fixture
+def cluster(lan_of_nodes):
+    """The nodes with attached programs that know no flow."""
+    lan_of_nodes.start()
+    with ExitStack() as lan_of_nodes.stack:
+        yield lan_of_nodes
+
+
+@pytest.fixture(scope="session")
+def played_nodes():
+    """Shared by all files, because the verifier takes a second for them."""
+    with open_played_nodes() as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def played(played_nodes):
+    made = PlayedLan(played_nodes)
+    made.reset()
+    return made

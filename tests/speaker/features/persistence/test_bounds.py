@@ -1,0 +1,102 @@
+"""Shows that a packet causes a bounded number of frames, whatever the maps contain."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+from scapy.layers.inet import UDP
+
+from speaker.features.persistence.kernel.keys import address_key, number, port_key
+from speaker.features.persistence.kernel.layout import (
+    Block,
+    BlockKey,
+    Bound,
+    Order,
+    Peer,
+    PeerKey,
+    Port,
+    Signal,
+    Vip,
+)
+from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
+from tests.speaker.features.persistence.packets import stray, to, too_big
+from tests.speaker.features.persistence.played import (
+    CLIENT_MAC,
+    MACS,
+    NO_INTERFACE,
+    PlayedLan,
+    make_frame,
+    open_played_nodes,
+)
+from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
+
+pytestmark = pytest.mark.root
+MOST_FRAMES = 2 * (2 * Bound.MAX_ASKED + 1) + 1
+"""A question and its answer for the guess, and twice for each place of the list; then one frame to take."""
+IDS = [node_id(name) for name in (*NODES, "d")]
+TABLE = b"shares!!"
+
+ids = st.sampled_from([*IDS, NO_NODE])
+macs = st.sampled_from([*MACS.values(), CLIENT_MAC])
+
+
+@pytest.fixture(scope="module")
+def played_nodes():
+    """Not the shared ones, because these tests fill the maps with random entries."""
+    with open_played_nodes() as nodes:
+        yield nodes
+
+
+@st.composite
+def maps(draw):
+    """Any entries for one node.  Lists repeat nodes and name the node itself, and MAC addresses are wrong."""
+    right = {mac: node_id(name) for name, mac in MACS.items()}
+    peers = {node: Peer(mac, 1, 1) for mac, node in right.items()}
+    peers |= draw(
+        st.dictionaries(
+            ids, st.tuples(macs, st.booleans(), st.booleans()).map(lambda row: Peer(*row)), max_size=2
+        )
+    )
+    order = draw(st.lists(ids, max_size=8)) * draw(st.sampled_from([1, 8]))
+    block = Block(draw(ids) * 16, draw(ids) * 16)
+    port = Port(TABLE, 0, draw(st.sampled_from([0, 16])), draw(st.integers(0, 3)))
+    return {
+        "members": right | draw(st.dictionaries(macs, ids, max_size=2)),
+        "peers": {PeerKey(node, NO_INTERFACE).pack(): peer.pack() for node, peer in peers.items()},
+        "orders": {number(NO_INTERFACE): Order(b"".join(order)).pack()},
+        "shares": {BlockKey(TABLE, 16, 0).pack(): block.pack()},
+        "ports": {port_key(vip, kind, PORT): port.pack() for vip in VIPS for kind in ("TCP", "UDP")},
+        "vips": {address_key(vip): Vip(draw(ids), draw(st.integers(0, 7))).pack() for vip in VIPS},
+    }
+
+
+def make_packet(kind, vip, ttl):
+    if kind == "error":
+        return too_big(vip, 9)
+    return to(vip, ttl) / UDP(sport=9, dport=PORT) if kind == "UDP" else stray(vip, kind, ttl, 9)
+
+
+packets = st.tuples(
+    st.sampled_from(["A", "S", "R", "UDP", "error"]),
+    st.sampled_from(VIPS),
+    st.sampled_from([64, 1, *Signal]),
+    st.sampled_from(NODES),
+    macs,
+)
+REPEATING = {"orders": {number(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack()}}
+
+
+@settings(max_examples=80, suppress_health_check=[HealthCheck.too_slow])
+@given(st.tuples(maps(), maps(), maps()), st.lists(packets, min_size=1, max_size=6))
+@example((REPEATING,) * 3, [("A", VIPS[0], 64, "a", CLIENT_MAC)])
+def test_the_frames_for_one_packet_are_bounded_whatever_the_maps_contain(played_nodes, contents, sent):
+    lan = PlayedLan(played_nodes)
+    lan.reset()
+    for node, entries in zip(played_nodes, contents, strict=True):
+        node.program.write(entries)
+    for kind, vip, ttl, receiver, sender in sent:
+        way = lan.follow(make_frame(make_packet(kind, vip, ttl), MACS[receiver], sender))
+        assert len(way.hops) <= MOST_FRAMES
+        # No list here has more than three nodes that exist.
+        assert len(way.hops) <= 2 * (2 * len(NODES) + 1) + 1

@@ -1,0 +1,59 @@
+"""Shows on which interfaces a speaker tests paths, and when it lets unanswered UDP flows go."""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.features.persistence.duties import find_duties
+from speaker.features.persistence.kernel.node_ids import node_id
+from speaker.features.persistence.kernel.state_file import KnownPath, StateFile
+from speaker.features.persistence.writer import MapWriter
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import PROTOCOL, Hello, LanLink, NodeAddresses
+from tests.speaker.controlplane.builders import ad_object, configuration, node
+from tests.speaker.controlplane.lab import settings
+
+INTERFACES = ("eth0", "eth1", "vrrp.51")
+
+
+@pytest.mark.parametrize(
+    ("lists", "has_routers", "chosen"),
+    [
+        ([["eth0"]], False, {"eth0"}),
+        ([["eth0"], ["eth1"]], False, {"eth0", "eth1"}),
+        ([["eth*"]], False, {"eth0", "eth1"}),
+        ([["eth0"], []], False, None),
+        ([["eth0"]], True, None),
+    ],
+)
+def test_only_the_interfaces_of_advertisements_are_used(lists, has_routers, chosen):
+    ads = [ad_object(f"ad-{number}", interfaces=names) for number, names in enumerate(lists)]
+    duties = find_duties(configuration(*ads), node("a"), has_routers=has_routers)
+    assert duties.choose_interfaces(INTERFACES) == chosen
+
+
+@pytest.mark.parametrize(
+    ("drain", "drained"), [("", [False, False]), ("10.20.30.1", [True, False]), ("*", [True, True])]
+)
+def test_a_node_is_drained_of_some_vips_or_of_all(drain, drained):
+    duties = find_duties(configuration(ad_object()), node("a", drain=drain), has_routers=False)
+    assert [duties.is_drained_of(vip) for vip in ("10.20.30.1", "10.20.30.2")] == drained
+
+
+@pytest.mark.parametrize(("has_routers", "keeps_path"), [(True, True), (False, False)])
+def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, has_routers, keeps_path):
+    """The first plan does not wait for them.  Without them, a routed cluster seems to use no interface."""
+    link, state_file = LanLink(2, "eth0", b"a:eth0"), StateFile(tmp_path / "state.json")
+    path = KnownPath(link.index, node_id("b"), b"b:eth0", serves=False)
+    state_file.update(paths=(path,))
+    dataplane = DataPlaneState(Hello(PROTOCOL, "a", 0, True, 1), addresses=NodeAddresses((), links=(link,)))
+    writer = MapWriter(
+        settings(), dataplane, state_file, find_routed=tuple, takes_new=bool, sees_answers=bool
+    )
+    writer.update_links()
+    writer.restore_paths()
+
+    writer.set_duties(find_duties(configuration(), node("a"), has_routers=None))
+    assert writer.paths.list_known() == (path,)
+    writer.set_duties(find_duties(configuration(), node("a"), has_routers=has_routers))
+    assert bool(writer.paths.list_known()) == keeps_path

@@ -1,0 +1,278 @@
+"""Sends real connections through the attached program.  The VIPs are on node a at first."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+from scapy.layers.inet import TCP, UDP
+
+from lab.host import netns
+from speaker.features.persistence.kernel.keys import address_key
+from speaker.features.persistence.kernel.layout import Signal
+from tests.speaker.features.persistence.nodes import TRACKING, ask, follow, wait_for_one
+from tests.speaker.features.persistence.packets import both_versions, stray, to, too_big
+from tests.speaker.features.persistence.programs import IDLE_VIPS, NODES, PORT, VIPS
+from tests.tools.waiting import eventually
+
+pytestmark = pytest.mark.root
+
+
+def test_without_the_program_a_move_resets_connections(cluster):
+    opened = cluster.connect()
+    cluster["b"].detach()
+    cluster.move("b")
+    assert ask(opened) == ["reset"] * 2
+
+
+def test_connections_stay_with_their_nodes_wherever_the_packets_arrive(cluster):
+    opened = []
+    for name in NODES:
+        cluster.move(name)
+        opened += cluster.connect(3)
+    for name in "abcba":
+        cluster.move(name)
+        assert ask(opened) == [name for name in NODES for _ in range(6)]
+    assert [cluster[name].count("mine") for name in NODES] == [6, 6, 6], "a node stores only its own"
+
+
+def test_only_the_first_packet_after_a_move_causes_a_search(cluster):
+    opened = cluster.connect()
+    cluster.move("b")
+    ask(opened)
+    questions = cluster["b"].counters.questions
+    assert ask(opened * 5) == ["a"] * 10
+    assert 2 <= cluster["b"].counters.questions == questions
+
+
+def test_an_upload_goes_on_while_the_vip_moves(cluster):
+    for each in cluster.connect():
+        for name in "bcabc":
+            cluster.move(name)
+            each.client.sendall(bytes(40_000))
+            assert len(each.server.makefile("rb").read(40_000)) == 40_000
+
+
+def test_a_half_closed_connection_finishes_its_download(cluster):
+    for each in cluster.connect():
+        each.client.shutdown(socket.SHUT_WR)
+        assert each.server.recv(1) == b""
+        cluster.move("b")
+        for _ in range(3):
+            each.server.sendall(bytes(40_000))
+            assert len(each.client.makefile("rb").read(40_000)) == 40_000
+        cluster.move("a")
+
+
+@pytest.mark.parametrize("how", ["client closes", "server closes", "client resets", "server resets"])
+def test_an_ended_connection_is_forgotten(cluster, how):
+    opened = cluster.connect()
+    assert ask(opened) == ["a", "a"]
+    assert cluster["a"].count("mine") == 2
+    for each in opened:
+        first, second = (each.client, each.server) if "client" in how else (each.server, each.client)
+        each.abort(first) if "resets" in how else first.close()
+        wait_for_one([second])
+        second.close()
+    for attempt in eventually():
+        with attempt:
+            assert cluster["a"].count("mine") == 0
+
+
+@pytest.mark.parametrize("ends", ["client", "server"])
+@both_versions
+def test_a_port_that_the_client_uses_again_leads_to_the_new_connection(cluster, vip, ends):
+    """Node a has served the old connection, and b remembers that."""
+    (old,) = cluster.connect(vips=[vip])
+    cluster.move("b")
+    assert old.ask() == "a"
+    first, second = (old.client, old.server) if ends == "client" else (old.server, old.client)
+    old.abort(first)
+    wait_for_one([second])
+    second.close()
+    cluster.move("c")
+    (new,) = cluster.connect(vips=[vip], source=old.port)
+    for name in "cbac":
+        cluster.move(name)
+        assert new.ask() == "c"
+
+
+def test_connections_wait_for_a_silent_node_and_delay_no_others(cluster):
+    waiting = cluster.connect()
+    cluster.move("c")
+    others = cluster.connect()
+    cluster.move("b")
+    cluster["b"].know(cluster.nodes.values(), silent="a")
+    with cluster.silence("a"):
+        for each in waiting:
+            each.client.send(b"?")
+        assert ask(others) == ["c", "c"]
+        assert ask(cluster.connect()) == ["b", "b"]
+    assert [each.server.recv(9) for each in waiting] == [b"?", b"?"]
+
+
+def test_the_connections_of_a_dead_node_are_reset(cluster):
+    opened = cluster.connect()
+    cluster.move("b")
+    assert ask(opened) == ["a", "a"]
+    cluster["b"].know([cluster["c"]])
+    assert ask(opened) == ["reset", "reset"]
+
+
+@both_versions
+def test_a_dead_node_that_is_in_all_lists_costs_one_frame(cluster, vip):
+    """The switch floods the frames for its address, so all nodes see them."""
+    dead = type("Dead", (), {"name": "dead", "mac": b"\x02" + b"\x99" * 5})
+    for name in NODES:
+        cluster[name].know([*cluster.nodes.values(), dead], silent=["dead"])
+    packet = stray(vip)
+    with cluster.watch() as wire:
+        wire.send(packet)
+        for attempt in eventually():
+            with attempt:
+                assert ("a", None, Signal.ASK_LAST) in wire.hops(packet)
+        cluster.connect()
+        assert len(wire.hops(packet)) == 5
+
+
+@pytest.mark.parametrize("receiver", [b"\x02" + b"\x99" * 5, b"\xff" * 6], ids=["flooded", "broadcast"])
+def test_a_frame_for_another_mac_address_is_not_passed_on(cluster, receiver):
+    flooded = stray(VIPS[0])
+    with cluster.watch() as wire:
+        wire.send(flooded, receiver)
+        follow(wire, stray(VIPS[0]))
+        assert wire.hops(flooded) == []
+
+
+@both_versions
+def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
+    """Each knows only the next one, and gives it all shares."""
+    for name, following in zip("abc", "bca", strict=True):
+        cluster[name].know([cluster[following]])
+        cluster[name].share({following: 1})
+    with cluster.watch() as wire:
+        for name in NODES:
+            packet = stray(vip)
+            wire.send(packet, name)
+            follow(wire, stray(vip, ttl=1), name)  # no node passes this one on, so it gets a reset
+            assert len(wire.hops(packet)) == 1
+
+
+@pytest.mark.parametrize(
+    ("tag", "is_kept"), [(b"\xa0\0", True), (b"\xa0\x07", False)], ids=["priority", "VLAN"]
+)
+@both_versions
+def test_a_frame_with_only_a_priority_is_kept_and_one_of_a_vlan_is_left_to_its_interface(
+    cluster, vip, tag, is_kept
+):
+    tagged = stray(vip)
+    with cluster.watch() as wire:
+        wire.send(tagged, tag=b"\x81\0" + tag)
+        follow(wire, stray(vip))
+        for attempt in eventually():
+            with attempt:
+                assert len(wire.hops(tagged)) == (4 if is_kept else 0)
+
+
+def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it(cluster):
+    opened = cluster.connect()
+    cluster["b"].write_vips(former="a")
+    cluster["b"].program.write({"orders": {}})
+    cluster.move("b")
+    assert ask(opened) == ["a", "a"]
+
+
+def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_they_end(cluster):
+    node = cluster["a"]
+    netns.nft(node.station.namespace, TRACKING)
+    opened, send = cluster.connect(2), cluster.stream(VIPS[0])
+    send()
+    cluster.start()
+    node.detach()  # as for the connections of a pod, whose packets pass no LAN interface
+    node.inside(node.tables.adopt)
+    assert node.inside(node.tables.count) == {address_key(vip): 2 for vip in VIPS}
+    ended = opened.pop()
+    ended.abort(ended.client)
+    wait_for_one([ended.server])
+    assert sum(node.inside(node.tables.count).values()) == 3
+    netns.nft(node.station.namespace, "delete table inet proxy")
+    node.attach()
+    cluster.move("b")
+    assert [*ask(opened), send()] == ["a"] * 4
+
+
+def test_udp_flows_stay_with_their_node(cluster):
+    streams = [cluster.stream(vip) for vip in VIPS]
+    for name in NODES:
+        cluster.move(name)
+        assert [send(size) for send in streams for size in (10, 5000)] == ["a"] * 4
+
+
+@both_versions
+def test_an_icmp_error_reaches_the_node_of_its_connection(cluster, vip):
+    (opened,) = cluster.connect(vips=[vip])
+    cluster.move("b")
+    opened.ask()
+    error = too_big(vip, opened.port)
+    with cluster.watch() as wire:
+        wire.send(error, "b")
+        for attempt in eventually():
+            with attempt:
+                assert wire.hops(error) == [("b", "a", Signal.TAKE)]
+
+
+@pytest.fixture
+def router(cluster):
+    """Node a, which routes packets for the idle VIPs and their neighbors to the client."""
+    node = cluster["a"].station
+    node.run("sysctl", "-qw", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+    for address in (*IDLE_VIPS, *(vip.replace("201", "202") for vip in IDLE_VIPS)):
+        node.ip("neighbour", "replace", address, "lladdr", cluster.client_mac.hex(":"), "dev", "eth0")
+    yield node
+    node.run("sysctl", "-qw", "net.ipv4.ip_forward=0", "net.ipv6.conf.all.forwarding=0")
+    netns.nft(node.namespace, "flush ruleset")
+
+
+def receive_routed(wire, vip):
+    return wire.receive(lambda packet: b"for " in packet and packet[9 if "." in vip else 6] == 17)
+
+
+@pytest.mark.parametrize("vip", IDLE_VIPS)
+def test_a_packet_that_no_service_takes_does_not_return_to_the_lan(cluster, router, vip):
+    other = vip.replace("201", "202")
+    with cluster.watch() as wire:
+        for address in (vip, other):
+            wire.send(to(address) / UDP(dport=77) / f"for {address}".encode())
+        assert receive_routed(wire, vip).endswith(other.encode())
+
+
+def test_a_node_can_forward_a_port_to_a_vip(cluster, router):
+    forward = f"udp dport 78 dnat to {IDLE_VIPS[0]}:77"
+    netns.nft(
+        router.namespace, f"table ip t {{ chain c {{ type nat hook prerouting priority 0; {forward}; }}; }}"
+    )
+    with cluster.watch() as wire:
+        wire.send(to(router.ipv4) / UDP(dport=78) / b"for the VIP")
+        assert receive_routed(wire, IDLE_VIPS[0])[16:20] == socket.inet_aton(IDLE_VIPS[0])
+
+
+def test_a_firewall_can_refuse_a_packet_that_no_service_takes(cluster, router):
+    refuse = "tcp dport 81 reject with tcp reset"
+    netns.nft(
+        router.namespace, f"table ip t {{ chain c {{ type filter hook forward priority 0; {refuse}; }}; }}"
+    )
+    with cluster.watch() as wire:
+        wire.send(to(IDLE_VIPS[0]) / TCP(sport=PORT, dport=81))
+        assert TCP(wire.receive(lambda packet: packet[20:22] == (81).to_bytes(2))[20:]).flags == "RA"
+
+
+def test_a_moved_packet_passes_the_firewall_of_the_node_that_serves_it(cluster):
+    opened = cluster.connect()
+    cluster.move("b")
+    refuse = f"tcp dport {PORT} reject with tcp reset"
+    firewall = f"table inet t {{ chain c {{ type filter hook input priority 0; {refuse}; }}; }}"
+    netns.nft(cluster["a"].station.namespace, firewall)
+    try:
+        assert ask(opened) == ["reset", "reset"]
+    finally:
+        netns.nft(cluster["a"].station.namespace, "delete table inet t")

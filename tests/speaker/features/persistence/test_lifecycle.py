@@ -1,0 +1,51 @@
+"""Tests the decisions about the program's life, without a kernel."""
+
+from __future__ import annotations
+
+from speaker.features.persistence.kernel.layout import Mode
+from speaker.features.persistence.lifecycle import PATH_TIME, START_TIME, Attract, Lifecycle
+from speaker.ipc.messages import ConnectionRules
+
+WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)
+READY = ConnectionRules(ready=True, keeps=True, spreads=False)
+WITHOUT_KEEPING = ConnectionRules(ready=True, keeps=False, spreads=False)
+
+
+def start(*, balances: bool = False) -> Lifecycle:
+    lifecycle = Lifecycle(is_wanted=True, balances=balances)
+    lifecycle.note_first_interface()
+    lifecycle.note_plan(0.0)
+    assert lifecycle.review(0.0, is_tested=False, has_failed=False) == [WAITING]
+    return lifecycle
+
+
+def test_a_node_attracts_packets_when_its_program_decides_and_says_so_once():
+    lifecycle = start()
+    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == []
+    lifecycle.begin_take_over()
+    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == [Attract(), READY]
+    lifecycle.note_predecessor_removed()
+    assert lifecycle.review(2.0, is_tested=True, has_failed=False) == []
+
+
+def test_a_program_that_fails_or_takes_too_long_delays_no_service():
+    assert start().review(0.0, is_tested=False, has_failed=True) == [Attract(), WITHOUT_KEEPING]
+    assert start().review(START_TIME, is_tested=True, has_failed=False) == [Attract(), WITHOUT_KEEPING]
+
+
+def test_a_program_takes_over_when_it_can_ask_the_other_nodes():
+    lifecycle = start()
+    lifecycle.note_tests(1.0)
+    assert lifecycle.may_take_over(1.0, reaches_all=True, has_nodes=True)
+    assert not lifecycle.may_take_over(1.0, reaches_all=False, has_nodes=True)
+    assert lifecycle.may_take_over(1.0 + PATH_TIME, reaches_all=False, has_nodes=True)
+    assert not lifecycle.may_take_over(1.0 + PATH_TIME, reaches_all=True, has_nodes=False)
+
+
+def test_a_new_control_plane_keeps_the_shares_until_the_data_plane_has_judged_the_node():
+    lifecycle = start(balances=True)
+    lifecycle.resume(Mode.ACTIVE, takes_new=True)
+    lifecycle.note_can_serve(None)
+    assert lifecycle.takes_new
+    lifecycle.note_can_serve(False)
+    assert not lifecycle.takes_new

@@ -1,0 +1,162 @@
+"""Tests what the speaker needs to load its program, and which capabilities it keeps."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from crier.kube.model import egress_ports
+from crier.net.ebpf import libbpf
+from speaker.features.egress import steering
+from speaker.features.persistence import contents, paths, vips
+from speaker.features.persistence.kernel import layout, loader, memory, pins, shares
+from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.ipc.messages import LanLink
+from tests.speaker.features.persistence.bpffs import open_bpffs
+from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, Loaded
+
+LINK = LanLink(1, "lo", bytes(6))
+ROOT = Path(__file__).parents[3]
+PREPARE = """
+import json, os, subprocess, sys
+from speaker import __main__, settings
+from speaker.features.persistence.kernel import loader
+
+def capabilities(status):
+    sets = dict(line.split(":\\t") for line in status.splitlines() if line.startswith("Cap"))
+    names = {"NET_ADMIN": 12, "PERFMON": 38, "BPF": 39}
+    masks = [int(sets[each], 16) for each in ("CapEff", "CapPrm")]
+    return [[name for name, bit in names.items() if mask >> bit & 1] for mask in masks]
+
+__main__._prepare_keeping(settings.parse(sys.argv[1:], {}))
+print(json.dumps({
+    "result": json.loads(os.environ[loader.VARIABLE]),
+    "own": capabilities(open("/proc/self/status").read()),
+    "child": capabilities(subprocess.check_output(["cat", "/proc/self/status"], text=True)),
+}))
+"""
+
+
+def prepare(directory, *capabilities):
+    """Do what the speaker's first process does, in a container with these capabilities."""
+    pod = [
+        "setpriv",
+        "--no-new-privs",
+        "--bounding-set",
+        ",".join(["-all", *(f"+{each}" for each in capabilities)]),
+    ]
+    flags = ["--node-name=a", "--pod-name=a", "--namespace=a", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b"]
+    flags += [f"--state-dir={directory}", f"--bpffs-dir={directory}"]
+    return json.loads(subprocess.check_output([*pod, sys.executable, "-c", PREPARE, *flags]))
+
+
+@pytest.mark.root
+def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
+    found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
+    assert "connections" in found["result"][0]
+    assert found["own"] == [[], ["NET_ADMIN", "BPF"]]
+    assert found["child"] == [["NET_ADMIN", "BPF"]] * 2
+    assert list(tmp_path.iterdir()) == [], "it is no bpffs"
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "missing"),
+    [((), "BPF, NET_ADMIN, PERFMON"), (("net_admin",), "BPF, PERFMON"), (("bpf", "perfmon"), "NET_ADMIN")],
+)
+@pytest.mark.root
+def test_a_missing_capability_is_named(tmp_path, capabilities, missing):
+    assert prepare(tmp_path, *capabilities)["result"] == f"the speaker lacks the capability {missing}"
+
+
+@pytest.mark.root
+def test_a_missing_library_is_named(monkeypatch):
+    monkeypatch.setattr(libbpf, "LIBRARY", "libbpf.so.0.missing")
+    monkeypatch.setattr(libbpf, "_open_library", libbpf._open_library.__wrapped__)
+    with pytest.raises(loader.NotLoaded, match=r"^libbpf.so.0.missing is missing$"):
+        loader.load(NO_BPFFS, SMALL)
+
+
+@pytest.mark.root
+def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now():
+    with open_bpffs() as bpffs, closing(Loaded("a", LINK, pin_dir=bpffs / "crier")) as first:
+
+        def load_next():
+            with closing(Loaded("a", LINK, pin_dir=bpffs / "crier")) as following:
+                return following.program.maps["connections"].id
+
+        first.program.renew(first.settings, 3600)
+        assert load_next() == first.program.maps["connections"].id
+        first.program.end_lease()
+        assert load_next() != first.program.maps["connections"].id
+
+
+@pytest.mark.root
+def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
+    with open_bpffs() as bpffs, ExitStack() as stack:
+
+        def load(*, balances):
+            descriptors = loader.load(bpffs / "crier", SMALL, balances=balances)
+            for fd in descriptors.list_all():
+                stack.callback(os.close, fd)
+            program = KeepingProgram(descriptors)
+            program.renew(program.read_settings(), 3600)
+            return program.maps
+
+        without, first, second = load(balances=False), load(balances=True), load(balances=True)
+        assert {without[name].max_entries for name in ("clients", "shares", "sharing")} == {1}
+        assert first["clients"].max_entries == SMALL.clients
+        assert second["clients"].id == first["clients"].id
+        assert second["connections"].id == without["connections"].id
+
+
+def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
+    """Otherwise a speaker would misread the pinned flows of its predecessor."""
+    structures = (layout.FLOW_KEY.format, layout.FlowKey._fields, layout.FLOW.format, layout.Flow._fields)
+    assert (pins.FORMAT, *structures) == (
+        1,
+        "<16s 16s 2s 2s B 3x",
+        ("client", "vip", "client_port", "vip_port", "protocol"),
+        "<8s I I I H H",
+        ("node", "expires", "since", "next_byte", "repeats", "flags"),
+    ), "raise FORMAT in pins.py, and write the new structures into this test"
+
+
+def test_the_memory_for_a_flow_follows_its_structures():
+    """The kernel adds a header to key and value, and allocates blocks of a few sizes."""
+    needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16
+    block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
+    assert block + bucket == memory.ENTRY, "change ENTRY in memory.py, and the figures in docs/keeping.md"
+
+
+@pytest.mark.root
+def test_the_planners_know_the_sizes_of_the_maps():
+    known = {
+        "vips": contents.MAX_VIPS,
+        "links": contents.MAX_HOOKS,
+        "ports": vips.MAX_PORTS,
+        "ping_ranges": vips.MAX_PING_RANGES,
+        "shares": shares.MAX_BLOCKS,
+        "sharing": shares.MAX_SHARING,
+        "listening": paths.MAX_LISTENING,
+        "senders": steering.MAX_ADDRESSES,
+        "untranslated": steering.MAX_PODS,
+    }
+    with closing(Loaded("a", LINK)) as loaded:
+        assert {name: loaded.program.maps[name].max_entries for name in known} == known
+
+
+def test_the_program_has_the_blocks_of_ports_that_the_leases_name():
+    in_leases = egress_ports.PORTS_IN_BLOCK, egress_ports.BLOCK_COUNT
+    assert in_leases == (layout.Bound.PORTS_IN_BLOCK, layout.Bound.PORT_BLOCKS)
+
+
+@pytest.mark.system
+def test_the_object_files_and_the_layout_match_their_sources():
+    done = subprocess.run([sys.executable, ROOT / "hack/bpf.py", "--check"], capture_output=True, text=True)
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")

@@ -1,0 +1,46 @@
+"""The Events for Local Services that share an address where that cannot work."""
+
+from dataclasses import replace
+
+import pytest
+
+from crier.election.candidates import ServiceOptions
+from crier.kube.model.annotations import SHARE_LOCAL_ANNOTATION
+from speaker.controlplane.l2.plan import plan
+from speaker.features.persistence.local_sharing import LASTING, LocalSharing, NodeState
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    configuration,
+    endpoint,
+    nodes,
+    service,
+    slice_of,
+    view,
+)
+
+OWNER = NodeState("a", {"default/dns"}, (), True, lambda _: (("b", 1),))
+
+
+@pytest.mark.parametrize(
+    ("change", "warned", "words"),
+    [
+        ({}, [], ""),
+        ({"in_layer2": (), "find_weights": None}, [], ""),
+        ({"find_weights": None}, ["dns", "mail"], "without --balance"),
+        ({"has_program": False}, ["dns", "mail"], "no working BPF program"),
+        ({"in_layer2": (), "in_bgp": {"default/dns"}}, ["dns", "mail"], "BGP"),
+        ({"find_weights": lambda _: ()}, ["mail"], "cannot pass them to b"),
+    ],
+)
+def test_a_lasting_problem_is_reported_once(change, warned, words):
+    pods, notes = {"dns": "a", "mail": "b"}, {SHARE_LOCAL_ANNOTATION: "true"}
+    services = [replace(service(name, "10.20.30.1", local=True), annotations=notes) for name in pods]
+    slices = [slice_of(name, endpoint(node)) for name, node in pods.items()]
+    planned = plan(view(services, slices, nodes("a", "b"), configuration(ad_object())), "a", ServiceOptions())
+    sharing = LocalSharing()
+    *early, due, late = (
+        sharing.review(planned.services, OWNER._replace(**change)) for _ in range(LASTING + 1)
+    )
+    assert not any((*early, late))
+    assert sorted(each.name for each, _ in due) == warned
+    assert all(words in why for _, why in due)

@@ -1,0 +1,367 @@
+"""Tests to which nodes the program may pass packets, with simulated answers."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, field
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.features.persistence.kernel.keys import number
+from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
+from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
+from speaker.features.persistence.kernel.shares import Port
+from speaker.features.persistence.paths import MAX_ASKED, MAX_TESTS, RATE, RETRY, Paths
+from speaker.ipc.messages import LanLink, MemberStatus
+
+ETH0 = LanLink(2, "eth0", b"a:eth0")
+WAIT = 5.0
+WEB, DNS = Port("10.0.0.1", "TCP", 80), Port("10.0.0.2", "TCP", 53)
+
+
+def mac(name):
+    return name.encode().rjust(6, b"_")
+
+
+@dataclass
+class Lan:
+    """Node a, and others whose kernels answer at the MAC addresses in `answering`."""
+
+    names: list[str] = field(default_factory=lambda: ["b", "c"])
+    links: tuple[LanLink, ...] = (ETH0,)
+    balances: bool = False
+    now: float = 0.0
+    frames: int = 1
+    hears_lan: bool = True
+
+    def __post_init__(self):
+        self.paths = Paths("a", WAIT, random.Random(1))
+        self.paths.set_links(self.links)
+        self.macs = {name: (mac(name),) for name in self.names}
+        self.answering = {(link.index, mac(name)) for link in self.links for name in self.names}
+        self.refused, self.sent, self.confirming = set(), [], set()
+        self.gossip()
+
+    def gossip(self, unreachable="", away="", **more):
+        states = {"balances": self.balances, "keeps": True, **more}
+        members = [
+            MemberStatus(
+                name, "", 0, "alive", name not in (*unreachable, *away), away=name in tuple(away), **states
+            )
+            for name in ("a", *self.names)
+        ]
+        self.paths.set_members(members, self.macs, self.now)
+
+    def cut(self, name):
+        self.answering.discard((ETH0.index, mac(name)))
+
+    def heal(self, name):
+        self.answering.add((ETH0.index, mac(name)))
+
+    def run(self, seconds):
+        end = self.now + seconds
+        while (due := max(self.now, self.paths.next_deadline())) <= end:
+            self.now, before = due, (self.paths.version, self.elements())
+            tests = self.paths.tick(due, {link.index: self.frames for link in self.paths.find_doubted()})
+            self.frames += self.hears_lan
+            self.sent += tests
+            heard = (
+                t
+                for t in tests
+                if (t.link.index, t.mac) in self.answering and (t.mac, t.port) not in self.refused
+            )
+            confirming = {test.number for test in tests if test.mac in self.confirming}
+            self.paths.answered([test.number for test in heard], due, confirming)
+            assert self.paths.version != before[0] or self.elements() == before[1]
+        self.now = end
+
+    def elements(self):
+        return self.paths.list_entries() if len(self.names) < 100 else None
+
+    def order(self, link=ETH0):
+        """Return the MAC addresses in the order of a search."""
+        entries = self.paths.list_entries()
+        nodes = Order.unpack(entries["orders"][number(link.index)]).nodes
+        keys = [PeerKey(nodes[at : at + 8], link.index) for at in range(0, len(nodes), 8)]
+        peers = [Peer.unpack(entries["peers"][key.pack()]) for key in keys if key.node != NO_NODE]
+        return [peer.mac.lstrip(b"_").decode() for peer in peers]
+
+    def among(self, field):
+        """Return the nodes whose entry has this field set."""
+        peers = self.elements()["peers"]
+        entries = {name: peers.get(PeerKey(node_id(name), ETH0.index).pack()) for name in self.names}
+        return "".join(
+            name for name, entry in entries.items() if entry and getattr(Peer.unpack(entry), field)
+        )
+
+    def ready(self):
+        return self.among("takes_new")
+
+
+def test_a_node_is_asked_only_after_it_has_answered():
+    lan = Lan()
+    lan.cut("c")
+    assert lan.order() == []
+    lan.run(1.0)
+    assert (lan.order(), lan.paths.find_unreached()) == (["b"], ["c"])
+    lan.heal("c")
+    lan.run(2.0)
+    assert (sorted(lan.order()), lan.paths.find_unreached()) == (["b", "c"], [])
+
+
+def test_a_speaker_without_the_program_gets_no_test():
+    lan = Lan()
+    lan.gossip(keeps=False)
+    lan.run(60.0)
+    assert (lan.sent, lan.paths.find_unreached()) == ([], [])
+
+
+def test_each_interface_finds_its_own_mac_address_of_a_node():
+    """VLANs share one, and an interface without an IP address gives no hint."""
+    vlan, second, third = (
+        LanLink(3, "eth0.7", ETH0.mac),
+        LanLink(4, "eth1", b"a:eth1"),
+        LanLink(5, "eth2", b"a:eth2"),
+    )
+    lan = Lan(["b"], (ETH0, vlan, second, third))
+    lan.macs["b"] = (mac("b1"), mac("b"))
+    lan.answering = {(2, mac("b")), (3, mac("b")), (4, mac("b1"))}
+    lan.gossip()
+    lan.run(1.0)
+    assert [lan.order(link) for link in lan.links] == [["b"], ["b"], ["b1"], []]
+
+
+def test_a_new_mac_address_replaces_the_old_one():
+    lan = Lan(["b"])
+    lan.run(1.0)
+    lan.macs["b"], lan.answering = (mac("new"),), {(ETH0.index, mac("new"))}
+    lan.gossip()
+    lan.run(1.0)
+    assert lan.order() == ["new"]
+    assert list(lan.elements()["members"]) == [mac("new")]
+
+
+def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unreachable="b")
+    lan.run(1.0)
+    lan.hears_lan = False
+    lan.cut("c")
+    lan.gossip(unreachable="bc")
+    lan.run(3 * WAIT)
+    assert sorted(lan.order()) == ["b", "c"]
+    lan.hears_lan = True
+    lan.run(WAIT + 1.0)
+    assert lan.order() == []
+
+
+@pytest.mark.parametrize("silent", ["b", "c"])
+def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut(silent)
+    lan.gossip(unreachable=silent)
+    other = "bc".replace(silent, "")
+    for seconds in (0.0, WAIT - 2 * RETRY):
+        lan.run(seconds)
+        assert (lan.order(), lan.among("answers"), lan.paths.count()) == ([other, silent], other, (1, 1))
+    lan.run(3 * RETRY)
+    assert (lan.order(), lan.among("mac")) == ([other], other)
+    lan.heal(silent)
+    lan.gossip()
+    lan.run(0.0)
+    assert lan.among("answers") == "bc"
+
+
+def test_a_node_whose_kernel_answers_keeps_its_connections_without_a_speaker():
+    lan = Lan()
+    lan.run(1.0)
+    lan.gossip(unreachable="b")
+    lan.run(60.0)
+    lan.names.remove("b")  # gossip forgets it
+    lan.gossip()
+    lan.run(600.0)
+    assert "b" in lan.order()
+    assert mac("b") in lan.elements()["members"]
+    lan.cut("b")
+    lan.run(WAIT + 3.0)
+    assert lan.order() == ["c"]
+
+
+def test_a_pause_of_this_process_declares_no_node_dead():
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unreachable="b")
+    lan.run(0.5)
+    lan.heal("b")
+    lan.now += 60.0
+    lan.run(0.0)
+    assert lan.among("answers") == "bc"
+
+
+def test_a_node_that_hears_nothing_declares_no_node_dead():
+    """It answers for all VIPs when it is back, for a moment, and must not reset their connections."""
+    lan = Lan()
+    lan.run(1.0)
+    lan.answering, lan.hears_lan = set(), False
+    lan.gossip(unreachable="bc")
+    lan.run(600.0)
+    lan.heal("c")
+    lan.hears_lan = True
+    lan.run(WAIT - 3 * RETRY)
+    assert lan.order() == ["c", "b"]
+    lan.run(5 * RETRY)
+    assert lan.order() == ["c"]
+
+
+def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
+    lan = Lan(balances=True)
+    lan.run(1.0)
+    assert lan.ready() == "bc"
+    lan.cut("b")
+    lan.run(11.0)
+    assert (lan.ready(), lan.order()) == ("c", ["c", "b"])
+
+
+def test_a_speaker_that_starts_goes_on_with_the_paths_of_the_last_one():
+    old = Lan(balances=True)
+    old.paths.set_ports({"b": [WEB], "c": [WEB]})
+    old.run(1.0)
+    new = Lan(balances=True)
+    new.paths = Paths("a", WAIT, random.Random(2))
+    new.paths.set_links([ETH0])
+    new.paths.restore(old.paths.list_known())
+    new.paths.set_ports({"b": [WEB], "c": [WEB]})
+    new.gossip(away="b")
+    assert new.elements() == old.elements()
+
+
+def test_a_node_has_a_share_only_while_it_accepts_a_syn():
+    lan = Lan(balances=True)
+    lan.paths.set_ports({"b": [WEB], "c": [WEB]})
+    lan.refused = {(mac("c"), WEB)}
+    assert lan.paths.find_serving() == set()
+    lan.run(2.0)
+    assert (lan.paths.find_serving(), lan.ready(), lan.paths.find_refusing()) == ({"b"}, "b", ["c"])
+    lan.refused = {(mac("b"), WEB)}
+    lan.run(5.0)
+    assert (lan.paths.find_serving(), lan.ready(), lan.paths.find_refusing()) == ({"c"}, "c", ["b"])
+    assert lan.among("answers") == "bc", "open connections go on"
+
+
+def test_one_broken_service_takes_no_share():
+    lan = Lan(balances=True)
+    lan.paths.set_ports({"b": [WEB, DNS]})
+    lan.run(1.0)
+    lan.refused = {(mac("b"), WEB)}
+    for _ in range(100):
+        lan.run(0.1)
+        assert lan.ready() == "bc"
+
+
+def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
+    lan = Lan(balances=True)
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unreachable="b", away="c")
+    assert (lan.ready(), lan.paths.find_serving()) == ("c", {"b", "c"})
+    lan.run(WAIT + 1.0)
+    assert lan.paths.find_serving() == {"c"}
+
+
+def test_in_a_large_cluster_tests_and_searches_stay_bounded():
+    lan = Lan([f"n{number}" for number in range(1000)])
+    assert len(lan.paths.tick(0.0, {})) == MAX_TESTS
+    lan.run(1.0)
+    lan.sent.clear()
+    lan.run(200.0)
+    assert 1000 <= len(lan.sent) <= 200 * RATE
+    lan.paths.prefer([node_id("n500")], lan.now)
+    lan.gossip(unreachable=["n7"])
+    order = lan.order()
+    assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")
+
+
+@given(
+    st.lists(
+        st.lists(st.sampled_from([ETH0.mac, *map(mac, "bcd")]), min_size=1, max_size=3),
+        min_size=3,
+        max_size=3,
+    )
+)
+def test_the_list_has_an_end_whatever_mac_addresses_the_nodes_report(reported):
+    lan = Lan(["b", "c", "d"])
+    lan.macs = dict(zip(lan.names, map(tuple, reported), strict=True))
+    lan.answering.add((ETH0.index, ETH0.mac))
+    lan.gossip()
+    lan.run(1.0)
+    assert len(lan.order()) <= 3
+
+
+ETH1 = LanLink(3, "eth1", b"a:eth1")
+
+
+def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
+    lan = Lan(links=(ETH0, ETH1))
+    lan.paths.use_only({"eth1"})
+    lan.run(30.0)
+    assert ({test.link for test in lan.sent}, lan.paths.find_unreached()) == ({ETH1}, [])
+    lan.paths.use_only(None)
+    lan.run(1.0)
+    assert sorted(lan.order(ETH0)) == ["b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("shared", "users"), [(b"shared", "abc"), (b"shared", "ab"), (bytes.fromhex("00005e000133"), "a")]
+)
+def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
+    lan = Lan(links=(ETH0, LanLink(3, "vrrp.51", shared)))
+    lan.macs = {name: (shared,) * (name in users) + (mac(name),) for name in "abc"}
+    lan.gossip()
+    lan.run(30.0)
+    assert {(test.link, test.mac) for test in lan.sent} == {(ETH0, mac("b")), (ETH0, mac("c"))}
+    assert shared not in lan.elements()["members"]
+
+
+def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
+    lan = Lan(["b"])
+    lan.macs["b"] += (mac("eth1"), mac("port"))
+    lan.answering.add((ETH0.index, mac("eth1")))
+    lan.gossip()
+    lan.run(1.0)
+    assert (lan.order(), list(lan.elements()["listening"])) == (["b"], [mac("eth1")])
+
+
+def test_datagrams_get_spares_only_if_all_nodes_that_answer_would_say_yes():
+    lan = Lan()
+
+    def confirms():
+        return Order.unpack(lan.elements()["orders"][number(ETH0.index)]).confirms
+
+    for knowing, expected in (("b", False), ("bc", True), ("c", False)):
+        lan.confirming = {mac(name) for name in knowing}
+        lan.run(11.0)
+        assert confirms() == expected
+
+
+@pytest.mark.parametrize("sign", ["another path returns", "its own state changes"])
+def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sign):
+    lan = Lan(names=["b", "c"] if sign == "another path returns" else ["b"])
+    lan.cut("b")
+    lan.run(1.0)
+    lan.cut("c")
+    lan.hears_lan = False
+    lan.run(70.0)
+    assert lan.paths.find_unreached() == ["b"]
+    for name in "bc":
+        lan.heal(name)
+    if sign == "its own state changes":
+        own = MemberStatus("a", "", 0, "alive", True, unable=(7,), keeps=True)
+        lan.paths.set_members([own, MemberStatus("b", "", 0, "alive", True, keeps=True)], lan.macs, lan.now)
+    lan.run(1.0)
+    assert lan.paths.find_unreached() == []

@@ -1,0 +1,245 @@
+"""Tests which nodes get the connections of a Service (speaker/features/persistence)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crier.election.candidates import ServiceOptions
+from crier.kube.model.service import ServicePort
+from speaker.controlplane.l2.plan import plan
+from speaker.features.persistence import vips
+from speaker.features.persistence.kernel.keys import address_key
+from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
+from speaker.features.persistence.kernel.node_ids import node_id
+from speaker.features.persistence.kernel.shares import Port, Share
+from speaker.features.persistence.new_places import READY_TIMEOUT, NewPlaces
+from speaker.features.persistence.plan import Place, SharePlanner
+from speaker.ipc.messages import VipStatus
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    configuration,
+    endpoint,
+    node,
+    nodes,
+    on_node,
+    service,
+    slice_of,
+    view,
+)
+
+IP = "10.20.30.1"
+ALL = frozenset("abc")
+HTTP = Port(IP, "TCP", 80)
+SPREAD = endpoint("a"), endpoint("b")
+
+
+def make_plan(
+    *endpoints, local=False, found=None, ads=None, affinity="None", check_port=0, same_node=False, **more
+):
+    web = replace(
+        service("web", IP, local=local),
+        ports=more.pop("ports", (ServicePort("TCP", 80), ServicePort("SCTP", 81))),
+        session_affinity=affinity,
+        health_check_node_port=check_port,
+        prefers_same_node=same_node,
+        **more,
+    )
+    configured = configuration(*(ads or [ad_object()]))
+    return plan(
+        view([web], [slice_of("web", *endpoints)], found or nodes(*ALL), configured), "a", ServiceOptions()
+    )
+
+
+def shares(planned, able=ALL, waiting=frozenset()):
+    planner = SharePlanner("a")
+    planner.plan(planned, able, waiting)
+    return planner.shares
+
+
+def test_with_policy_cluster_all_candidates_serve_all_ports():
+    wanted = Share((("a", 1), ("b", 1), ("c", 1)))
+    assert shares(make_plan(*SPREAD)) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
+
+
+def test_the_only_node_with_ready_pods_serves_alone_if_it_can():
+    planned = make_plan(endpoint("b"), endpoint("b"), endpoint("c", ready=False))
+    assert shares(planned)[HTTP].weights == (("b", 1),)
+    assert shares(planned, able=frozenset("ac"))[HTTP].weights == (("a", 1), ("c", 1))
+
+
+def test_services_with_the_same_nodes_share_their_weights_also_with_the_next_plan():
+    found = [replace(service(f"s{n}", f"10.20.30.{n}"), ports=(ServicePort("TCP", 80),)) for n in (1, 2)]
+    slices = [slice_of("s1", *SPREAD), slice_of("s2", endpoint("b"), endpoint("c"))]
+    planner, seen = SharePlanner("a"), []
+    for _ in range(2):
+        made = plan(view(found, slices, nodes(*ALL), configuration(ad_object())), "a", ServiceOptions())
+        planner.plan(made, ALL, frozenset())
+        seen += [share.weights for share in planner.shares.values()]
+    assert [each is seen[0] for each in seen] == 4 * [True]
+
+
+def test_with_policy_local_nodes_serve_in_proportion_to_their_ready_endpoints():
+    endpoints = [endpoint("a"), endpoint("b"), endpoint("b"), endpoint("c", ready=False, serving=True)]
+    assert shares(make_plan(*endpoints, local=True))[HTTP].weights == (("a", 1), ("b", 2))
+
+
+def test_a_service_that_prefers_the_same_node_needs_no_second_node_if_possible():
+    """Otherwise a connection would end with the node that translates it, although its pod is elsewhere."""
+    endpoints = [endpoint("b"), endpoint("b"), endpoint("c")]
+    assert shares(make_plan(*endpoints, same_node=True))[HTTP].weights == (("b", 2), ("c", 1))
+    only_a = make_plan(*endpoints, same_node=True, ads=[ad_object(nodeSelectors=on_node("a"))])
+    assert shares(only_a)[HTTP].weights == (("a", 1),)
+
+
+def test_terminating_endpoints_serve_if_no_other_is_ready():
+    endpoints = [endpoint("a", ready=False, serving=True), endpoint("b", ready=False, serving=False)]
+    assert shares(make_plan(*endpoints, local=True))[HTTP].weights == (("a", 1),)
+
+
+def test_nodes_that_may_not_announce_the_address_do_not_serve():
+    only_two = make_plan(*SPREAD, ads=[ad_object(nodeSelectors=on_node("a", "b"))])
+    assert shares(only_two)[HTTP].weights == (("a", 1), ("b", 1))
+    drained = make_plan(*SPREAD, found=[node("a", drain="*"), node("b"), node("c")])
+    assert shares(drained)[HTTP].weights == (("b", 1), ("c", 1))
+
+
+def test_nodes_that_cannot_serve_for_others_get_nothing():
+    assert shares(make_plan(*SPREAD), able=frozenset("ab"))[HTTP].weights == (("a", 1), ("b", 1))
+    assert shares(make_plan(*SPREAD), able=frozenset())[HTTP].weights == ()
+
+
+def test_client_affinity_is_kept():
+    assert shares(make_plan(endpoint("a"), affinity="ClientIP"))[HTTP].sticky
+
+
+def test_a_new_endpoint_waits_for_its_kube_proxy():
+    planned = make_plan(endpoint("a"), endpoint("b"), local=True, check_port=30123)
+    planner, new = SharePlanner("a"), NewPlaces()
+    planner.plan(planned, ALL, frozenset())
+    new.update(planner.find_places().keys(), 0.0)
+    assert not new.waiting  # older than this speaker
+
+    more = make_plan(endpoint("a"), endpoint("b"), endpoint("c"), local=True, check_port=30123)
+    planner.plan(more, ALL, new.waiting)
+    assert planner.find_places()[Place("default/web", "c")] == 30123
+    new.update(planner.find_places().keys(), 1.0)
+    assert new.waiting == {Place("default/web", "c")}
+    planner.plan(more, ALL, new.waiting)
+    assert planner.shares[HTTP].weights == (("a", 1), ("b", 1))
+
+    new.answered({Place("default/web", "c"): False}, 1.1)
+    assert new.waiting
+    new.answered({Place("default/web", "c"): True}, 1.2)
+    planner.plan(more, ALL, new.waiting)
+    assert planner.shares[HTTP].weights == (("a", 1), ("b", 1), ("c", 1))
+
+
+def test_a_kube_proxy_that_cannot_be_asked_delays_an_endpoint_only_for_a_while():
+    new = NewPlaces()
+    new.update(frozenset(), 0.0)
+    new.update({Place("default/web", "a")}, 1.0)
+    new.answered({}, 1.0 + READY_TIMEOUT)
+    assert not new.waiting
+
+
+def test_new_endpoints_serve_at_once_if_there_is_no_other():
+    planned = make_plan(endpoint("c"), local=True, check_port=30123)
+    waiting = frozenset({Place("default/web", "c")})
+    assert shares(planned, waiting=waiting)[HTTP].weights == (("c", 1),)
+
+
+def test_an_annotation_turns_spreading_off_for_a_service():
+    assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "false"})) == {}
+    assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "true"}))
+
+
+@pytest.mark.parametrize(
+    ("local", "here", "gone"),
+    [
+        (True, [], {"TCP", "UDP"}),
+        (True, [endpoint("a", ready=False, serving=False)], {"UDP"}),
+        (True, [endpoint("a", ready=False, serving=True)], set()),
+        (False, [], set()),
+    ],
+    ids=["no pod", "not ready", "terminating", "policy Cluster"],
+)
+def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone):
+    planned = make_plan(
+        endpoint("b"), *here, local=local, ports=(ServicePort("TCP", 80), ServicePort("UDP", 80))
+    )
+    ports = vips.read_services(planned, "a", answers_pings=True).ports
+    assert {port.protocol for port, flags in ports.items() if PortFlag.GONE in flags} == gone
+    assert Port(IP, "UDP", 80) in ports
+
+
+def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
+    def find(planned, has_ipv6=False, owner=None):
+        planner = SharePlanner("a")
+        planner.plan(planned, frozenset(), frozenset())
+        return planner.find_test_ports({has_ipv6}, {IP: owner})
+
+    assert find(make_plan(endpoint("b"), local=True)) == {"b": [HTTP]}
+    assert find(make_plan(endpoint("b"))) == {name: [HTTP] for name in ALL}
+    assert find(make_plan(endpoint("b"), has_source_ranges=True)) == {}
+    assert find(make_plan(endpoint("b")), has_ipv6=True) == {}
+    assert find(make_plan(endpoint("b")), owner="b").keys() == {"a", "c"}, "a switch lets the owner send"
+
+
+def test_a_node_tests_with_its_own_vips_if_it_has_one():
+    services = [
+        replace(service(name, ip), ports=(ServicePort("TCP", 80),))
+        for name, ip in (("web", IP), ("dns", "10.20.30.2"))
+    ]
+    slices = [slice_of(name, endpoint("a")) for name in ("web", "dns")]
+    planner = SharePlanner("a")
+    planner.plan(
+        plan(view(services, slices, nodes(*ALL), configuration(ad_object())), "a", ServiceOptions()),
+        ALL,
+        frozenset(),
+    )
+    assert planner.find_test_ports({False}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]
+
+
+@pytest.mark.parametrize(
+    ("planned", "is_kept", "is_pinged"),
+    [
+        (make_plan(*SPREAD), True, True),
+        (make_plan(*SPREAD, ads=[ad_object(ipAddressPools=["other"])]), True, True),
+        (make_plan(endpoint("a", ready=False, serving=True)), True, False),
+        (make_plan(), True, False),
+        (make_plan(endpoint("a"), ingress_ips=("192.168.99.1",)), False, False),
+    ],
+    ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
+)
+def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
+    kept = vips.read_services(planned, "a", answers_pings=True).vips
+    assert (IP in kept, kept.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
+    assert not any(vips.read_services(planned, "a", answers_pings=False).vips.values())
+
+
+def test_only_the_clients_that_a_service_admits_may_ping_it():
+    ranges = ("192.0.2.7/24", "2001:db8::/32", "no range")
+    planned = make_plan(endpoint("a"), has_source_ranges=True, source_ranges=ranges)
+    kept = vips.read_services(planned, "a", answers_pings=True)
+    assert kept.vips == {IP: VipFlag.PINGS_OF_SOME}
+    assert [*kept.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
+
+
+def test_the_owner_of_a_vip_remembers_the_one_before():
+    former = {}
+    for owner, wanted in (("b", "b"), (None, "b"), ("a", "b"), ("c", "c")):
+        former = vips.find_former(former, [VipStatus(IP, owner, False, (), False, 0, 0, 0)], "a")
+        assert former == {IP: node_id(wanted)}
+    assert vips.find_former(former, [], "a") == {}
+
+
+def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():
+    settled, later = vips.SettledVips(), vips.SETTLE_TIME
+    assert settled.update({IP}, ALL, 0.0) == settled.update({IP}, {"a"}, later - 1) == set()
+    assert settled.update({IP}, {"a"}, later) == {IP}
+    assert settled.update({IP}, ALL, later + 1) == set(), "a partition has ended"
+    assert settled.update({IP}, ALL, 2 * later + 1) == {IP}
+    settled.update(set(), ALL, 3 * later)
+    assert settled.update({IP}, ALL, 3 * later + 1) == set(), "it has been elsewhere"

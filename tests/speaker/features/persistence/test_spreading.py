@@ -1,0 +1,272 @@
+"""Tests `--balance` with real packets.  The VIPs are on node a at first."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections import Counter
+from contextlib import closing
+
+import pytest
+from scapy.layers.inet import IP, UDP, fragment
+
+from lab.host import netns
+from speaker.features.persistence.kernel import shares
+from speaker.features.persistence.kernel.layout import Signal
+from speaker.features.persistence.kernel.node_ids import node_id
+from speaker.features.persistence.kernel.program import limit_rate
+from speaker.features.persistence.kernel.shares import Port
+from speaker.features.persistence.paths import Probe
+from speaker.features.persistence.probes import ProbeSocket
+from speaker.ipc.messages import InterfaceAddress
+from tests.speaker.features.persistence.nodes import ask, follow, wait_for_one
+from tests.speaker.features.persistence.packets import both_versions, stray, too_big
+from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
+from tests.tools.waiting import eventually
+
+pytestmark = pytest.mark.root
+ALL = dict.fromkeys(NODES, 1)
+
+
+def share(cluster, weights, **more):
+    for node in cluster.nodes.values():
+        node.share(weights, **more)
+
+
+def nodes_of(connections):
+    return [each.node for each in connections]
+
+
+def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster):
+    share(cluster, {"a": 1, "b": 1, "c": 6})
+    opened = [each for port in range(2000, 2100) for each in cluster.connect(source=port)]
+    served = Counter(ask(opened))
+    assert served["c"] > 2 * max(served["a"], served["b"]) > 0
+    owner = cluster["a"]
+    assert (owner.count("mine"), owner.count("moved")) == (served["a"], 0)
+    traffic = owner.program.read_traffic()
+    assert {name: traffic[node_id(name)].connections for name in NODES} == served
+    assert all(each.packets >= 3 * each.connections for each in traffic.values())
+
+
+def test_a_flow_gets_the_node_that_the_nftables_rules_of_400494e_gave_it(cluster):
+    """Otherwise each connection would need a search while versions mix, and clients would lose their pod."""
+    share(cluster, ALL)
+    found = [
+        "".join(cluster.connect(1, [vip], source=port)[0].node for port in range(3000, 3024)) for vip in VIPS
+    ]
+    assert found == ["caaabcbaaccacabbacacccbc", "acbacaabccbacacaaacacaba"]
+    sticky = []
+    for vip, weight in itertools.product(VIPS, range(1, 13)):
+        cluster["a"].reset(cluster.nodes.values())
+        cluster["a"].share({"a": weight, "b": 13 - weight, "c": 6}, sticky=True)
+        sticky += nodes_of(cluster.connect(1, [vip]))
+    assert "".join(sticky) == "bbbbbbbbbaaa" + "bbbbbbbccccc"
+
+
+def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
+    monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)
+    many = shares.weigh({f"other-{number}": 1 for number in range(100)})
+    share(cluster, {"b": 1, "c": 1})
+    wanted = {Port(vip, "TCP", PORT): shares.Share(shares.weigh({"b": 1, "c": 1})) for vip in VIPS}
+    wanted[Port(VIPS[0], "TCP", 1)] = shares.Share(many)
+    cluster["a"].write_shares(wanted)
+    tables = shares.Tables()
+    tables.list_entries(wanted)
+    assert {table.rows for table in tables.of_ports.values()} == {1024, 256}
+    assert set(ask([each for port in range(2000, 2030) for each in cluster.connect(source=port)])) == {
+        "b",
+        "c",
+    }
+
+
+def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(cluster):
+    rng, opened = random.Random(1), []
+    for _ in range(12):
+        for node in cluster.nodes.values():
+            node.share(dict.fromkeys(rng.sample(NODES, rng.randint(0, 3)), 1))
+        cluster.move(rng.choice(NODES))
+        opened += cluster.connect(2)
+        assert ask(opened) == nodes_of(opened)
+    assert set(nodes_of(opened)) == set(NODES)
+
+
+def test_connections_stay_when_spreading_is_turned_on_and_off(cluster):
+    opened = cluster.connect(3)
+    share(cluster, {"b": 1, "c": 1})
+    opened += cluster.connect(3)
+    assert ask(opened) == nodes_of(opened)
+    for node in cluster.nodes.values():
+        node.write_shares({})
+    assert ask(opened) == nodes_of(opened)
+    assert nodes_of(cluster.connect()) == ["a", "a"]
+
+
+@pytest.mark.parametrize("sticky", [False, True])
+@pytest.mark.parametrize("why", [{"silent": "b"}, {"ready": "ac"}])
+def test_a_node_that_is_not_ready_keeps_open_connections_but_gets_no_new_ones(cluster, sticky, why):
+    share(cluster, {"b": 1}, sticky=sticky)
+    opened = cluster.connect(3)
+    share(cluster, {"b": 1, "c": 1}, sticky=sticky)
+    cluster["a"].know(cluster.nodes.values(), **why)
+    assert ask(opened) == ["b"] * 6
+    assert set(nodes_of(cluster.connect(15))) == {"c"}
+
+
+def test_if_no_node_of_a_share_is_ready_the_owner_serves(cluster):
+    share(cluster, {"b": 1, "c": 1})
+    cluster["a"].know(cluster.nodes.values(), ready="")
+    assert set(ask(cluster.connect(5))) == {"a"}
+
+
+def test_a_client_with_affinity_stays_with_its_node_while_that_has_a_share(cluster):
+    share(cluster, {"b": 1}, sticky=True)
+    opened = cluster.connect(3)
+    share(cluster, {"a": 500, "b": 1, "c": 500}, sticky=True)
+    assert set(nodes_of(cluster.connect(10))) == {"b"}
+    share(cluster, {"c": 1}, sticky=True)
+    assert set(nodes_of(cluster.connect(3))) == {"c"}
+    assert ask(opened) == ["b"] * 6
+
+
+@both_versions
+def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip):
+    share(cluster, ALL, sticky=True)
+    found = set()
+    for name in NODES:
+        cluster.move(name)
+        found.update(nodes_of(cluster.connect(5, [vip]) + cluster.connect(5, [vip], PORT + 1)))
+    assert len(found) == 1
+
+
+def test_services_that_share_an_address_have_their_own_nodes(cluster):
+    share(cluster, {"b": 1}, more={"c": 1})
+    assert nodes_of(cluster.connect() + cluster.connect(port=PORT + 1)) == ["b", "b", "c", "c"]
+
+
+@both_versions
+def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip):
+    for guess in "bc":
+        share(cluster, {guess: 1})
+        with cluster.watch() as wire:
+            hops = follow(wire, stray(vip))
+        assert ("a", guess, Signal.TAKE) in hops
+        assert 7 <= len(hops) <= 9
+
+
+@both_versions
+def test_a_udp_flow_stays_when_shares_and_owner_change(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    for name in "acb":
+        cluster.move(name)
+        assert [send(), send(5000), cluster.stream(vip)()] == ["b", "b", "c"]
+
+
+@both_versions
+def test_a_udp_flow_does_not_wait_for_a_silent_node(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    assert send() == "b"
+    cluster["a"].know(cluster.nodes.values(), silent="b")
+    with cluster.silence("b"):
+        assert send() == "c"
+
+
+@both_versions
+def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    cluster["b"].lose_pods()
+    assert send() == "c"
+
+
+def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster):
+    share(cluster, {"b": 1})
+    cluster["a"].choose(udp_port=limit_rate(1 / 86400, 6))
+    opened = cluster.connect()
+    assert {cluster.stream(VIPS[0])() for _ in range(30)} == {"b"}
+    assert cluster["a"].counters.questions == 6
+    share(cluster, {"c": 1})
+    assert ask(opened) == ["b", "b"]
+
+
+@both_versions
+def test_all_fragments_of_a_datagram_reach_one_node(cluster, vip):
+    share(cluster, {"b": 1, "c": 1})
+    assert {cluster.stream(vip)(5000) for _ in range(40)} == {"b", "c"}
+
+
+@both_versions
+def test_an_icmp_error_follows_the_shares(cluster, vip):
+    share(cluster, {"b": 1, "c": 1})
+    with cluster.watch() as wire:
+        for opened in cluster.connect(6, [vip]):
+            error = too_big(vip, opened.port)
+            wire.send(error)
+            for attempt in eventually():
+                with attempt:
+                    assert wire.hops(error) == [("a", opened.node, Signal.ASK)]
+
+
+@pytest.mark.parametrize("vip", [None, *VIPS])
+def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip):
+    """The switch drops frames of node b with a foreign source address."""
+    share(cluster, ALL)
+    node, port = cluster["a"], vip and Port(vip, "TCP", PORT)
+    own = [InterfaceAddress(address, "eth0") for address in (node.station.ipv4, node.station.ipv6)]
+    guard = f'iifname "b-eth0" ip saddr != {cluster["b"].station.ipv4} drop; '
+    guard += f'iifname "b-eth0" ip6 saddr {VIPS[1]} drop'
+    netns.nft(
+        cluster.client.lan.bridge,
+        f"table bridge guard {{ chain every {{ type filter hook forward priority 0; {guard}; }}; }}",
+    )
+    for name in "bc":  # each kernel has the VIPs, and would send its query for this address from one of them
+        for address in own:
+            cluster[name].station.ip(
+                "neighbour", "replace", address.address, "lladdr", node.mac.hex(":"), "dev", "eth0"
+            )
+    try:
+        with closing(node.inside(ProbeSocket)) as probes:
+            tests = [Probe(1, node.link, cluster["b"].mac, port), Probe(2, node.link, cluster["c"].mac, port)]
+            for test in tests:
+                node.program.expect_answer(test.number)
+            node.inside(lambda: [probes.send(test, own) for test in tests])
+            for attempt in eventually():
+                with attempt:
+                    assert node.program.find_answered() == {2}
+            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
+    finally:
+        netns.nft(cluster.client.lan.bridge, "delete table bridge guard")
+    for attempt in eventually():
+        with attempt:
+            assert cluster["c"].station.run("ss", "-Htn", "state", "syn-recv", "dst", own[0].address) == ""
+            assert cluster["c"].read("recent") == {}
+
+
+def test_the_syn_for_a_share_fills_the_mtu(cluster):
+    """So a node that would lose a client's large packets gets no share."""
+    node = cluster["a"]
+    test = Probe(1, node.link, b"\x02nohost"[:6], Port(VIPS[0], "TCP", PORT))
+    with node.station.packet_socket() as sock, closing(node.inside(ProbeSocket)) as probes:
+        node.inside(lambda: probes.send(test, [InterfaceAddress(node.station.ipv4, "eth0")]))
+        frames = iter(lambda: wait_for_one([sock]).recv(2000), b"")
+        assert len(next(frame for frame in frames if frame.startswith(test.mac))) == 1514
+
+
+def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(cluster):
+    """Each connected socket counts by itself, so a busy client uses the same number for several flows."""
+    with cluster.watch() as wire:
+        for port, name in enumerate("babcaa", 3000):
+            share(cluster, {name: 1})
+            for part in fragment(
+                IP(src="10.77.0.1", dst=VIPS[0], id=7) / UDP(sport=port, dport=PORT) / bytes(3000)
+            ):
+                wire.send(part)
+            assert cluster.receive(3000) == name

@@ -1,0 +1,124 @@
+"""Shows when a node lets a UDP flow go, and that two CPUs lose no flag of a flow."""
+
+from __future__ import annotations
+
+import os
+import threading
+
+import pytest
+from scapy.layers.inet import TCP, UDP
+
+from speaker.features.persistence.duties import Duties
+from speaker.features.persistence.kernel.layout import Flow, FlowFlag
+from tests.speaker.features.persistence.packets import PORTS, back, both_versions, to
+from tests.speaker.features.persistence.played import CLIENT_MAC, MACS, make_frame
+from tests.speaker.features.persistence.programs import PORT, VIPS
+
+pytestmark = pytest.mark.root
+
+
+class Stream:
+    """A UDP flow that node b serves."""
+
+    def __init__(self, played, vip, *, is_answered=True):
+        self.played, self.vip, self.port = played, vip, next(PORTS)
+        assert self.send("b") == "b"
+        if is_answered:
+            self.answer()
+
+    def send(self, owner="a"):
+        return self.played.send(to(self.vip) / UDP(sport=self.port, dport=PORT), owner).end
+
+    def answer(self):
+        self.played["b"].transmit(back(self.vip) / UDP(sport=PORT, dport=self.port))
+
+    def wait(self, seconds):
+        """Move the times in the flow's entry into the past."""
+        self.played["b"].change_flows(
+            "streams",
+            lambda flow: flow._replace(
+                expires=max(0, flow.expires - seconds), next_byte=max(0, flow.next_byte - seconds)
+            ),
+        )
+
+    def try_for(self, seconds, owner="a"):
+        """Send a datagram each second.  Return the node that gets the last."""
+        for _ in range(seconds):
+            self.send(owner)
+            self.wait(1)
+        return self.send(owner)
+
+
+@both_versions
+def test_a_moved_flow_leaves_a_node_that_has_stopped_answering(played, vip):
+    stream = Stream(played, vip)
+    assert stream.try_for(2) == "b"
+    assert stream.try_for(4) == "a"
+
+
+def test_a_flow_that_is_answered_stays(played):
+    stream = Stream(played, VIPS[0])
+    for _ in range(5):
+        assert stream.try_for(2) == "b"
+        stream.answer()
+
+
+def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(played):
+    stream = Stream(played, VIPS[0])
+    stream.send()
+    stream.wait(25)
+    assert {stream.send() for _ in range(9)} == {"b"}
+
+
+@pytest.mark.parametrize("answers", ["never", "rarely"])
+@pytest.mark.parametrize(("drained", "end"), [((), "b"), (VIPS[1:], "b"), (VIPS[:1], "a"), (["*"], "a")])
+def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(played, answers, drained, end):
+    played.connect(VIPS[0], "b")  # the program sees the answers of other flows
+    stream = Stream(played, VIPS[0], is_answered=False)
+    played["b"].write_vips(duties=Duties(drained=frozenset(drained)))
+    assert stream.try_for(9, owner="b") == "b"
+    if answers == "rarely":
+        stream.answer()
+    assert stream.try_for(9) == end
+
+
+@pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
+def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(played, seen):
+    for sees_server in seen:
+        played.connect(VIPS[0], "b", sees_server=sees_server)
+    stream = Stream(played, VIPS[0], is_answered=False)
+    played["b"].write_vips(duties=Duties(drained=frozenset("*")))
+    assert stream.try_for(9) == "b"
+
+
+@pytest.mark.parametrize("rounds", [2000, 30_000])
+@pytest.mark.variants
+def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(played, rounds):
+    connection, node = played.connect(VIPS[0]), played["a"]
+    ingress, egress = node.program.copies[0]
+    ack = make_frame(to(VIPS[0]) / connection.segment(), MACS["a"])
+    fin = make_frame(back(VIPS[0]) / TCP(sport=PORT, dport=connection.port, flags="F"), CLIENT_MAC)
+    table, is_done = node.program.maps["connections"], threading.Event()
+    ((key, fresh),) = table.read().items()
+    cpus = sorted(os.sched_getaffinity(0))
+
+    def acknowledge():
+        os.sched_setaffinity(0, cpus[:1])
+        while not is_done.is_set():
+            ingress.run(ack, repeat=100_000)
+
+    def close():
+        os.sched_setaffinity(0, cpus[-1:])
+        for _ in range(rounds):
+            table.put(key, fresh)
+            egress.run(fin)
+            seen.add(bool(Flow.unpack(table.get(key)).flags & FlowFlag.SERVER_FIN.value))
+        is_done.set()
+
+    seen = set()
+    threads = [threading.Thread(target=each) for each in (acknowledge, close)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert seen == {True}

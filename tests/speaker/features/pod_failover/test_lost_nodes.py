@@ -1,0 +1,150 @@
+"""Tests speaker/features/pod_failover/lost_nodes.py."""
+
+from __future__ import annotations
+
+from math import inf
+
+from speaker.features.pod_failover.lost_nodes import (
+    FIRST_INTERVAL,
+    FIRST_TIME,
+    MAX_QUESTIONS,
+    PROOF_INTERVAL,
+    REPEAT_INTERVAL,
+    Answer,
+    LostNodes,
+    Question,
+)
+from speaker.ipc.messages import MemberStatus
+
+TIME = 1e9
+"""Unix time of all answers."""
+
+
+def member(name: str, *, reachable: bool = True, address: str = "192.0.2.2") -> MemberStatus:
+    return MemberStatus(name, address, 7946, "alive", reachable=reachable)
+
+
+def questions(core: LostNodes, now: float) -> list[str]:
+    return [question.node for question in core.due(now)]
+
+
+def proven() -> LostNodes:
+    """Return the state after the node `b` has answered once."""
+    core = LostNodes("a")
+    core.update([member("a"), member("b")], ["a", "b"], 0.0)
+    (question,) = core.due(0.0)
+    core.answered(question, Answer.ACCEPTED, 0.0, TIME)
+    assert core.next_deadline() == inf
+    return core
+
+
+def lose(core: LostNodes, now: float = 1.0) -> Question:
+    core.update([member("b", reachable=False)], ["a", "b"], now)
+    (question,) = core.due(now)
+    return question
+
+
+def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
+    core = proven()
+    core.answered(lose(core), Answer.NONE, 1.2, TIME)
+    assert core.down == {"b": TIME}
+    core.update([], ["a", "b"], 100.0)
+    assert core.down == {"b": TIME}, "gossip has forgotten the member"
+    core.update([member("b")], ["a", "b"], 101.0)
+    assert core.down == {}
+
+
+def test_a_deleted_node_is_not_reported() -> None:
+    core = proven()
+    core.answered(lose(core), Answer.NONE, 1.2, TIME)
+    core.update([], ["a"], 2.0)
+    assert core.down == {}
+
+
+def test_a_node_whose_port_never_answered_is_not_reported() -> None:
+    """A firewall may drop the packets."""
+    core = LostNodes("a")
+    core.update([member("b")], ["a", "b"], 0.0)
+    (question,) = core.due(0.0)
+    core.answered(question, Answer.NONE, 0.2, TIME)
+    assert core.next_deadline() == 0.2 + PROOF_INTERVAL
+    core.update([member("b", reachable=False)], ["a", "b"], 1.0)
+    assert questions(core, 1e6) == []
+
+
+def test_a_new_address_must_answer_first() -> None:
+    core = proven()
+    core.update([member("b", reachable=False, address="192.0.2.9")], ["a", "b"], 1.0)
+    assert questions(core, 1e6) == []
+
+
+def test_a_node_without_a_speaker_is_asked_again() -> None:
+    """The node may lose power while its speaker restarts."""
+    core = proven()
+    question, now, count = lose(core), 1.0, 1
+    while now < 1.0 + FIRST_TIME:  # the kernel of a failing node may answer a little longer than its speaker
+        core.answered(question, Answer.REFUSED, now, TIME)
+        assert core.next_deadline() == now + FIRST_INTERVAL
+        now = core.next_deadline()
+        (question,) = core.due(now)
+        count += 1
+    assert count < 25
+    core.answered(question, Answer.REFUSED, now, TIME)
+    assert core.down == {}
+    (question,) = core.due(now + REPEAT_INTERVAL)
+    core.answered(question, Answer.NONE, now + REPEAT_INTERVAL, TIME)
+    assert core.down == {"b": TIME}
+
+
+def test_a_stopped_speaker_gets_few_connections() -> None:
+    """It accepts none, so that each one stays in its queue."""
+    core = proven()
+    question, now, count = lose(core), 1.0, 1
+    while now < 600:
+        core.answered(question, Answer.ACCEPTED, now, TIME)
+        now = core.next_deadline()
+        (question,) = core.due(now)
+        count += 1
+    assert count <= 12
+    assert core.down == {}
+    core.answered(question, Answer.NONE, now, TIME)
+    assert core.down == {"b": TIME}
+
+
+def test_silence_while_the_speaker_returned_does_not_count() -> None:
+    core = proven()
+    question = lose(core)
+    core.update([member("b")], ["a", "b"], 1.1)
+    core.answered(question, Answer.NONE, 1.2, TIME)
+    assert (core.down, core.next_deadline()) == ({}, inf)
+
+
+def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
+    core = proven()
+    question = lose(core)
+    core.update([member("b")], ["a", "b"], 1.1)
+    core.update([member("b", reachable=False)], ["a", "b"], 1.15)
+    core.answered(question, Answer.NONE, 1.2, TIME)
+    assert core.down == {}
+    assert questions(core, 1.2) == ["b"]
+
+
+def test_an_answer_about_a_forgotten_member_is_ignored() -> None:
+    core = proven()
+    question = lose(core)
+    core.update([], ["a", "b"], 1.1)
+    core.answered(question, Answer.NONE, 1.2, TIME)
+    assert core.down == {}
+
+
+def test_few_questions_at_a_time_and_lost_speakers_first() -> None:
+    core = proven()
+    many = [member(f"n{number}") for number in range(100)]
+    names = ["b", *(other.name for other in many)]
+    core.update([member("b", reachable=False), *many], names, 1.0)
+    first = core.due(1.0)
+    assert (len(first), first[0].node) == (MAX_QUESTIONS, "b")
+    assert (core.due(1.0), core.next_deadline()) == ([], inf)
+    core.answered(first[1], Answer.ACCEPTED, 1.0, TIME)
+    assert core.next_deadline() <= 1.0
+    assert len(core.due(1.0)) == 1

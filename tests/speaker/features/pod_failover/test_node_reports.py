@@ -1,0 +1,155 @@
+"""Tests speaker/features/pod_failover/driver.py with the embedded API and TCP on loopback."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from crier.kube import resources
+from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
+from speaker.features.pod_failover.driver import connect
+from speaker.features.pod_failover.lost_nodes import Answer, choose_nodes
+from speaker.ipc.messages import Members, MemberStatus
+from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
+from tests.tools.places import free_port
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import until
+
+pytestmark = on_steady_clock
+
+HERE = "127.0.0.1"
+
+
+@contextmanager
+def listening(port: int, *, silent: bool = False) -> Iterator[None]:
+    """Listen on a port without accepting connections, like a stopped program.
+
+    `silent`: let the queue be full, so that the kernel drops further requests.  A dead node looks like that.
+    """
+    with ExitStack() as stack:
+        sock = stack.enter_context(socket.socket())
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind((HERE, port))
+        sock.listen(0 if silent else 100)
+        for _ in range(3 if silent else 0):
+            client = stack.enter_context(socket.socket())
+            client.setblocking(False)
+            client.connect_ex((HERE, port))
+        yield
+
+
+async def test_the_answers_of_a_kernel() -> None:
+    port = free_port()
+    assert await connect(HERE, port) is Answer.REFUSED
+    with listening(port):
+        assert await connect(HERE, port) is Answer.ACCEPTED
+    with listening(port, silent=True):
+        assert await connect(HERE, port) is Answer.NONE
+
+
+async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> None:
+    """Let the data plane report the member `iris2`, whose gossip port is on loopback."""
+    members = (
+        MemberStatus("iris1", HERE, 1, "alive", True),
+        MemberStatus("iris2", HERE, port, "alive", reachable),
+    )
+    await speaker.dataplane.tell(Members(members, True))
+
+
+async def wait_for_first_answer(speaker: Speaker) -> None:
+    """Wait until the port of `iris2` has answered, because its silence has no meaning before."""
+    nodes = speaker.program._node_reports._lost._nodes
+    await until(lambda: "iris2" in nodes and nodes["iris2"].has_answered)
+
+
+async def wait_for_report(cluster: Cluster, *down: str) -> None:
+    """Wait until the speaker's Lease names exactly these nodes."""
+
+    async def look() -> list[str] | None:
+        lease = await cluster.found(resources.LEASES, f"{PREFIX}iris1", SPACE)
+        if lease is None:
+            return None
+        return [entry.partition("=")[0] for entry in lease["metadata"]["annotations"][ANNOTATION].split(",")]
+
+    await until(look, lambda found: found == (list(down) or [""]))
+
+
+async def test_the_speaker_reports_a_silent_node_until_it_returns() -> None:
+    port = free_port()
+    async with open_cluster() as cluster:
+        async with running(cluster, "--pod-failover") as speaker:
+            with listening(port):
+                await report_members(speaker, port, reachable=True)
+                await wait_for_first_answer(speaker)
+            with listening(port, silent=True):
+                await report_members(speaker, port, reachable=False)
+                await wait_for_report(cluster, "iris2")
+        async with running(cluster, "--pod-failover") as speaker:
+            # A new process knows the report of the previous one, and withdraws it.
+            await report_members(speaker, port, reachable=True)
+            await wait_for_report(cluster)
+
+
+async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
+    port, names = free_port(), frozenset(["iris1", *(f"n{number}" for number in range(80))])
+    chosen = choose_nodes("iris1", names) or frozenset()
+    lost = min(chosen)
+
+    async def tell(reached: frozenset[str]) -> None:
+        members = (MemberStatus(name, HERE, port, "alive", name in reached) for name in sorted(names))
+        await speaker.dataplane.tell(Members(tuple(members), True))
+
+    async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
+        await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
+        writer = speaker.program._node_reports
+        writer._list_speakers = lambda: names
+        await until(lambda: lost in speaker.program.watches.nodes.objects)
+        await tell(names)  # the kernel refuses the connections, which is an answer
+        await until(
+            lambda: {name for name, node in writer._lost._nodes.items() if node.has_answered} == chosen
+        )
+        assert writer._lost._nodes.keys() == chosen
+        with listening(port, silent=True):
+            await tell(names - {lost})
+            await wait_for_report(cluster, lost)
+        lease = await cluster.api.get(resources.LEASES, f"{PREFIX}iris1", namespace=SPACE)
+        assert NodeReport.decode(lease).is_chosen
+        await tell(names)
+        await wait_for_report(cluster)
+
+
+async def test_a_node_without_a_speaker_is_not_reported() -> None:
+    port = free_port()
+    async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
+        with listening(port):
+            await report_members(speaker, port, reachable=True)
+            await wait_for_first_answer(speaker)
+        await report_members(speaker, port, reachable=False)
+        lost = speaker.program._node_reports._lost
+        await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_asked)
+        assert lost.down == {}
+        await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker
+
+
+async def test_the_node_owns_the_report() -> None:
+    """Kubernetes deletes both together.  If the node is created again, the speaker reports again."""
+
+    async def find_owners() -> list[str]:
+        lease = await cluster.found(resources.LEASES, f"{PREFIX}iris1", SPACE)
+        return [owner["uid"] for owner in lease["metadata"]["ownerReferences"]] if lease else []
+
+    async def find_uid() -> str:
+        node = await cluster.found(resources.NODES, "iris1")
+        assert node is not None
+        return str(node["metadata"]["uid"])
+
+    async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
+        await report_members(speaker, free_port(), reachable=True)
+        first = await find_uid()
+        await until(find_owners, lambda found: found == [first])
+        await cluster.api.delete(resources.NODES, "iris1")
+        await cluster.api.delete(resources.LEASES, f"{PREFIX}iris1", namespace=SPACE)
+        await cluster.make(resources.NODES, "iris1")
+        second = await find_uid()
+        await until(find_owners, lambda found: found == [second])
