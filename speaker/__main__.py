@@ -10,24 +10,27 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from functools import partial
 
 from crier.ops import capabilities
 from crier.ops.capabilities import Capability
 from crier.ops.http import early_port
 from crier.ops.settings.flags import flag_names
 from speaker.dataplane import child_process
-from speaker.features.persistence.kernel import loader
-from speaker.installation import Installation
+from speaker.dataplane.feature import DataPlaneFeature
+from speaker.feature_list import FEATURES, Situation, import_class
 from speaker.settings import PROBES_HOST, PROGRAM, Settings, parse_or_exit
 
 
-def _prepare_keeping(settings: Settings) -> None:
-    """Load the BPF program, and give up the capabilities that this process needs for nothing else."""
-    if settings.remove_bpf:
-        from speaker.features.persistence.kernel import leftovers
+def _load_features(settings: Settings) -> list[DataPlaneFeature]:
+    """Create the data plane's part of each configured feature."""
+    configured = (each for each in FEATURES if each.dataplane and each.is_configured(Situation(settings)))
+    classes = (import_class(each.dataplane) for each in configured)
+    return [feature_class(settings) for feature_class in classes if feature_class is not None]
 
-        leftovers.remove_all(Installation.of(settings))
-    loader.load_for_children(settings)
+
+def _drop_capabilities() -> None:
+    """Give up the capabilities that this process needs only to load the BPF program."""
     capabilities.drop(Capability.PERFMON)
     capabilities.leave_to_children(Capability.BPF)
     capabilities.leave_to_children(Capability.NET_ADMIN)
@@ -47,15 +50,18 @@ def main() -> None:
         sys.stderr.write(f"{PROGRAM}: packet sockets: {problem.strerror}; add the capability NET_RAW\n")
         raise SystemExit(1) from None
     early_port.listen(PROBES_HOST, settings.health_port)
-    _prepare_keeping(settings)
+    features = _load_features(settings)
+    _drop_capabilities()
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
+    descriptors = [fd for feature in features for fd in feature.list_descriptors()]
+    start_controlplane = partial(child_process.start, command, os.environ, descriptors)
     try:
-        first = child_process.start(command, os.environ)
+        first = start_controlplane()
     except OSError:
         first = None  # the supervisor tries again and logs the reason
     from speaker.dataplane import main as dataplane
 
-    dataplane.run(settings, command, first)
+    dataplane.run(settings, features, start_controlplane, first)
 
 
 if __name__ == "__main__":

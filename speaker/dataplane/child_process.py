@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.ops.http import early_port
-from speaker.features.persistence.kernel import loader
 
 FD_VARIABLE: Final = "CRIER_DATAPLANE_FD"
 
@@ -37,8 +36,12 @@ class ChildProcess:
     """The data plane's end of the connection."""
 
 
-def start(command: Sequence[str], environ: Mapping[str, str]) -> ChildProcess:
+def start(
+    command: Sequence[str], environ: Mapping[str, str], descriptors: Sequence[int] = ()
+) -> ChildProcess:
     """Start a control plane.  Call this only from the main thread.  Raises OSError if that fails.
+
+    `descriptors`: the file descriptors that it inherits from the features.
 
     The kernel kills the child when the *thread* that started it ends.  trio would start the process in a
     worker thread, which ends after ten idle seconds.
@@ -49,7 +52,7 @@ def start(command: Sequence[str], environ: Mapping[str, str]) -> ChildProcess:
             process = subprocess.Popen(
                 [sys.executable, "-I", "-S", "-c", _WRAPPER, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
-                pass_fds=[theirs.fileno(), *early_port.inherited(environ), *loader.list_inherited(environ)],
+                pass_fds=[theirs.fileno(), *early_port.inherited(environ), *descriptors],
                 # Otherwise glibc gives the thread of each watch a heap of its own.
                 env={"MALLOC_ARENA_MAX": "1", **environ, FD_VARIABLE: str(theirs.fileno())},
             )

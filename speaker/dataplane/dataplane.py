@@ -6,7 +6,7 @@ import contextlib
 import gc
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
@@ -20,6 +20,7 @@ from speaker.dataplane import bfd
 from speaker.dataplane.core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.effects import Command, Effects
+from speaker.dataplane.feature import DataPlaneFeature
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
@@ -32,7 +33,6 @@ from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.performer import Performer
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
-from speaker.features.persistence.kernel.lost_nodes import LostNodes
 from speaker.ipc.messages import (
     AskLan,
     ConnectionRules,
@@ -57,12 +57,11 @@ class DataPlane:
         config: Config | None,
         excluded: Excluded,
         *,
-        lost_nodes: LostNodes | None = None,
+        features: Sequence[DataPlaneFeature] = (),
         on_answering: Callable[[str, bool], None] | None = None,
     ) -> None:
         """`config` None disables gossip.
 
-        `lost_nodes`: None if there is no BPF program.
         `on_answering`: called with a VIP and True before this node responds for it, and False afterwards.
         It must let the kernel accept the VIP on the interface `lo`.  None if kube-proxy does this.
         """
@@ -100,7 +99,7 @@ class DataPlane:
             self.gossip,
             self.reports,
             self._macs,
-            lost_nodes,
+            features,
             on_answering or (lambda *_: None),
         )
         self._decoder = DesiredStateDecoder(settings.node_name)

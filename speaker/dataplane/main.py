@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from memberlist import Config, Keyring
 from speaker.dataplane import realtime
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.feature import DataPlaneFeature
 from speaker.dataplane.gossip_pings import GossipPings
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import gossip_config, key_rotation
@@ -25,7 +26,6 @@ from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
-from speaker.features.persistence.kernel.lost_nodes import LostNodes
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
 from speaker.settings import PROGRAM, Settings
 
@@ -39,17 +39,22 @@ _LAST_EVENTS: Final = 1000
 stop."""
 
 
-async def serve(settings: Settings, command: Sequence[str], first: ChildProcess | None) -> None:
+async def serve(
+    settings: Settings,
+    features: Sequence[DataPlaneFeature],
+    start_controlplane: Callable[[], ChildProcess],
+    first: ChildProcess | None,
+) -> None:
     """Run until a stop signal.  Raises SettingsError, and OSError if layer 2 is not available.
 
-    `command`: the command that starts a control plane.  `first`: a control plane that is already running.
+    `first`: a control plane that is already running.
     """
     config = _configure_gossip(settings)
     dataplane = DataPlane(
         DataPlaneSettings.from_flags(settings),
         config,
         read_excluded(settings.exclude_l2_file),
-        lost_nodes=LostNodes.inherit(os.environ),
+        features=features,
     )
     reports = dataplane.reports
     pings = GossipPings(settings, reports.outbox.add_event)
@@ -61,7 +66,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
             await dataplane.handle(message)
 
     controlplane = Supervisor(
-        command, os.environ, reports.outbox, hello=reports.hello, handle=handle, first=first
+        start_controlplane, reports.outbox, hello=reports.hello, handle=handle, first=first
     )
     async with trio.open_nursery() as program:
         asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without handovers
@@ -143,13 +148,18 @@ def read_excluded(file: Path) -> Excluded:
     return Excluded(patterns)
 
 
-def run(settings: Settings, command: Sequence[str], first: ChildProcess | None) -> None:
+def run(
+    settings: Settings,
+    features: Sequence[DataPlaneFeature],
+    start_controlplane: Callable[[], ChildProcess],
+    first: ChildProcess | None,
+) -> None:
     """Run `serve` in a new event loop.  Exceptions end the process."""
     try:
         logs.configure(settings.log_level, blocking=False)
         if settings.realtime:
             realtime.use_realtime_priority()
-        trio.run(serve, settings, command, first)
+        trio.run(serve, settings, features, start_controlplane, first)
     except SettingsError as problem:
         sys.stderr.write(f"{PROGRAM}: {problem}\n")
         raise SystemExit(USAGE_STATUS) from None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 import trio
@@ -20,6 +20,7 @@ from speaker.dataplane.effects import (
     SetPacketFilter,
     Snapshot,
 )
+from speaker.dataplane.feature import DataPlaneFeature
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter
@@ -36,7 +37,6 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.reports.snapshots import StatusReports
-from speaker.features.persistence.kernel.lost_nodes import LostNodes
 
 
 class Performer(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class Performer(msgspec.Struct, frozen=True):
     gossip: Gossip | None
     reports: StatusReports
     macs: MacTable
-    lost_nodes: LostNodes | None
+    features: Sequence[DataPlaneFeature]
     on_answering: Callable[[str, bool], None]
     """See `DataPlane`."""
 
@@ -61,8 +61,9 @@ class Performer(msgspec.Struct, frozen=True):
                 self._run(effect)
             case Snapshot():
                 self.reports.outbox.mark(effect.value)
-            case MarkNodesLost(names) if self.lost_nodes is not None:
-                self.lost_nodes.add(names)
+            case MarkNodesLost(names):
+                for feature in self.features:
+                    feature.handle_nodes_lost(names)
             case SendGossip(speakers, payload) if self.gossip is not None:
                 self.gossip.send(speakers, payload)
             case PublishMetadata(encoded) if self.gossip is not None:

@@ -19,7 +19,7 @@ import struct
 import subprocess
 import termios
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -28,7 +28,6 @@ import trio
 from crier.ops import logs
 from crier.ops.pacing import yield_after
 from crier.ops.system_calls import pidfd_open
-from speaker.dataplane import child_process
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.frames import FrameReader
@@ -83,8 +82,7 @@ class Supervisor:
 
     def __init__(
         self,
-        command: Sequence[str],
-        environ: Mapping[str, str],
+        start: Callable[[], ChildProcess],
         outbox: Outbox,
         *,
         hello: Callable[[int], Hello],
@@ -93,10 +91,10 @@ class Supervisor:
     ) -> None:
         """`handle` is called with each message of the control plane, and may raise MessageError.
 
+        `start`: starts a control plane, or raises OSError.
         `first`: the control plane that `__main__` has started.
         """
-        self._command = tuple(command)
-        self._environ = dict(environ)
+        self._start = start
         self._outbox = outbox
         self._hello = hello
         self._handle = handle
@@ -133,7 +131,7 @@ class Supervisor:
 
     async def _run_one(self) -> str:
         """Start a control plane and return why it ended.  Raises OSError if it cannot be started."""
-        child, self._first = self._first or child_process.start(self._command, self._environ), None
+        child, self._first = self._first or self._start(), None
         process = child.process
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(child.socket))
         async with stream:

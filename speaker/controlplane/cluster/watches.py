@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
@@ -263,6 +263,10 @@ class Watches:
                 {each: user for each, user in found.items() if configuration.pools.containing(each)}
                 for found in (claimed, confirmed)
             )
+
+    def find_services(self, keys: Iterable[str]) -> Iterator[Service]:
+        """Yield those of these Services, given as `namespace/name`, that still exist."""
+        return filter(None, map(self.services.objects.get, keys))
 
     def has_overwritten_status(self, service: str) -> bool:
         """Return whether another load balancer has written into the Service's status."""

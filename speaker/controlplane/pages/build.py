@@ -41,9 +41,9 @@ from crier.inspect.speaker_documents import (
 from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.feature import NodeWeights
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.controlplane.l2.plan import L2Plan
-from speaker.features.persistence.kernel.shares import Weights, find_portions
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, NodeGroup, VipStatus
 
@@ -82,12 +82,12 @@ class Snapshot:
         self,
         dataplane: DataPlaneState,
         plan: L2Plan,
-        find_weights: Callable[[str], Weights] = lambda _: Weights(),
+        find_weights: Callable[[str], NodeWeights] = lambda _: (),
     ) -> None:
         """`find_weights` returns the nodes that serve a Service with `--balance`."""
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
-        self._shareless: dict[tuple[Tiers, bytes], tuple[str, ...] | None] = {}
+        self._shareless: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}
 
     @cached_property
     def _states(self) -> dict[str, VipStatus]:
@@ -201,7 +201,7 @@ class Snapshot:
             wanted_interfaces=group.interfaces or (),
             **asdict(state),
         )
-        weights = next(filter(None, map(self._find_weights, vip.services)), Weights())
+        weights = next(filter(None, map(self._find_weights, vip.services)), ())
         if view not in ("all", "own"):
             return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
         if weights and state.owner == self._node:  # only the owner's shares count
@@ -212,9 +212,9 @@ class Snapshot:
         rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
         return replace(report, rule=rule) if view == "all" else report
 
-    def _find_shareless(self, tiers: Tiers, weights: Weights) -> tuple[str, ...] | None:
+    def _find_shareless(self, tiers: Tiers, weights: NodeWeights) -> tuple[str, ...] | None:
         """Return the candidates without a share, if they are few and the others have equal shares."""
-        key = tiers, weights.table
+        key = tiers, weights
         if key not in self._shareless:
             without = tuple(sorted({*chain(*tiers)}.difference(name for name, _ in weights)))
             is_short = len({weight for _, weight in weights}) == 1 and len(without) < len(weights)
@@ -256,6 +256,12 @@ class Snapshot:
             shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
             digest=digest(decision.candidates) if is_own else 0,
         )
+
+
+def find_portions(weights: NodeWeights) -> dict[str, float]:
+    """Return the part of the flows that each node gets, between 0 and 1."""
+    total = sum(weight for _, weight in weights)
+    return {name: weight / total for name, weight in weights}
 
 
 def _member(member: MemberStatus, emptied: Container[str] = ()) -> SpeakerMember:

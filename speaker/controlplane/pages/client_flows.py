@@ -1,7 +1,6 @@
 """Reads from conntrack whether a Service has replied to real clients lately, for `crier why`.
 
 An entry has no timestamp.  But each packet resets its timeout, so the seconds that are left give its age.
-The numbers are from linux/netfilter/nfnetlink_conntrack.h and nf_conntrack_common.h.
 """
 
 from __future__ import annotations
@@ -19,22 +18,16 @@ from typing import Final, NamedTuple
 
 from crier.inspect.lan_document import RECENT_REPLY, ClientFlows
 from crier.kube.model.addresses import Address, valid_addresses
+from crier.net import conntrack
+from crier.net.conntrack import IPS_ASSURED, IPS_SEEN_REPLY
 from crier.net.netlink import BadNetlink
 from crier.net.route_lookup import NextHop, find_next_hop
-from speaker.features.persistence.kernel.conntrack import dump, read_attributes
 
 MAX_FLOWS: Final = 1000
 """Number of recent flows that are enough as a sample."""
 SCAN_TIME: Final = 0.5
 """Seconds after which the scan for one address ends.  A million entries would take several."""
 
-CTA_TUPLE_ORIG, CTA_STATUS, CTA_PROTOINFO, CTA_TIMEOUT = 1, 3, 4, 7
-IPS_SEEN_REPLY, IPS_ASSURED = 1 << 1, 1 << 2
-_HEADER_SIZE: Final = 4
-"""The size of `nfgenmsg`, and that of the header of an attribute."""
-_TUPLES: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
-"""Source, destination, protocol and both ports, between the headers of their attributes."""
-_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _TCP_TIMEOUTS: Final = {3: "tcp_timeout_established", 7: "tcp_timeout_time_wait", 8: "tcp_timeout_close"}
 """The sysctl for each TCP state in which connections stay for a while."""
 _UDP_TIMEOUTS: Final = {False: "udp_timeout", True: "udp_timeout_stream"}
@@ -95,31 +88,26 @@ def _scan(vips: Collection[Address]) -> Iterator[Flow]:
     timeouts = {name: int((_SYSCTLS / f"nf_conntrack_{name}").read_bytes()) for name in names}
     for vip in vips:
         deadline, packed = time.monotonic() + SCAN_TIME, vip.packed
-        start = 5 * _HEADER_SIZE + len(packed)
-        for body in dump(_FAMILIES[vip.version]):
+        for body in conntrack.dump(vip.version):
             if time.monotonic() > deadline:
                 break
-            if body.startswith(packed, start) and (flow := _decode(body, vip, timeouts)):
+            if conntrack.peek_original_destination(body, vip.version) != packed:
+                continue
+            if (entry := conntrack.decode(body, vip.version)) and (flow := _make_flow(entry, vip, timeouts)):
                 yield flow
 
 
-def _decode(body: bytes, vip: Address, timeouts: Mapping[str, int]) -> Flow | None:
+def _make_flow(entry: conntrack.Entry, vip: Address, timeouts: Mapping[str, int]) -> Flow | None:
     """Return None for an old flow, for another protocol, and for a TCP connection without a handshake."""
-    found, layout = read_attributes(body[_HEADER_SIZE:]), _TUPLES[vip.version]
-    if len(found.get(CTA_TUPLE_ORIG, b"")) < layout.size:
-        return None
-    client, _, number, _, port = layout.unpack_from(found[CTA_TUPLE_ORIG])
-    status = int.from_bytes(found.get(CTA_STATUS, b""))
-    if number == socket.IPPROTO_UDP:
-        protocol, sysctl = "UDP", _UDP_TIMEOUTS[bool(status & IPS_ASSURED)]
-    elif number == socket.IPPROTO_TCP and status & IPS_ASSURED and CTA_PROTOINFO in found:
-        protocol, sysctl = "TCP", _TCP_TIMEOUTS.get(found[CTA_PROTOINFO][2 * _HEADER_SIZE], "")
+    original, is_assured = entry.original, bool(entry.status & IPS_ASSURED)
+    if original.protocol == socket.IPPROTO_UDP:
+        protocol, sysctl = "UDP", _UDP_TIMEOUTS[is_assured]
+    elif original.protocol == socket.IPPROTO_TCP and is_assured:
+        protocol, sysctl = "TCP", _TCP_TIMEOUTS.get(entry.tcp_state, "")
     else:
         return None
-    age = timeouts.get(sysctl, -1) - int.from_bytes(found.get(CTA_TIMEOUT, b""))
-    is_replied = bool(status & IPS_SEEN_REPLY)
-    return (
-        Flow(ip_address(client), str(vip), protocol, port, is_replied, age)
-        if 0 <= age <= RECENT_REPLY
-        else None
-    )
+    age = timeouts.get(sysctl, -1) - entry.timeout
+    if not 0 <= age <= RECENT_REPLY:
+        return None
+    is_replied = bool(entry.status & IPS_SEEN_REPLY)
+    return Flow(ip_address(original.source), str(vip), protocol, original.destination_port, is_replied, age)

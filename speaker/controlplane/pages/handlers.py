@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from copy import copy
-from typing import Final, NamedTuple
+from typing import Final
 
 import trio
 
@@ -14,42 +14,25 @@ from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
     DesiredStateStatus,
-    EgressStatus,
-    GatewayStatus,
+    KeepingStatus,
     Mistake,
     SpeakerDocument,
     WhyDocument,
 )
-from crier.kube.client import Api
 from crier.ops.clock import unix_time
 from crier.ops.http.server import Handler, Queried, Response
-from speaker.controlplane.bgp.controller import BgpController
-from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.feature import Context
+from speaker.controlplane.feature_set import FeatureSet
 from speaker.controlplane.kube_proxy import KubeProxyWatch
-from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages import build as http_documents
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
 from speaker.controlplane.pages.service_check import ask_lan, find_unasked, try_connections
-from speaker.features.persistence.keeper import Keeper
-from speaker.features.persistence.report import Report
-from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import AskLan, PingMember
-from speaker.settings import Settings
+from speaker.controlplane.planner import Planner
+from speaker.controlplane.sender import StateSender
 
 MAX_MISTAKES: Final = 20
-
-
-class Planned(NamedTuple):
-    """The plan of the control plane at one moment."""
-
-    plan: L2Plan
-    generation: int
-    problem: str
-    """The problem with the newest configuration; "" if there is none."""
-    waiting: str
-    """Why it cannot be used yet, although no single object is wrong."""
 
 
 class Documents:
@@ -57,26 +40,16 @@ class Documents:
 
     def __init__(
         self,
-        settings: Settings,
-        api: Api,
-        dataplane: DataPlaneState,
-        watches: Watches,
-        bgp: BgpController,
-        *,
-        planned: Callable[[], Planned],
-        send: Callable[[AskLan | PingMember], None],
+        context: Context,
+        planner: Planner,
+        sender: StateSender,
+        features: FeatureSet,
         kube_proxy: KubeProxyWatch,
-        keeper: Keeper,
-        report: Report,
-        describe_egress: Callable[[], EgressStatus] = EgressStatus,
-        list_gateways: Callable[[], tuple[GatewayStatus, ...]] = tuple,
     ) -> None:
-        """`planned` returns the present plan.  `send` passes a message to the data plane."""
-        self._settings, self._api, self._dataplane = settings, api, dataplane
-        self._watches, self._bgp, self._kube_proxy = watches, bgp, kube_proxy
-        self._keeper, self._report, self._describe_egress = keeper, report, describe_egress
-        self._planned, self._send, self._list_gateways = planned, send, list_gateways
-        self.pings = PingRequests(send)
+        self._settings, self._api, self._dataplane = context.settings, context.api, context.dataplane
+        self._watches, self._bgp, self._send = context.watches, context.bgp, context.send
+        self._planner, self._sender, self._features, self._kube_proxy = planner, sender, features, kube_proxy
+        self.pings = PingRequests(context.send)
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
@@ -90,13 +63,12 @@ class Documents:
         }
 
     def _look(self) -> Snapshot:
-        dataplane, plan, spreading = copy(self._dataplane), self._planned().plan, self._keeper.spreading
-        return Snapshot(dataplane, plan, spreading.find_weights) if spreading else Snapshot(dataplane, plan)
+        return Snapshot(copy(self._dataplane), self._planner.plan, self._features.find_weights)
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)
         mistakes = [Mistake(each.text, each.kind, each.name) for each in self._bgp.faults[:MAX_MISTAKES]]
-        if waiting := self._planned().waiting:
+        if waiting := self._planner.config.waiting:
             mistakes.append(Mistake(waiting))
         head = SpeakerDocument(
             self._dataplane.hello.node,
@@ -105,13 +77,11 @@ class Documents:
             controlplane=ControlPlaneStatus(os.getpid(), uptime, self._watches.synced),
             bgp=tuple(self._bgp.sessions),
             mistakes=tuple(mistakes),
-            balancing=self._report.describe_balancing(),
             kube_proxy=self._kube_proxy.status,
-            keeping=self._report.describe_keeping(connections),
-            egress=self._describe_egress(),
-            gateways=self._list_gateways(),
-            desired_state=DesiredStateStatus(self._planned().generation),
+            keeping=KeepingStatus(connections=connections),
+            desired_state=DesiredStateStatus(self._sender.generation),
         )
+        head = self._features.add_status(head)
         return Response.long_json(
             self._look().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
         )
@@ -121,7 +91,7 @@ class Documents:
 
         If there are many VIPs, this node asks only for those whose last answers are the oldest.
         """
-        connections = await self._keeper.count_connections() if "connections" in query else None
+        connections = await self._features.count_connections() if "connections" in query else None
         if "lan" in query and self._settings.self_check_interval:
             vips = find_unasked(self._dataplane.vip_statuses, unix_time())
             await ask_lan(self._dataplane, self._send, vips)
@@ -131,7 +101,9 @@ class Documents:
         return self._status(query.get("view", ""), connections)
 
     def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:
-        head = WhyDocument(self._dataplane.hello.node, self._planned().problem or "in use", connections=tried)
+        condition = self._planner.condition
+        config_state = (condition.message or "in use") if condition else "not seen yet"
+        head = WhyDocument(self._dataplane.hello.node, config_state, connections=tried)
         return Response.long_json(self._look().why(head, self._bgp.routes, query))
 
     async def _host(self) -> Response:
@@ -142,7 +114,7 @@ class Documents:
     async def _ask_why(self, query: Mapping[str, str]) -> Response:
         """Return a part of `/why`.  With `service`, first send queries and connections to its addresses."""
         key, node = query.get("service", ""), self._dataplane.hello.node
-        planned = self._planned().plan.services.get(key)
+        planned = self._planner.plan.services.get(key)
         tried: tuple[Connection, ...] = ()
         if planned is not None:
             statuses = [each for each in self._dataplane.vip_statuses if each.address in planned.addresses]

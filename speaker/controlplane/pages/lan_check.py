@@ -26,12 +26,13 @@ from crier.ops.http.server import Queried, Response
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.client_flows import read_client_flows
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
-from speaker.features.persistence.kernel.layout import Signal
 from speaker.ipc.dataplane_state import DataPlaneState
 
 QUERIES: Final = 3
 QUERY_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
+SERVE_HERE_TTL: Final = 9
+"""A TTL by which the BPF program of `--balance` knows that its node must serve a SYN itself."""
 
 
 class LanCheck:
@@ -96,7 +97,7 @@ async def check_nodes(
 
     async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
         # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this one.
-        results.extend(await connect(interface, address, hops, Signal.TAKE if balance else USUAL_TTL))
+        results.extend(await connect(interface, address, hops, SERVE_HERE_TTL if balance else USUAL_TTL))
 
     async with trio.open_nursery() as nursery:
         for (interface, address), hops in ways.items():

@@ -2,7 +2,7 @@
 
 These modules do I/O:
 
-    driver.py         reads the API, and writes the table; `lease.py` writes the Lease
+    feature.py        reads the API, and writes the table; `lease.py` writes the Lease
     networks.py       reads this node's addresses and routes
     flows.py          scans conntrack; `stale_flows.py` deletes the UDP entries that contradict the plan
     monitor.py        collects the evidence, and records Events
@@ -22,5 +22,5 @@ These do none:
     exhaustion.py     finds that source ports have run out
     problems.py       says what cannot work; `report.py` makes the status and the metrics
 
-A speaker without `--egress` imports only `lease.py`.
+`cleanup.py` removes all this in a speaker that no longer has `--egress`.
 """

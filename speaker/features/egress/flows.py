@@ -1,52 +1,28 @@
 """Reads and deletes the conntrack entries of the flows that pods have opened.  Call it in a thread.
 
 Each dump walks all of conntrack, which takes some seconds for a million flows.  All functions raise OSError.
-The numbers are from linux/netfilter/nfnetlink_conntrack.h and nf_conntrack_common.h.
 """
 
 from __future__ import annotations
 
-import errno
 import socket
-import struct
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import ip_address
-from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
-from crier.net import netlink
-from crier.net.nftables.attributes import nest, number
-from speaker.features.persistence.kernel.conntrack import dump, read_attributes
-
-IPCTNL_MSG_CT_GET, IPCTNL_MSG_CT_DELETE, IPCTNL_MSG_CT_GET_STATS_CPU = 0x101, 0x102, 0x104
-CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_PROTOINFO, CTA_TIMEOUT = 1, 2, 3, 4, 7
-CTA_ID, CTA_ZONE, CTA_FILTER, CTA_STATUS_MASK = 12, 18, 25, 26
-CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
-CTA_IP_SRC, CTA_IP_DST = {4: 1, 6: 3}, {4: 2, 6: 4}
-CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
-CTA_FILTER_ORIG_FLAGS, CTA_FILTER_F_CTA_PROTO_NUM = 1, 1 << 3
-CTA_STATS_INSERT_FAILED: Final = 9
-IPS_SEEN_REPLY, IPS_ASSURED, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 2, 1 << 4, 1 << 5
+from crier.net import conntrack
+from crier.net.conntrack import IPS_DST_NAT, IPS_SRC_NAT, EntryKey, FlowTuple
 
 MAX_DESTINATIONS: Final = 1024
 """A scan counts the flows of at most so many destinations for each address.  It forgets the least busy."""
 _CACHED_PODS: Final = 1024
-_DELETIONS_IN_BATCH: Final = 64
-"""Their acknowledgements must fit into the socket's buffer."""
 _COUNT: Final = Path("/proc/sys/net/netfilter/nf_conntrack_count")
-_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
-_NFGENMSG: Final = struct.Struct("B3x")
-_LENGTH: Final = struct.Struct("=H")
-_ATTRIBUTE_HEADER: Final = 4
-_TUPLES: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
-"""Source, destination, protocol and both ports, between the headers of their attributes."""
-_TCP_STATE_OFFSET: Final = 2 * _ATTRIBUTE_HEADER
 _PINGS: Final = (socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)
 
 
@@ -115,7 +91,7 @@ def scan(
             observe(flow)
         else:
             unwanted.append(flow)
-        if len(unwanted) == _DELETIONS_IN_BATCH:
+        if len(unwanted) == conntrack.DELETE_BATCH_SIZE:
             delete(unwanted)
             unwanted.clear()
     delete(unwanted)
@@ -129,43 +105,28 @@ def delete_all(addresses: Collection[Address]) -> None:
 
 def delete(entries: Iterable[Flow]) -> None:
     """Delete these entries, but no newer ones with the same tuples."""
-    bodies = (_name_entry(each, each.original_tuple) + number(CTA_ID, each.id) for each in entries)
-    with _open() as kernel:
-        while batch := tuple(islice(bodies, _DELETIONS_IN_BATCH)):
-            kernel.send(b"".join(netlink.encode(IPCTNL_MSG_CT_DELETE, netlink.ACK, each) for each in batch))
-            for _ in batch:
-                _receive(kernel)
+    conntrack.delete(
+        EntryKey(ip_address(each.pod).version, each.original_tuple, each.zone, each.id) for each in entries
+    )
 
 
 def dump_udp(pods: Collection[Address]) -> Iterator[Flow]:
     """Yield the UDP flows of these pods, with or without SNAT.  Those with DNAT may be missing."""
-    by_protocol = netlink.encode_attribute(
-        CTA_FILTER_ORIG_FLAGS, struct.pack("=I", CTA_FILTER_F_CTA_PROTO_NUM)
-    )
-    udp = nest(CTA_TUPLE_ORIG, nest(CTA_TUPLE_PROTO, number(CTA_PROTO_NUM, socket.IPPROTO_UDP, size=1)))
-    without_dnat = number(CTA_STATUS, 0) + number(CTA_STATUS_MASK, IPS_DST_NAT)
-    wanted, source = {each.packed for each in pods}, _NFGENMSG.size + 3 * _ATTRIBUTE_HEADER
-    for version, size in {(each.version, len(each.packed)) for each in pods}:
-        for body in dump(_FAMILIES[version], nest(CTA_FILTER, by_protocol) + udp + without_dnat):
-            flow = _decode(body, version) if body[source : source + size] in wanted else None
-            if flow and flow.protocol == socket.IPPROTO_UDP:
-                yield flow
+    selection = conntrack.select_protocol(socket.IPPROTO_UDP) + conntrack.select_status(IPS_DST_NAT, 0)
+    wanted = {each.packed for each in pods}
+    for version in {each.version for each in pods}:
+        for body in conntrack.dump(version, selection):
+            if conntrack.peek_original_source(body, version) not in wanted:
+                continue
+            if (entry := conntrack.decode(body, version)) and entry.original.protocol == socket.IPPROTO_UDP:
+                yield _make_flow(entry)
 
 
 def find_port_holder(flow: Flow) -> Flow | None:
     """Return the entry that would get a flow's replies if SNAT had kept the pod's source port."""
-    version = ip_address(flow.pod).version
-    addresses = (CTA_IP_SRC[version], flow.server), (CTA_IP_DST[version], flow.address)
-    reply = nest(CTA_TUPLE_IP, *(netlink.encode_attribute(*each) for each in addresses)) + nest(
-        CTA_TUPLE_PROTO,
-        number(CTA_PROTO_NUM, flow.protocol, size=1),
-        number(CTA_PROTO_SRC_PORT, flow.server_port, size=2),
-        number(CTA_PROTO_DST_PORT, flow.pod_port, size=2),
-    )
-    with _open() as kernel:
-        kernel.send(netlink.encode(IPCTNL_MSG_CT_GET, 0, _name_entry(flow, reply)))  # finds both directions
-        body = _receive(kernel)
-    return None if body is None else _decode(body, version)
+    reply = FlowTuple(flow.server, flow.address, flow.protocol, flow.server_port, flow.pod_port)
+    entry = conntrack.find(reply, flow.zone)
+    return None if entry is None else _make_flow(entry)
 
 
 def count_entries() -> int:
@@ -175,71 +136,35 @@ def count_entries() -> int:
     return 0
 
 
-def count_failed_inserts() -> int:
-    """Return the sum of `insert_failed` in `conntrack -S`."""
-    with _open() as kernel:
-        of_cpus = netlink.dump(kernel, IPCTNL_MSG_CT_GET_STATS_CPU, _NFGENMSG.pack(socket.AF_UNSPEC))
-    counters = (read_attributes(each.body[_NFGENMSG.size :]) for each in of_cpus)
-    return sum(int.from_bytes(each.get(CTA_STATS_INSERT_FAILED, b"")) for each in counters)
-
-
-def _open() -> socket.socket:
-    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
-
-
-def _receive(kernel: socket.socket) -> bytes | None:
-    """Return the entry in the next answer; None for an acknowledgement, or if there is no such entry."""
-    answer = next(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)))
-    if answer.kind != netlink.ERROR:
-        return answer.body
-    if (error := netlink.read_error(answer)).errno not in (0, errno.ENOENT):
-        raise error
-    return None
-
-
-def _name_entry(flow: Flow, encoded_tuple: bytes) -> bytes:
-    """Return the body of a request about the entry with a tuple, in the family and zone of a flow."""
-    zone = netlink.encode_attribute(CTA_ZONE, flow.zone) if flow.zone else b""
-    header = _NFGENMSG.pack(_FAMILIES[ip_address(flow.pod).version])
-    return header + nest(CTA_TUPLE_ORIG, encoded_tuple) + zone
-
-
 def _dump_snat(addresses: Collection[Address]) -> Iterator[Flow]:
-    with_snat = number(CTA_STATUS, IPS_SRC_NAT) + number(CTA_STATUS_MASK, IPS_SRC_NAT)
+    with_snat = conntrack.select_status(IPS_SRC_NAT, IPS_SRC_NAT)
     wanted = {each.packed for each in addresses}
-    for version, size in {(each.version, len(each.packed)) for each in addresses}:
-        for body in dump(_FAMILIES[version], with_snat):
-            # The reply tuple is the second attribute.  Skip other entries without decoding them.
-            reply = _NFGENMSG.size + _LENGTH.unpack_from(body, _NFGENMSG.size)[0]
-            destination = reply + 4 * _ATTRIBUTE_HEADER + size
-            flow = _decode(body, version) if body[destination : destination + size] in wanted else None
-            if flow and flow.pod != flow.address:  # kernels before 5.15 do not select by the status
-                yield flow
+    for version in {each.version for each in addresses}:
+        for body in conntrack.dump(version, with_snat):
+            if conntrack.peek_reply_destination(body, version) not in wanted:
+                continue
+            entry = conntrack.decode(body, version)
+            # Kernels before 5.15 do not select by the status.
+            if entry and entry.original.source != entry.reply.destination:
+                yield _make_flow(entry)
 
 
-def _decode(body: bytes, version: int) -> Flow | None:
-    """Return None for a protocol without ports."""
-    found, layout = read_attributes(body[_NFGENMSG.size :]), _TUPLES[version]
-    if min(len(found[CTA_TUPLE_ORIG]), len(found[CTA_TUPLE_REPLY])) < layout.size:
-        return None
-    pod, destination, protocol, pod_port, _ = layout.unpack_from(found[CTA_TUPLE_ORIG])
-    server, address, _, server_port, port = layout.unpack_from(found[CTA_TUPLE_REPLY])
-    if protocol in _PINGS:
-        port, server_port = server_port, 0
-    tcp = found.get(CTA_PROTOINFO) if protocol == socket.IPPROTO_TCP else None
+def _make_flow(entry: conntrack.Entry) -> Flow:
+    original, reply = entry.original, entry.reply
+    is_ping = original.protocol in _PINGS
     return Flow(
-        pod,
-        address,
-        port,
-        server,
-        server_port,
-        protocol,
-        id=int.from_bytes(found[CTA_ID]),
-        status=int.from_bytes(found[CTA_STATUS]),
-        timeout=int.from_bytes(found.get(CTA_TIMEOUT, b"")),
-        tcp_state=tcp[_TCP_STATE_OFFSET] if tcp else 0,
-        pod_port=pod_port,
-        is_to_service=destination != server,
-        original_tuple=found[CTA_TUPLE_ORIG],
-        zone=found.get(CTA_ZONE, b""),
+        pod=original.source,
+        address=reply.destination,
+        port=reply.source_port if is_ping else reply.destination_port,
+        server=reply.source,
+        server_port=0 if is_ping else reply.source_port,
+        protocol=original.protocol,
+        id=entry.id,
+        status=entry.status,
+        timeout=entry.timeout,
+        tcp_state=entry.tcp_state,
+        pod_port=original.source_port,
+        is_to_service=original.destination != reply.source,
+        original_tuple=entry.encoded_original,
+        zone=entry.zone,
     )

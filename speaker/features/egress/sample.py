@@ -10,7 +10,8 @@ from collections.abc import Container
 from socket import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
-from speaker.features.egress.flows import IPS_ASSURED, IPS_SEEN_REPLY, Flow
+from crier.net.conntrack import IPS_ASSURED, IPS_SEEN_REPLY
+from speaker.features.egress.flows import Flow
 
 TCP_SYN_SENT, TCP_SYN_RECV, TCP_ESTABLISHED = 1, 2, 3
 MAX_DESTINATIONS: Final = 256

@@ -16,9 +16,10 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import PORTS_IN_BLOCK, REST, Blocks
+from crier.net.conntrack import IPS_SEEN_REPLY
 from crier.net.route_lookup import NextHop, find_next_hop
 from speaker.features.egress import flows
-from speaker.features.egress.flows import IPS_SEEN_REPLY, Flow
+from speaker.features.egress.flows import Flow
 from speaker.features.egress.rules import Translation
 
 MAX_DELETIONS: Final = 4096

@@ -1,6 +1,6 @@
 """Holds the spare of each datagram that is searched for, and returns it to the program after `HOLD_TIME`.
 
-The program decides what becomes of it (`speaker/features/persistence/kernel/bpf/spares.h`).  The datagram itself does not
+The program decides what becomes of it (`kernel/bpf/spares.h`).  The datagram itself does not
 wait for this process.
 """
 

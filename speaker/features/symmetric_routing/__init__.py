@@ -3,7 +3,7 @@
 The kernel routes a reply while it still has the pod's address, so `ip rule from POOL` cannot do that.
 Instead, conntrack remembers the network in its mark, and the packet's mark selects a routing table.
 
-    driver.py     waits for the first annotation; a speaker without one imports nothing else
+    feature.py    attaches to the control plane, and runs the worker while a pool has gateways
     worker.py     repeats the following steps, which also repairs what other programs delete
     plan.py       finds the interface of each gateway, and decides which gateways are used
     marks.py      says what the bits of the marks mean

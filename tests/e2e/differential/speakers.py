@@ -242,7 +242,7 @@ def list_answerable(speaker, node):
     vips, first = speaker.dataplane.desired_state.vips, {}
     for vip in vips:
         first.setdefault(vip.address, vip)  # of several entries for a shared address, the first one counts
-    for key, planned in speaker.program.plan.services.items():
+    for key, planned in speaker.program.planner.plan.services.items():
         entries = [each for each in vips if key in each.services]
         has_endpoint = not planned.service.is_local or any(node in each.candidates for each in entries)
         if entries and has_endpoint and all(node in first[each.address].candidates for each in entries):

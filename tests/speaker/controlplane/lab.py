@@ -22,7 +22,7 @@ from crier.kube.resources import Resource
 from crier.kube.transport import Transport
 from lab.kube import Kube
 from speaker import settings as speaker_settings
-from speaker.controlplane.main import ControlPlane
+from speaker.controlplane.controlplane import ControlPlane
 from speaker.ipc import messages
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
@@ -258,6 +258,10 @@ class Speaker:
     @property
     def config_is_stale(self) -> bool:
         return b"\nmetallb_k8s_client_config_stale_bool 1\n" in self.program.metrics.registry.render()
+
+    def find_feature(self, kind: type[Any]) -> Any:
+        """Return the loaded feature of this class; None if it is not loaded."""
+        return next((each for each in self.program.features if isinstance(each, kind)), None)
 
     async def fetch(self, path: str) -> tuple[int, bytes]:
         """Return the HTTP status and the body.  Wait until the port is open."""

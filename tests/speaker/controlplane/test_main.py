@@ -18,7 +18,7 @@ from crier.kube.model.states import MINORITY_ANNOTATION
 from lab.api.faults import FaultRule
 from speaker.controlplane import health as probes
 from speaker.controlplane import kube_proxy
-from speaker.controlplane import main as controlplane
+from speaker.controlplane.cluster.partition_timer import MIN_PARTITION_TIME
 from speaker.ipc.messages import (
     DesiredState,
     KubeProxyState,
@@ -176,12 +176,12 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
 ) -> None:
     """With 10,000 VIPs this would take longer than all the rest."""
     async with announcing(cluster) as speaker:
-        plan, before = speaker.program.plan, len(speaker.dataplane.desired_states)
+        plan, before = speaker.program.planner.plan, len(speaker.dataplane.desired_states)
         excluded = {"metadata": {"labels": {EXCLUDE_LABEL: ""}}}
         await cluster.api.patch(resources.NODES, "iris2", excluded)
         await until(lambda: len(speaker.dataplane.desired_states) > before)
         assert speaker.dataplane.desired_state.vips[0].candidates == ("iris1",)
-        assert "vips" not in vars(plan) | vars(speaker.program.plan)
+        assert "vips" not in vars(plan) | vars(speaker.program.planner.plan)
 
 
 async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Cluster) -> None:
@@ -261,7 +261,7 @@ async def test_after_an_interruption_of_the_network_the_watches_start_again(clus
     counted = cluster.faults.counted
     async with announcing(cluster) as speaker:
         await cluster.rest()
-        for seconds, watches in ((controlplane.MIN_CUT / 2, 1), (controlplane.MIN_CUT * 2, 2)):
+        for seconds, watches in ((MIN_PARTITION_TIME / 2, 1), (MIN_PARTITION_TIME * 2, 2)):
             speaker.dataplane.reachable = {"iris1"}
             await speaker.dataplane.confirm_state()
             await trio.sleep(seconds)

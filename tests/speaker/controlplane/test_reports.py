@@ -286,8 +286,8 @@ async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) ->
         await until(read, lambda found: found == {})
         # an older controller takes the Lease, and keeps no annotation that it does not know
         await cluster.make(resources.LEASES, "crier-controller", SPACE, **lease)
-        speaker.program._node_record._controller_read_at = -math.inf
-        speaker.program._node_record.wake()
+        speaker.program.reporter.node_lease._controller_read_at = -math.inf
+        speaker.program.reporter.node_lease.wake()
         await until(read, lambda found: found == facts)
 
 

@@ -8,13 +8,14 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
 
-from speaker.dataplane import supervisor
+from speaker.dataplane import child_process, supervisor
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.dataplane.supervisor import BACKOFF_MAX, BACKOFF_RESET_AFTER, HANG_TIMEOUT, Supervisor
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, Hello, LazyControlPlaneMessage, Seeds
@@ -52,8 +53,7 @@ class Supervised:
         self.taken: list[LazyControlPlaneMessage] = []
         self.outbox = Outbox({"pulse": self._pulse})
         self.controlplane = Supervisor(
-            (sys.executable, "-c", TALK.format(root=root) + script),
-            os.environ,
+            partial(child_process.start, (sys.executable, "-c", TALK.format(root=root) + script), os.environ),
             self.outbox,
             hello=lambda starts: Hello(1, "a", 7, True, starts),
             handle=self._handle,

@@ -155,12 +155,6 @@ def divide(weights: Weights, size: int) -> list[tuple[str, str]]:
     return table
 
 
-def find_portions(weights: Weights) -> dict[str, float]:
-    """Return the part of the flows that each node gets, between 0 and 1."""
-    total = sum(weight for _, weight in weights)
-    return {name: weight / total for name, weight in weights}
-
-
 @functools.lru_cache(maxsize=4)
 def _scores(size: int) -> tuple[float, ...]:
     """Return the logarithms of evenly distributed numbers between 0 and 1."""

@@ -110,7 +110,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     async with running(cluster) as speaker:
         kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
         await speaker.dataplane.tell(BfdStatuses((kept,)))
-        await until(lambda: speaker.program.plan.vips)
+        await until(lambda: speaker.program.planner.plan.vips)
         assert speaker.dataplane.desired_states == []
         cluster.faults.clear()
         await until(lambda: speaker.dataplane.desired_states)

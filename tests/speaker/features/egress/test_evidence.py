@@ -8,11 +8,12 @@ from socket import IPPROTO_ICMP, IPPROTO_TCP, IPPROTO_UDP
 
 import pytest
 
+from crier.net.conntrack import IPS_ASSURED, IPS_SEEN_REPLY
 from crier.net.packets import RST, SYN
 from speaker.features.egress import report
 from speaker.features.egress.evidence import MAX_WATCHED, RECENT, Evidence, Loss
 from speaker.features.egress.exhaustion import Exhaustion
-from speaker.features.egress.flows import IPS_ASSURED, IPS_SEEN_REPLY, Flow
+from speaker.features.egress.flows import Flow
 from speaker.features.egress.problems import LastingProblems, NodeState
 from speaker.features.egress.return_paths import DoubtfulNetwork
 from speaker.features.egress.sample import MAX_DESTINATIONS, TCP_ESTABLISHED, TCP_SYN_RECV, TCP_SYN_SENT

@@ -14,6 +14,7 @@ import pytest
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.net import netlink
+from crier.net.conntrack import IPS_SEEN_REPLY, count_failed_inserts
 from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
 from speaker.features.egress import flows, rules
@@ -82,9 +83,12 @@ def hosts():
         yield names
 
 
+IPCTNL_MSG_CT_DELETE = 0x102
+
+
 def flush_conntrack():
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as kernel:
-        netlink.confirm(kernel, netlink.encode(flows.IPCTNL_MSG_CT_DELETE, netlink.ACK, bytes(4)))
+        netlink.confirm(kernel, netlink.encode(IPCTNL_MSG_CT_DELETE, netlink.ACK, bytes(4)))
 
 
 class Stage:
@@ -381,7 +385,7 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(stage,
     assert stage.send_on(sock) == (VIPS[version], 500)
 
 
-@pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (flows.IPS_SEEN_REPLY, False)])
+@pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (IPS_SEEN_REPLY, False)])
 def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch, status, is_deleted):
     pod_address, server = (ip_address(each).packed for each in (PODS[0], "192.0.2.2"))
     rewritten = flows.Flow(pod_address, VIP.packed, 20000, server, 500, socket.IPPROTO_UDP)
@@ -443,9 +447,9 @@ def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(s
         accepted.close()
         return source
 
-    before = stage.inside(flows.count_failed_inserts)
+    before = stage.inside(count_failed_inserts)
     sources = netns.inside(stage.pods, lambda: {connect(port) for port in range(10000, 13000)})
-    assert stage.inside(flows.count_failed_inserts) == before
+    assert stage.inside(count_failed_inserts) == before
     assert {address for address, _ in sources} == {VIPS[0]}
     assert len(sources) > 2900, "not every kernel reuses the port of a closed connection"
 
@@ -462,7 +466,7 @@ def test_real_exhaustion_is_found(stage):
 
     for count in (0, 300):
         netns.inside(stage.pods, lambda count=count: query(count))
-        exhausted.update(stage.scan(), ports, stage.inside(flows.count_failed_inserts), now=0)
+        exhausted.update(stage.scan(), ports, stage.inside(count_failed_inserts), now=0)
     found = exhausted.recent[VIP]
     assert (str(found.server), found.server_port, found.ports) == (SERVERS[0], stage.port, 256)
     assert exhausted.drops[VIP] == 300 - found.flows

@@ -15,8 +15,7 @@ from scapy.layers.inet6 import (
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.layers.sctp import SCTP, SCTPChunkCookieEcho, SCTPChunkHeartbeatReq, SCTPChunkInit
 
-from speaker.features.persistence import probes
-from speaker.features.persistence.kernel import lost_nodes
+from speaker.features.persistence import dataplane, probes
 from speaker.features.persistence.kernel.keys import address_key, number, widen
 from speaker.features.persistence.kernel.layout import Link, Mode, PingRange, Signal, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
@@ -274,9 +273,9 @@ def test_a_udp_flow_leaves_a_failed_node_before_the_control_plane_knows_it(
 ):
     datagram = to(IPV4) / UDP(sport=next(PORTS), dport=PORT)
     assert played.send(datagram, "a").end == "a"
-    monkeypatch.setattr(lost_nodes, "BRIDGE_NS", bridge_ns)
+    monkeypatch.setattr(dataplane, "LOST_TIMEOUT_NS", bridge_ns)
     lost = played["b"].program.maps["lost"]
-    lost_nodes.LostNodes(lost).add(["a"])
+    dataplane.mark_lost(lost, ["a"])
     try:
         assert played.send(datagram, "b", silent="a").end == end
     finally:

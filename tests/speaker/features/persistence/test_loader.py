@@ -22,7 +22,7 @@ from tests.speaker.features.persistence.bpffs import open_bpffs
 from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, Loaded
 
 LINK = LanLink(1, "lo", bytes(6))
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 PREPARE = """
 import json, os, subprocess, sys
 from speaker import __main__, settings
@@ -34,7 +34,8 @@ def capabilities(status):
     masks = [int(sets[each], 16) for each in ("CapEff", "CapPrm")]
     return [[name for name, bit in names.items() if mask >> bit & 1] for mask in masks]
 
-__main__._prepare_keeping(settings.parse(sys.argv[1:], {}))
+__main__._load_features(settings.parse(sys.argv[1:], {}))
+__main__._drop_capabilities()
 print(json.dumps({
     "result": json.loads(os.environ[loader.VARIABLE]),
     "own": capabilities(open("/proc/self/status").read()),

@@ -7,6 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
+from speaker.controlplane.pages.build import find_portions
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import (
     MAX_ELEMENTS,
@@ -16,7 +17,6 @@ from speaker.features.persistence.kernel.shares import (
     Tables,
     choose_sizes,
     divide,
-    find_portions,
     weigh,
 )
 

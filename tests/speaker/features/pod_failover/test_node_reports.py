@@ -1,4 +1,4 @@
-"""Tests speaker/features/pod_failover/driver.py with the embedded API and TCP on loopback."""
+"""Tests speaker/features/pod_failover/report_writer.py with the embedded API and TCP on loopback."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from contextlib import ExitStack, contextmanager
 
 from crier.kube import resources
 from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
-from speaker.features.pod_failover.driver import connect
+from speaker.features.pod_failover.feature import PodFailover
 from speaker.features.pod_failover.lost_nodes import Answer, choose_nodes
+from speaker.features.pod_failover.report_writer import connect
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
 from tests.tools.places import free_port
@@ -59,7 +60,7 @@ async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> Non
 
 async def wait_for_first_answer(speaker: Speaker) -> None:
     """Wait until the port of `iris2` has answered, because its silence has no meaning before."""
-    nodes = speaker.program._node_reports._lost._nodes
+    nodes = speaker.find_feature(PodFailover).writer._lost._nodes
     await until(lambda: "iris2" in nodes and nodes["iris2"].has_answered)
 
 
@@ -102,7 +103,7 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
 
     async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
         await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
-        writer = speaker.program._node_reports
+        writer = speaker.find_feature(PodFailover).writer
         writer._list_speakers = lambda: names
         await until(lambda: lost in speaker.program.watches.nodes.objects)
         await tell(names)  # the kernel refuses the connections, which is an answer
@@ -126,7 +127,7 @@ async def test_a_node_without_a_speaker_is_not_reported() -> None:
             await report_members(speaker, port, reachable=True)
             await wait_for_first_answer(speaker)
         await report_members(speaker, port, reachable=False)
-        lost = speaker.program._node_reports._lost
+        lost = speaker.find_feature(PodFailover).writer._lost
         await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_asked)
         assert lost.down == {}
         await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker

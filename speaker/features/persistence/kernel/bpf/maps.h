@@ -59,7 +59,7 @@ TABLE(struct address, struct senders, 4096) senders SEC(".maps");
 TABLE(struct address, struct flow_key, 8192) untranslated SEC(".maps");
 TABLE(__be32, __u8, 16384) tests SEC(".maps"); /* the speaker adds a number, and the program an `enum answer` */
 
-/* Written by the speaker's data plane (../lost_nodes.py). */
+/* Written by the speaker's data plane (../../dataplane.py). */
 CACHE(node_t, __u64, 1024) lost SEC(".maps"); /* until when a node that has just failed counts as silent */
 
 /* Written by the program. */

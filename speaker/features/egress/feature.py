@@ -1,4 +1,4 @@
-"""Gives the planner what the API and the kernel say, and writes its results."""
+"""Attaches egress SNAT to the control plane: feeds the planner, and writes its results to the kernel."""
 
 from __future__ import annotations
 
@@ -9,26 +9,26 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import closing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 import trio
+from msgspec.structs import replace
 
-from crier.inspect.speaker_documents import EgressStatus
+from crier.election.cluster_state import ClusterView
+from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
-from crier.kube.client import Api
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolIndex
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import watch
+from crier.net import conntrack
 from crier.net.nftables.ruleset import Table
 from crier.net.nftables.table import KernelTable
 from crier.ops import logs
 from crier.ops.metrics import Family
 from crier.ops.pacing import Wakeup
-from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
-from speaker.controlplane.status import events
 from speaker.features.egress import flows, report, rules
 from speaker.features.egress.exhaustion import ExhaustedPorts
 from speaker.features.egress.gateway_marks import add_gateway_marks
@@ -41,15 +41,13 @@ from speaker.features.egress.rules import Translation
 from speaker.features.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
 from speaker.features.egress.sources import Sources, find_sources
 from speaker.features.egress.stale_flows import StaleFlows, WrittenPlan
-from speaker.features.persistence.keeper import LEASE_MARGIN, Keeper
+from speaker.features.persistence.feature import ConnectionPersistence
+from speaker.features.persistence.keeper import LEASE_MARGIN
+from speaker.features.symmetric_routing.feature import SymmetricRouting
 from speaker.features.symmetric_routing.marks import Marks
+from speaker.features.symmetric_routing.plan import ReturnPath
 from speaker.installation import Installation
-from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import NodeAddresses
-from speaker.settings import Settings
-
-if TYPE_CHECKING:
-    from speaker.features.symmetric_routing.plan import ReturnPath
 
 log = logs.get(__name__)
 
@@ -80,26 +78,27 @@ class _TimedThread:
         return await trio.to_thread.run_sync(measure)
 
 
-class Egress:
-    """The driver of egress SNAT: watches this node's pods, writes the nftables table, and scans conntrack."""
+class Egress(Feature):
+    """The driver of egress SNAT: watches this node's pods, writes the nftables table, and scans conntrack.
+
+    It needs connection persistence, whose BPF program forwards each reply to the node of its pod, and
+    symmetric routing, because a pool's gateway also carries the egress from that pool.
+    """
 
     def __init__(
-        self,
-        settings: Settings,
-        dataplane: DataPlaneState,
-        watches: Watches,
-        keeper: Keeper,
-        *,
-        record: Callable[[events.Event], None],
+        self, context: Context, persistence: ConnectionPersistence, symmetric_routing: SymmetricRouting
     ) -> None:
-        self._settings, self._dataplane, self._watches = settings, dataplane, watches
-        self._keeper = keeper
+        settings, dataplane = context.settings, context.dataplane
+        self._settings, self._dataplane, self._watches = settings, dataplane, context.watches
+        self._api = context.api
+        self._claims = ClaimsWriter(context)
+        self._keeper = persistence.keeper
         self._node = settings.node_name
         self._planner = EgressPlanner(self._node, random.SystemRandom())
         self._labels = SelectedLabels()
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
-        self._monitor = Monitor(self._node, self._planner, dataplane, keeper, record)
+        self._monitor = Monitor(self._node, self._planner, dataplane, self._keeper, context.record_event)
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
@@ -116,34 +115,55 @@ class Egress:
         self._has_claims = False
         self._kernel_error = ""
         self._renewed_at = -math.inf
+        symmetric_routing.follow_paths(self._set_return_paths)
 
-    def wake(self) -> None:
-        """Note a change of the Leases, of the members or of this node's interfaces."""
-        self._due.set()
+    # ---------------------------------------------------------------------------------------------- the hooks
 
-    def set_return_paths(self, paths: Sequence[ReturnPath]) -> None:
-        if paths != self._return_paths:
-            self._return_paths, self._built = paths, None
-            self.wake()
+    async def start(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._claims.run)
+        nursery.start_soon(self._run)
 
-    def set_plan(self, plan: L2Plan, pools: PoolIndex, nodes: Mapping[str, Node]) -> None:
-        self._nodes = nodes
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
+        if view.configuration is None:
+            return
+        self._nodes, pools = view.nodes, view.configuration.pools
         if plan.services is not self._of_sources[0] or pools is not self._of_sources[1]:
             self._of_sources = plan.services, pools
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
             self._sources = self._sources if sources == self._sources else sources
-        self.wake()
+        self._due.set()
 
-    async def run(self, api: Api, lease: ClaimsWriter) -> None:
-        """Run until cancelled.  The table outlives this process."""
+    def handle_members(self) -> None:
+        self._due.set()
+
+    def handle_interfaces(self) -> None:
+        self._due.set()
+
+    def handle_node_leases(self) -> None:
+        self._claims.wake()
+        self._due.set()
+
+    def list_metrics(self) -> Iterator[Family]:
+        return report.list_metrics(self._list_facts)
+
+    def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
+        return replace(document, egress=report.describe(self._list_facts()))
+
+    def _set_return_paths(self, paths: Sequence[ReturnPath]) -> None:
+        if paths != self._return_paths:
+            self._return_paths, self._built = paths, None
+            self._due.set()
+
+    async def _run(self) -> None:
+        """Plan and write after each change, until cancelled.  The table outlives this process."""
         own_pods = partial(watch, field_selector=f"spec.nodeName={self._node}")
         with closing(self._table):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(own_pods, api, resources.PODS, self._pods, self.wake)
+                nursery.start_soon(own_pods, self._api, resources.PODS, self._pods, self._due.set)
                 nursery.start_soon(self._keep_scanning)
                 while True:
                     await self._read_lan_addresses()
-                    self._plan(lease)
+                    self._plan()
                     await self._write_table()
                     self._steer()
                     now = trio.current_time()
@@ -151,7 +171,7 @@ class Egress:
 
     # ----------------------------------------------------------------------------------------------- the plan
 
-    def _plan(self, lease: ClaimsWriter) -> None:
+    def _plan(self) -> None:
         planner, sources, records = self._planner, self._sources, self._watches.node_leases
         if sources is None or not records.synced:
             return
@@ -166,7 +186,7 @@ class Egress:
             self._monitor.reset_if_idle()
             now = trio.current_time()
             planner.update_ports(self._find_dead(), now, self._find_restarting(now))
-            lease.publish(planner.describe_claims(), self._lan_addresses[1])
+            self._claims.publish(planner.describe_claims(), self._lan_addresses[1])
 
     def _steer(self) -> None:
         """Update the maps.  A new pod waits for the table, so that comes first."""
@@ -258,7 +278,7 @@ class Egress:
         entries, worker = flows.count_entries(), _TimedThread()
         try:
             await self._count_flows(worker)
-            self.wake()  # more ports must not wait for the sweep
+            self._due.set()  # more ports must not wait for the sweep
             if self._schedule.take_sweep(trio.current_time()):
                 await self._sweep(worker)
         except OSError as problem:
@@ -275,7 +295,7 @@ class Egress:
         for each in counted.values():
             each.begin_count()
         scan = self._monitor.begin_scan()
-        failed_inserts = await worker.run(flows.count_failed_inserts)
+        failed_inserts = await worker.run(conntrack.count_failed_inserts)
         usage = await worker.run(partial(flows.scan, counted, planner.may_keep_flows, scan.sample.add))
         for address, each in counted.items():
             each.end_count(usage[address].ports, usage[address].most_to_one_destination)
@@ -296,9 +316,3 @@ class Egress:
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)
-
-    def describe(self) -> EgressStatus:
-        return report.describe(self._list_facts())
-
-    def metrics(self) -> Iterator[Family]:
-        return report.list_metrics(self._list_facts)

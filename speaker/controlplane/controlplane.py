@@ -1,0 +1,270 @@
+"""Connects the four steps of the speaker's control plane.
+
+1. *Watch* the Kubernetes API (`cluster/watches.py`), and read the reports of the data plane.
+2. *Plan* the VIPs and the BGP routes (`planner.py`).
+3. *Send* the desired state to the data plane, the parent process that replies to ARP (`sender.py`).
+4. *Report* in status objects and Events (`reporter.py`), and over HTTP (`endpoints.py`).
+
+Optional features attach to these steps through the hooks in `feature.py`.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+import trio
+
+from crier.kube.client import Api
+from crier.kube.events import Recorder
+from crier.ops import logs, process_metrics
+from crier.ops.gc_tuning import collect_regularly
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.bgp import metrics as bgp_metrics
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.partition_timer import PartitionTimer
+from speaker.controlplane.cluster.watches import Listeners, Watches
+from speaker.controlplane.endpoints import HttpEndpoints
+from speaker.controlplane.feature import Context
+from speaker.controlplane.feature_set import FeatureSet
+from speaker.controlplane.kube_proxy import KubeProxyWatch
+from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.planner import Planner
+from speaker.controlplane.reporter import Reporter
+from speaker.controlplane.sender import StateSender
+from speaker.controlplane.status import events
+from speaker.ipc.connection import DataPlaneConnection
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import (
+    BfdStatuses,
+    DataPlaneEvent,
+    DataPlaneHealth,
+    Hello,
+    MemberPinged,
+    Members,
+    MessageError,
+    NodeAddresses,
+    VipChanges,
+    VipStatuses,
+)
+from speaker.metrics import Metrics
+from speaker.settings import BgpType, Settings
+
+log = logs.get(__name__)
+
+COLLECT_INTERVAL: Final = 2.0
+"""Seconds between two garbage collections."""
+PLAN_DELAY: Final = 0.002
+"""Seconds from a change to the new plan.  A rollout changes many objects at once, and one plan is enough."""
+
+
+class ControlPlane:
+    """Runs the tasks of the control plane, and passes each change on to the steps that depend on it."""
+
+    def __init__(self, settings: Settings, link: DataPlaneConnection, hello: Hello, api: Api) -> None:
+        self._settings, self._link, self._api = settings, link, api
+        self._plan_due = Wakeup()
+        self._partition = PartitionTimer()
+        self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
+        self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
+        self.dataplane = dataplane = DataPlaneState(hello)
+        self.watches = watches = Watches(settings)
+        self.metrics = self._make_metrics()
+        self.bgp = bgp = BgpController(
+            settings,
+            dataplane,
+            watches,
+            api,
+            record=self._record_event,
+            sessions_changed=self._send_bfd_peers,
+            turns_changed=self._publish_node_facts,
+        )
+        # The node's facts list only addresses and subnets that lie in a pool, so they follow the pools.
+        self.planner = planner = Planner(
+            settings, dataplane, watches, bgp, on_new_config=self._publish_node_facts
+        )
+        facts = FactCollector(
+            dataplane, watches, lambda: planner.config.in_use, lambda: bgp.sessions_to_renew, api.url
+        )
+        self.sender = StateSender(
+            dataplane, watches, planner, bgp, facts, send=link.send, on_sent=self.metrics.desired_states.add
+        )
+        self.reporter = Reporter(
+            settings,
+            api,
+            dataplane,
+            watches,
+            planner=planner,
+            sender=self.sender,
+            bgp=bgp,
+            facts=facts,
+            metrics=self.metrics,
+            record_event=self._record_event,
+        )
+        context = Context(
+            settings,
+            api,
+            watches,
+            dataplane,
+            bgp,
+            self.reporter.announced,
+            send=link.send,
+            record_event=self._record_event,
+            count_api_error=self.metrics.api_errors.add,
+            replan=self._plan_due.set,
+        )
+        self.features = FeatureSet(context, self.metrics.registry)
+        self.endpoints = HttpEndpoints(
+            context, planner, self.sender, self.features, self._kube_proxy, self.metrics.registry
+        )
+
+    def _make_metrics(self) -> Metrics:
+        is_native = self._settings.bgp_type is BgpType.NATIVE
+        return Metrics(
+            self._settings.node_name,
+            self.dataplane,
+            kube_proxy=lambda: self._kube_proxy.problem,
+            configuration=lambda: (self.planner.config.in_use is not None, self.planner.is_config_stale),
+            announced=lambda: {
+                "layer2": {key: each.addresses for key, each in self.reporter.announced.services.items()},
+                "bgp": self.bgp.announced,
+            },
+            more=(
+                *bgp_metrics.families(lambda: self.bgp.sessions, native=is_native),
+                *process_metrics.families(),
+                *process_metrics.families("crier_speaker_dataplane", os.getppid()),
+            ),
+        )
+
+    async def run(self) -> None:
+        """Run all tasks until cancelled.
+
+        Raises DataPlaneGone if the data plane ends, and MessageError for a message that cannot be decoded.
+        """
+        listeners = Listeners(
+            plan=self._handle_objects,
+            speakers=self._handle_speaker_pods,
+            l2_statuses=self.reporter.l2_statuses.wake,
+            bgp_statuses=self.reporter.bgp_statuses.wake,
+            config_states=self.reporter.config_state.wake,
+            node_leases=self._handle_node_leases,
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._link.send_waiting)
+            nursery.start_soon(self._read_dataplane)
+            nursery.start_soon(self.endpoints.serve_http)
+            nursery.start_soon(self._recorder.run)
+            nursery.start_soon(collect_regularly, COLLECT_INTERVAL)
+            nursery.start_soon(self.reporter.run)
+            nursery.start_soon(self.bgp.run)
+            nursery.start_soon(self._kube_proxy.run, self._settings.balance)
+            await nursery.start(self.features.run)
+            await nursery.start(self.watches.run, self._api, listeners)
+            nursery.start_soon(self._plan_and_send)
+            nursery.start_soon(self.endpoints.serve_https)  # last: creating a certificate may take a second
+
+    async def close(self) -> None:
+        """End the BGP sessions cleanly, because the Pod stops."""
+        await self.bgp.close()
+
+    async def _plan_and_send(self) -> None:
+        """Plan, send and report after each change.  Never returns."""
+        self._plan_due.set()
+        while True:
+            await self._plan_due.wait(self.planner.next_deadline)
+            await trio.sleep(PLAN_DELAY)
+            view = await self.planner.update(may_announce_routes=self.features.may_announce_routes())
+            self.metrics.plans.add()
+            self.features.load_configured()
+            for feature in self.features:
+                feature.handle_plan(self.planner.plan, view)
+            self.sender.send_desired_state()
+            self.reporter.handle_plan()
+
+    def _record_event(self, event: events.Event) -> None:
+        self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)
+
+    def _send_bfd_peers(self) -> None:
+        self.sender.send_bfd_peers()
+
+    def _publish_node_facts(self) -> None:
+        self.reporter.publish_node_facts()
+
+    # --------------------------------------------------------------------------------- changes in Kubernetes
+
+    def _handle_objects(self) -> None:
+        self.metrics.updates.add()
+        self._plan_due.set()
+
+    def _handle_speaker_pods(self) -> None:
+        self._plan_due.set()  # a node without a speaker's pod loses its VIPs
+        self.sender.send_seeds()
+        self._publish_node_facts()  # they say whether this speaker reaches most other speakers
+        for feature in self.features:
+            feature.handle_speaker_pods()
+
+    def _handle_node_leases(self) -> None:
+        self._publish_node_facts()
+        self.features.load_configured()
+        for feature in self.features:
+            feature.handle_node_leases()
+
+    # ----------------------------------------------------------------------------- reports of the data plane
+
+    async def _read_dataplane(self) -> None:
+        """Handle the messages of the data plane.  Never returns."""
+        while True:
+            match message := await self._link.receive():
+                case Hello():
+                    raise MessageError("a second Hello")
+                case DataPlaneEvent():
+                    self.reporter.handle_event(message)
+                case MemberPinged():
+                    self.endpoints.documents.pings.handle(message)
+                case _:
+                    self._handle_state(message)
+
+    def _handle_state(
+        self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
+    ) -> None:
+        """Store a part of the data plane's state, and react to it."""
+        if isinstance(message, BfdStatuses):
+            self.bgp.handle_bfd(message)
+        self._store_state(message)
+        match message:
+            case Members():
+                self._handle_members()
+            case NodeAddresses():
+                self._publish_node_facts()
+                for feature in self.features:
+                    feature.handle_interfaces()
+            case VipStatuses():
+                self.reporter.handle_owners()
+                for feature in self.features:
+                    feature.handle_vip_statuses()
+            case VipChanges():
+                self.reporter.node_lease.wake()  # it may confirm that another node has a VIP's address
+
+    def _store_state(
+        self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
+    ) -> None:
+        had_metallb_election = self.planner.has_metallb_election
+        partition_side = self.dataplane.connectivity.side
+        self.dataplane.record(message)
+        if (now := self.dataplane.connectivity).side is not partition_side:
+            log.info("connectivity_changed", side=now.side.value, reached=now.reached, known=now.known)
+        if self.planner.has_metallb_election != had_metallb_election:
+            log.info("election_changed", metallb=not had_metallb_election)
+            self._plan_due.set()
+
+    def _handle_members(self) -> None:
+        self.reporter.handle_owners()
+        self._publish_node_facts()
+        for feature in self.features:
+            feature.handle_members()
+        is_in_minority = self.dataplane.is_in_minority(self.watches.speaker_nodes())
+        if seconds := self._partition.update(trio.current_time(), is_in_minority=is_in_minority):
+            log.info("network_returned", after=round(seconds, 1))
+            self._api.restart_watches()
+        if self.bgp.handle_members():
+            self._plan_due.set()

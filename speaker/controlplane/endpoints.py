@@ -1,0 +1,66 @@
+"""Serves the speaker's HTTP endpoints: the kubelet's probes, the metrics, and the JSON documents."""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from crier.kube import metrics_server
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
+from crier.ops.metrics import CONTENT_TYPE, Registry
+from speaker.controlplane.feature import Context
+from speaker.controlplane.feature_set import FeatureSet
+from speaker.controlplane.health import KEY_TIMEOUT, Probes
+from speaker.controlplane.kube_proxy import KubeProxyWatch
+from speaker.controlplane.pages.handlers import Documents
+from speaker.controlplane.pages.lan_check import LanCheck
+from speaker.controlplane.planner import Planner
+from speaker.controlplane.sender import StateSender
+from speaker.settings import PROBES_HOST
+
+PUBLIC_PATHS: Final = ("/metrics", "/status", "/why", "/routes", "/host")
+"""Paths that are also served over HTTPS, to clients whose token allows them to `get` the path."""
+
+
+class HttpEndpoints:
+    """The control plane's two servers: plain HTTP on loopback, and HTTPS with authentication."""
+
+    def __init__(
+        self,
+        context: Context,
+        planner: Planner,
+        sender: StateSender,
+        features: FeatureSet,
+        kube_proxy: KubeProxyWatch,
+        metrics: Registry,
+    ) -> None:
+        self._context, self._planner = context, planner
+        self.documents = Documents(context, planner, sender, features, kube_proxy)
+        probes = Probes(
+            context.settings.gossip_key_file,
+            context.dataplane,
+            context.watches,
+            planner.config,
+            context.bgp,
+            lambda: planner.plan,
+        )
+        self._handlers: dict[str, Handler] = {
+            **probes.handlers(),
+            **self.documents.handlers(),
+            "/metrics": lambda: Response(200, metrics.render(), CONTENT_TYPE),
+        }
+
+    async def serve_http(self) -> None:
+        """Serve all paths on the health port, until cancelled."""
+        timeout = KEY_TIMEOUT + REQUEST_TIMEOUT  # /healthz may wait for the gossip key
+        await serve_when_free(self._handlers, PROBES_HOST, self._context.settings.health_port, timeout)
+
+    async def serve_https(self) -> None:
+        """Serve the public paths on the metrics port, until cancelled."""
+        settings, api = self._context.settings, self._context.api
+        handlers = {path: self._handlers[path] for path in PUBLIC_PATHS}
+        # Only an authenticated request can make this speaker send SYNs to other nodes.
+        why = cast("Queried", handlers["/why"])
+        handlers["/why"] = LanCheck(
+            why, api, self._context.dataplane, lambda: self._planner.plan, balance=settings.balance
+        ).handler
+        await metrics_server.serve_metrics(handlers, settings, settings.node_name, api)

@@ -1,0 +1,111 @@
+"""The control plane's planning step: turns the watched objects into BGP routes and a layer 2 plan."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+import trio
+
+from crier.election.candidates import ServiceOptions
+from crier.election.cluster_state import ClusterView
+from crier.kube.model.service import Service
+from crier.kube.model.states import Condition
+from speaker.controlplane.active_config import ActiveConfig
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.plan import L2Plan, L2Planner
+from speaker.controlplane.status.configuration_state import with_problems
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.settings import Settings
+
+BGP_HEAD_START: Final = 0.005
+"""Longest time in seconds that the layer 2 plan waits until the BGP sessions have sent their changes."""
+
+
+class Planner:
+    """Chooses the configuration to use, and holds the newest plan."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        bgp: BgpController,
+        *,
+        on_new_config: Callable[[], None],
+    ) -> None:
+        self._settings, self._dataplane, self._watches, self._bgp = settings, dataplane, watches, bgp
+        self._on_new_config = on_new_config
+        options = ServiceOptions(settings.lb_class, settings.ignore_exclude_lb)
+        self._l2_planner = L2Planner(settings.node_name, options)
+        self._missing_speakers = MissingSpeakers(settings.node_name)
+        self.config = ActiveConfig()
+        self.condition: Condition | None = None
+        """Says whether the newest configuration is in use, and if not, why.  None before the first plan."""
+        self.plan = L2Plan()
+
+    @property
+    def next_deadline(self) -> float:
+        """The time at which the plan changes without any event, because a node has lacked its speaker."""
+        return self._missing_speakers.next_at
+
+    @property
+    def has_metallb_election(self) -> bool:
+        """True if all speakers must elect owners as MetalLB does."""
+        nodes = self._watches.nodes.objects
+        return self._settings.metallb_election or self._dataplane.has_metallb_election(nodes)
+
+    @property
+    def is_config_stale(self) -> bool:
+        """True while the newest configuration is not in use."""
+        return self.condition is not None and self.condition.status != "True"
+
+    async def update(self, *, may_announce_routes: bool) -> ClusterView:
+        """Plan the routes and the VIPs anew.  Return the state of the cluster on which both plans rest."""
+        if self._watches.read_selected_labels():
+            self._update_config()
+        view = self._take_view()
+        # BGP first: its plan takes less time, and the routers get the routes during the layer 2 plan.
+        if may_announce_routes:
+            self._bgp.replan(view)
+        with trio.move_on_after(BGP_HEAD_START):
+            await self._bgp.backend.flush()
+        self._bgp.report(view)
+        if self.config.condition is not None:
+            self.condition = with_problems(self.config.condition, self._bgp.problems)
+        self.plan = self._l2_planner.plan(view)
+        return view
+
+    def _take_view(self) -> ClusterView:
+        watches = self._watches
+        without_speaker = self._missing_speakers.find(
+            watches.nodes.objects, watches.pods.objects.values(), trio.current_time()
+        )
+        return watches.view(
+            self.config.in_use, metallb_election=self.has_metallb_election, without_speaker=without_speaker
+        )
+
+    def _update_config(self) -> None:
+        """Use the newest configuration, as far as it is valid."""
+        watches, before = self._watches, self.config.in_use
+        self.config.update(
+            watches.pools.objects.values(),
+            watches.advertisements.objects.values(),
+            watches.configuration_errors(),
+            self._find_announced(),
+        )
+        if self.config.in_use is not before:
+            self._on_new_config()
+        self._bgp.update(self.config.in_use, watches.nodes.objects)
+
+    def _find_announced(self) -> Iterator[Service]:
+        """Yield the Services that any node announces, unless another load balancer wrote their status.
+
+        This is lazy because it takes long, and only a change of the pools needs it.
+        """
+        for vip in filter(self.plan.find_candidates, self.plan.grouped.vips):
+            for service in self._watches.find_services(vip.services):
+                if not self._watches.has_overwritten_status(service.key):
+                    yield service

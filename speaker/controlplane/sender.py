@@ -1,0 +1,83 @@
+"""The control plane's sending step: gives the data plane the desired state, and the gossip seeds.
+
+The desired state is complete: all VIPs with their candidate nodes, and the BFD peers.  Each has a higher
+generation than the one before, also across a restart of the control plane.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crier.ops import logs
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.planner import Planner
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import DesiredState, Seeds
+
+log = logs.get(__name__)
+
+
+class StateSender:
+    """Sends the plan to the data plane whenever it differs from the one that was sent last."""
+
+    def __init__(
+        self,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        planner: Planner,
+        bgp: BgpController,
+        facts: FactCollector,
+        *,
+        send: Callable[[DesiredState | Seeds], None],
+        on_sent: Callable[[], None],
+    ) -> None:
+        self._dataplane, self._watches, self._planner, self._bgp = dataplane, watches, planner, bgp
+        self._facts, self._send, self._on_sent = facts, send, on_sent
+        self._seeds: tuple[str, ...] = ()
+        self.generation = dataplane.hello.generation
+        self.desired_state: DesiredState | None = None
+        """The last one that was sent.  While it is None, the data plane uses that of an earlier control
+        plane."""
+
+    def send_desired_state(self) -> None:
+        """Send the plan if it has changed."""
+        if self._must_keep_previous_state():
+            return
+        plan, before = self._planner.plan, self.desired_state
+        leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
+        parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_claimed(plan))
+        if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:
+            return
+        self.generation += 1
+        self.desired_state = DesiredState(self.generation, (), *parts)
+        self._send(self.desired_state)
+        self._on_sent()
+        log.info("desired_state_sent", generation=self.generation, vips=len(plan.grouped.vips))
+
+    def _must_keep_previous_state(self) -> bool:
+        """Return whether the plan is incomplete, so that it would end VIPs or BFD sessions that work."""
+        config = self._planner.config
+        if config.in_use is None:
+            return True
+        is_restarted = self.desired_state is None and self.generation > 0
+        if is_restarted and config.unusable:
+            return True
+        has_bfd_sessions = self._dataplane.bfd is not None and bool(self._dataplane.bfd.peers)
+        return has_bfd_sessions and not self._bgp.planned
+
+    def send_bfd_peers(self) -> None:
+        """Send the desired state again if the BFD peers have changed without a new plan.
+
+        For example, the address of an unnumbered peer is only known when its BGP session is up.
+        """
+        if self.desired_state is not None and self._bgp.bfd_peers != self.desired_state.bfd:
+            self.send_desired_state()
+
+    def send_seeds(self) -> None:
+        """Send the addresses of the other speakers, which gossip joins, if they have changed."""
+        seeds = self._watches.seeds()
+        if seeds != self._seeds:
+            self._seeds = seeds
+            self._send(Seeds(seeds))

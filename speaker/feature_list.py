@@ -1,0 +1,88 @@
+"""Lists the speaker's optional features, and imports each one only when it is configured.
+
+This is the only module of the core that names a feature.  A feature that is not configured costs no memory,
+and one whose folder is missing is skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from speaker.installation import Installation
+from speaker.settings import Settings
+
+if TYPE_CHECKING:
+    from crier.kube.model.node_facts import NodeFacts
+    from crier.kube.model.pool import PoolObject
+
+PACKAGE: Final = "speaker.features"
+
+
+class Situation(NamedTuple):
+    """The facts that decide which features a speaker needs."""
+
+    settings: Settings
+    pools: Collection[PoolObject] = ()
+    node_lease: NodeFacts | None = None
+    """This speaker's Lease; None while it is unknown."""
+
+
+class FeatureEntry(NamedTuple):
+    """Says where a feature's hooks are, and when to load them.  Classes are given as `module:Class`."""
+
+    controlplane: str
+    """A subclass of `speaker.controlplane.feature.Feature`."""
+    is_configured: Callable[[Situation], bool]
+    """Once it has returned True, the feature stays loaded, so that it can clean up after itself."""
+    needs: tuple[FeatureEntry, ...] = ()
+    """The features to load first.  They are the further arguments of this feature's constructor."""
+    dataplane: str = ""
+    """A subclass of `speaker.dataplane.feature.DataPlaneFeature`, if the feature has one."""
+
+
+def _has_gateways(situation: Situation) -> bool:
+    """Return whether a pool has gateways, or an earlier speaker has left routing rules for one."""
+    if any(pool.gateways for pool in situation.pools):
+        return True
+    return Installation.of(situation.settings).return_path_file.exists()
+
+
+def _has_egress_leftovers(situation: Situation) -> bool:
+    """Return whether an earlier speaker on this node ran with `--egress`, and this speaker does not."""
+    lease = situation.node_lease
+    if situation.settings.egress or lease is None:
+        return False
+    return lease.egress_ports is not None or bool(lease.lan_addresses)
+
+
+PERSISTENCE: Final = FeatureEntry(
+    "persistence.feature:ConnectionPersistence",
+    # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
+    is_configured=lambda _: True,
+    dataplane="persistence.dataplane:BpfProgramHolder",
+)
+SYMMETRIC_ROUTING: Final = FeatureEntry("symmetric_routing.feature:SymmetricRouting", _has_gateways)
+EGRESS: Final = FeatureEntry(
+    "egress.feature:Egress",
+    is_configured=lambda situation: situation.settings.egress,
+    needs=(PERSISTENCE, SYMMETRIC_ROUTING),
+)
+EGRESS_CLEANUP: Final = FeatureEntry("egress.cleanup:EgressCleanup", _has_egress_leftovers)
+POD_FAILOVER: Final = FeatureEntry(
+    "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
+)
+
+FEATURES: Final = (PERSISTENCE, SYMMETRIC_ROUTING, EGRESS, EGRESS_CLEANUP, POD_FAILOVER)
+
+
+def import_class(location: str) -> Any | None:
+    """Import a feature's class, given as `module:Class`.  Return None if the feature is not installed."""
+    module, _, name = location.partition(":")
+    try:
+        return getattr(import_module(f"{PACKAGE}.{module}"), name)
+    except ModuleNotFoundError as problem:
+        if not f"{problem.name}.".startswith(f"{PACKAGE}."):
+            raise
+        return None

@@ -1,0 +1,38 @@
+"""Attaches pod failover to the control plane.  `report_writer.py` does the work."""
+
+from __future__ import annotations
+
+import trio
+
+from crier.election.cluster_state import ClusterView
+from speaker.controlplane.feature import Context, Feature
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.features.pod_failover.report_writer import NodeReportWriter
+
+
+class PodFailover(Feature):
+    """Reports dead nodes to the controller, which then takes their pods out of the Services."""
+
+    def __init__(self, context: Context) -> None:
+        self.writer = NodeReportWriter(
+            context.api, context.settings, context.dataplane, context.watches, context.count_api_error
+        )
+        self._knows_nodes = trio.Event()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        async def start_when_nodes_are_known() -> None:
+            await self._knows_nodes.wait()
+            nursery.start_soon(self.writer.ask_nodes)
+            nursery.start_soon(self.writer.run)
+
+        nursery.start_soon(start_when_nodes_are_known)
+
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
+        self._knows_nodes.set()
+        self.writer.wake()  # the report names this node's UID
+
+    def handle_members(self) -> None:
+        self.writer.update()
+
+    def handle_speaker_pods(self) -> None:
+        self.writer.update()
