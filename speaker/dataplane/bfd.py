@@ -1,6 +1,8 @@
-"""Runs the BFD sessions of the desired state, so that they survive restarts of the control plane.
+"""Runs the speaker's BFD sessions with routers.
 
-`bgp_lite.bfd` implements the protocol.  Each change of a session's state is reported at once.
+They run in the data plane process, so that they survive restarts of the control plane, which runs BGP and
+says which sessions it wants.  `bgp_lite.bfd` implements the protocol.  Each change of a session's state is
+reported at once.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ log = logs.get(__name__)
 MAX_PEERS: Final = 256
 MAX_NAME: Final = 15
 """Longest name of an interface in bytes."""
-RETRY: Final = 1.0
+RETRY_INTERVAL: Final = 1.0
 """Seconds until another attempt to start a session.  A missing interface or address may exist by then."""
 
 Key: TypeAlias = tuple[str, str, bool]
@@ -69,7 +71,10 @@ class Sessions:
     """The BFD sessions with the routers, and their status reports."""
 
     def __init__(self, *, changed: Callable[[], None], happened: ReportEvent, rng: random.Random) -> None:
-        """`changed` is called when the snapshot changes, `happened` when a session comes up or goes down."""
+        """Start without sessions.
+
+        `changed` is called when the snapshot changes, and `happened` when a session comes up or goes down.
+        """
         self._changed = changed
         self._happened = happened
         self._driver = Driver(rng=rng, explained=self._on_explained)
@@ -103,7 +108,7 @@ class Sessions:
             await nursery.start(self._driver.run)
             while True:
                 await self._not_started.wait()
-                await trio.sleep(RETRY)
+                await trio.sleep(RETRY_INTERVAL)
                 for session in self._sessions.values():
                     if session.running is None:
                         self._begin(session)

@@ -1,6 +1,10 @@
-"""Decodes and checks the desired state a few VIPs at a time, so that the event loop is never blocked.
+"""Decodes and checks the *desired state*: the list of VIPs that the control plane sends to the data plane.
 
-Entries that are the same as in the previous desired state are not decoded again, unless a node has changed.
+Each VIP has *candidates*, the nodes that may own it, in order of preference.  To keep the message small, most
+VIPs name only a *group* of nodes, and the data plane ranks these by MetalLB's hash.
+
+The decoder works in batches, so that the event loop is never blocked.  It does not decode an unchanged entry
+again, unless a node has changed.
 """
 
 from __future__ import annotations
@@ -28,15 +32,15 @@ from speaker.ipc.messages import (
 )
 
 BATCH_SIZE: Final = 32
-MAX_SORTED: Final = 512
-"""After this many nodes were sorted, no further VIP is decoded at once.  Sorting them takes about a
-millisecond."""
+MAX_RANKED_PER_BATCH: Final = 512
+"""A batch ends after this many nodes were ranked, which takes about a millisecond."""
 MAX_CANDIDATES: Final = 16384
 MAX_NAME: Final = 255
 
 VipsByNetwork: TypeAlias = dict[int, dict[int, Vip]]
-"""For each `Vip.network_id`, one VIP of each length in bytes.  They stand for all others, because those have
-the same interfaces."""
+"""For each network ID, which identifies a set of interfaces: one example VIP for each address length in
+bytes.
+"""
 
 
 class _Entry(NamedTuple):
@@ -57,7 +61,7 @@ class DecodedState:
     texts: dict[bytes, str] = field(default_factory=dict)
     """The text of each address, by its bytes."""
     blocks: dict[int, set[int]] = field(default_factory=dict)
-    """Blocks of addresses (`bpf.block`), by the length of the addresses in bytes."""
+    """The address blocks that contain VIPs, for the packet filter, by the address length in bytes."""
     network_ids: VipsByNetwork = field(default_factory=dict)
     """Contains only VIPs for which this node is a candidate."""
     lans: set[Subnet] = field(default_factory=set)
@@ -65,9 +69,11 @@ class DecodedState:
     known: dict[bytes, _Entry] = field(default_factory=dict)
     """Each encoded entry and the result.  The next desired state uses them again."""
     generation: int = 0
+    """The serial number of the desired state."""
     leaving: frozenset[str] = frozenset()
+    """The nodes that are leaving the cluster."""
     claimed: tuple[str, ...] = ()
-    """See `DesiredState` for these three."""
+    """The VIPs that are listed as addresses of other hosts, and must be verified by ARP."""
 
     def add(self, vip: Vip, address: bytes, node: str) -> None:
         """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
@@ -90,7 +96,7 @@ class DesiredStateDecoder:
         self._known: dict[bytes, _Entry] = {}
         self._cluster = LazyGroupedVips()
         """The previous `LazyDesiredState.grouped`, without the VIPs."""
-        self._sorted: frozenset[str] = frozenset()
+        self._ranked_nodes: frozenset[str] = frozenset()
         """The nodes that are in the order of every known entry.  Some may not exist any more."""
 
     def decode(self, message: LazyDesiredState, state: DecodedState) -> Iterator[None]:
@@ -105,11 +111,11 @@ class DesiredStateDecoder:
         has_same_nodes = cluster == self._cluster
         if not has_same_nodes:
             _check_cluster(cluster)
-        nodes = self._sorted | cluster.nodes
+        nodes = self._ranked_nodes | cluster.nodes
         if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
             nodes, self._known = cluster.nodes, {}
-        new_nodes = nodes - self._sorted
-        sorted_nodes = 0  # since the last `yield`
+        new_nodes = nodes - self._ranked_nodes
+        ranked_count = 0  # since the last `yield`
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
             entry = self._known.get(key)
@@ -117,14 +123,14 @@ class DesiredStateDecoder:
                 entry = entry or _check(decode_vip(encoded))
             elif entry is None or not has_same_nodes:
                 entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)
-                sorted_nodes += len(nodes)
+                ranked_count += len(nodes)
             state.known[key] = entry
             if entry.vip is not None:
                 state.add(entry.vip, entry.address, self._node)
-            if number % BATCH_SIZE == 0 or sorted_nodes >= MAX_SORTED:
-                sorted_nodes = 0
+            if number % BATCH_SIZE == 0 or ranked_count >= MAX_RANKED_PER_BATCH:
+                ranked_count = 0
                 yield
-        self._known, self._cluster, self._sorted = state.known, cluster, nodes
+        self._known, self._cluster, self._ranked_nodes = state.known, cluster, nodes
 
 
 def _decode_grouped(

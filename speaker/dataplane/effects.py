@@ -1,4 +1,7 @@
-"""The effects that `DataPlaneCore` yields in addition to those of `ownership.effects`."""
+"""The effects that `DataPlaneCore` yields in addition to those of `ownership/effects.py`.
+
+The core does no I/O.  An effect is its instruction to do some, which `performer.py` carries out.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +68,7 @@ class SetPacketFilter(Struct, frozen=True):
     """Let the kernel drop all frames that are neither about VIPs nor replies to ARP pings."""
 
     vip_blocks: Mapping[int, AbstractSet[int]]
-    """See `DecodedState.blocks`."""
+    """The address blocks that contain VIPs, by the address length in bytes."""
     pinged_nodes: frozenset[bytes]
     """The IP addresses of the nodes that get a `ResolveNode`."""
 

@@ -1,8 +1,8 @@
-"""Checks whether the gossip port of another speaker replies over UDP, and has the same key, for `/host`.
+"""Tests the gossip port of another speaker: whether it replies over UDP, and whether it has the same key.
 
-The checks send a ping of the memberlist protocol.  Every gossip member replies to it, also a MetalLB speaker.
-The ping does not change any membership state.  The data plane sends it, because the gossip library and its
-ciphers would take 4 MiB in the control plane.
+The control plane requests this for its diagnostic page `/host`.  The test is a ping of the memberlist
+protocol, to which every member replies, also a MetalLB speaker.  It does not change any membership state.
+The data plane sends it, because the gossip library and its ciphers would take 4 MiB in the control plane.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from speaker.settings import Settings
 
 TIMEOUT: Final = 1.2
 """Longest time in seconds for one attempt."""
-PINGS: Final = 3
+PING_ATTEMPTS: Final = 3
 """Number of pings over UDP, because packets may be lost.  The client of `/host` waits for all of them."""
 PING_TIMEOUT: Final = 0.8
 """Seconds to wait for the reply to each ping."""
-SERIES: Final = 20
+SERIES_LENGTH: Final = 20
 """Number of further pings that measure the loss."""
 SERIES_TIMEOUT: Final = 0.03
 """Seconds after which the next ping of the series is sent.  A later reply still counts."""
@@ -45,36 +45,38 @@ MAX_DATAGRAM: Final = 65536
 
 
 class UdpResult(NamedTuple):
+    """The result of the pings over UDP."""
+
     problem: str = ""
-    """Why no ping was answered; "" if one was."""
+    """Why no ping got a reply; "" if one did."""
     pings: int = 0
-    """Number of pings up to the last one that was answered.  A member that is only slow loses none."""
+    """Number of pings up to the last one that got a reply.  A member that is only slow loses none."""
     lost: int = 0
 
 
 class GossipPings:
-    """Answers each `PingMember` with a `MemberPinged`."""
+    """Serves the control plane's `PingMember` requests, each with a `MemberPinged` message."""
 
     def __init__(self, settings: Settings, send: Callable[[MemberPinged], None]) -> None:
         self._settings, self._send = settings, send
-        self._orders, self._waiting = trio.open_memory_channel[PingMember](MAX_AT_ONCE)
-        self._unanswered: set[PingMember] = set()
+        self._requests, self._waiting = trio.open_memory_channel[PingMember](MAX_AT_ONCE)
+        self._in_progress: set[PingMember] = set()
 
     def add(self, member: PingMember) -> None:
         """Ping a member, unless that is being done, or too many are being pinged."""
-        if member not in self._unanswered and len(self._unanswered) < MAX_AT_ONCE:
-            self._unanswered.add(member)
-            self._orders.send_nowait(member)
+        if member not in self._in_progress and len(self._in_progress) < MAX_AT_ONCE:
+            self._in_progress.add(member)
+            self._requests.send_nowait(member)
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             async for member in self._waiting:
-                nursery.start_soon(self._answer, member)
+                nursery.start_soon(self._ping_and_report, member)
 
-    async def _answer(self, member: PingMember) -> None:
+    async def _ping_and_report(self, member: PingMember) -> None:
         result = await ping_member(member, self._settings)
-        self._unanswered.remove(member)
+        self._in_progress.remove(member)
         self._send(result)
 
 
@@ -103,14 +105,12 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
     """
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
-        answer = await exchange(
-            (member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2
-        )
+        reply = await exchange((member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2)
     except Refused:
         return True
     except (OSError, ValueError, OverflowError, MemberlistError):
         return False
-    return isinstance(answer, Error) and "crypt" in answer.error
+    return isinstance(reply, Error) and "crypt" in reply.error
 
 
 async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
@@ -121,7 +121,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     except (OSError, ValueError, MemberlistError) as problem:
         return UdpResult(str(problem))
     target, first = (member.address, member.port), random.getrandbits(30)
-    answered: set[int] = set()
+    acked: set[int] = set()
 
     async def ping(sock: trio.socket.SocketType, number: int, form: int) -> None:
         message = codec.encode(Ping(first + number, member.name))
@@ -134,27 +134,30 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
                 datagram, _ = await sock.recvfrom(MAX_DATAGRAM)
                 with suppress(MemberlistError):  # encrypted with another key, or not memberlist
                     for number in (m.seq_no - first for m in wire.open(datagram) if isinstance(m, Ack)):
-                        answered.add(number)
+                        acked.add(number)
                         if number in numbers:
                             return number
         return None
 
     with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
         try:
-            for _ in range(PINGS):  # the number of the reply says which form of the key the member has
-                forms = {SERIES + form: form for form in wire.choose_forms(target, trio.current_time())}
+            # The ack's number shows which of MetalLB's variants (forms) of the key the member has.
+            for _ in range(PING_ATTEMPTS):
+                forms = {
+                    SERIES_LENGTH + form: form for form in wire.choose_forms(target, trio.current_time())
+                }
                 for number, form in forms.items():
                     await ping(sock, number, form)
-                if known := await receive(sock, range(SERIES, 2 * SERIES), PING_TIMEOUT):
+                if acked_number := await receive(sock, range(SERIES_LENGTH, 2 * SERIES_LENGTH), PING_TIMEOUT):
                     break
             else:
-                return UdpResult(f"no answer within {PINGS * PING_TIMEOUT:.1f} s")
-            for number in range(SERIES):
-                await ping(sock, number, known - SERIES)
+                return UdpResult(f"no answer within {PING_ATTEMPTS * PING_TIMEOUT:.1f} s")
+            for number in range(SERIES_LENGTH):
+                await ping(sock, number, acked_number - SERIES_LENGTH)
                 await receive(sock, (number,), SERIES_TIMEOUT)
         except OSError as problem:
             return UdpResult(explain(problem))
-    series = answered.intersection(range(SERIES))
+    series = acked.intersection(range(SERIES_LENGTH))
     pings = max(series, default=-1) + 1
     return UdpResult("", pings, pings - len(series))
 

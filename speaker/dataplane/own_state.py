@@ -1,4 +1,8 @@
-"""What the data plane knows about itself and its node, and the gossip metadata that says so.  Does no I/O."""
+"""The data plane's knowledge about its own speaker and node, and the gossip metadata that publishes it.
+
+From this metadata, peers learn the node's MAC addresses, the networks on which it has no working interface,
+and the speaker's abilities.  Does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +17,15 @@ from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState
 
 
 class OwnState:
-    """`DataPlaneCore` writes it, and the reports read it."""
+    """The local node's interfaces, addresses and abilities.  `DataPlaneCore` writes them; reports read
+    them.
+    """
 
     def __init__(self) -> None:
         self.generation = 0
         """Generation of the desired state that is in use."""
         self.network_ids: list[VipsByNetwork] = []
-        """Those of each desired state from which `Ownership` may still have VIPs."""
+        """Example VIPs by network ID, for the desired state in use and for one that is being applied."""
         self.knows_members = False
         """True after gossip has received the list of members."""
         self.interfaces = LinkState()
@@ -41,7 +47,7 @@ class OwnState:
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
         ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
-        # A stand-in for this speaker responds with the first of several in one subnet.
+        # While this speaker is down, a peer responds with the node's first MAC address in each subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
         links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)
         macs = member_metadata.list_macs(links, ipv4)

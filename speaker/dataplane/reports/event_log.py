@@ -16,7 +16,7 @@ from speaker.ipc.messages import DataPlaneEvent
 log = logs.get(__name__)
 
 MAX_WAITING: Final = 65536
-_CHUNK: Final = 16
+_BATCH_SIZE: Final = 16
 """Number of events that are logged before other tasks run."""
 
 
@@ -33,7 +33,7 @@ class EventLog:
         self._wakeup = Wakeup()
 
     def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
-        """Add an event to the queue.  See `DataPlaneEvent` for the arguments."""
+        """Queue an event: its name, the VIP, member or interface that it is about, and the reason."""
         if len(self._waiting) == MAX_WAITING:
             self._outbox.lost += 1
         self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))
@@ -52,5 +52,5 @@ class EventLog:
             if not self._waiting:
                 await self._wakeup.wait()
             began = trio.current_time()
-            self.forward(_CHUNK)
+            self.forward(_BATCH_SIZE)
             await yield_after(began)

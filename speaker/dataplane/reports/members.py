@@ -1,4 +1,4 @@
-"""Describes the members of gossip for the control plane."""
+"""Builds the data plane's report about the gossip members, which are the speakers, for the control plane."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from speaker.ipc.messages import MemberStatus
 
 
 class MemberReport:
-    """Reads the metadata only of members that have changed."""
+    """Builds the status of each member.  It caches them, and decodes only metadata that has changed."""
 
     def __init__(self, me: str) -> None:
         self._me = me
@@ -21,7 +21,7 @@ class MemberReport:
     def make(
         self, peers: PeerView, own: MemberMetadata
     ) -> tuple[tuple[MemberStatus, ...], dict[str, tuple[bytes, ...]]]:
-        """Return `Members.members` and `Members.macs`.  `own`: this node's newest metadata."""
+        """Return the status and the MAC addresses of each member.  `own`: this node's newest metadata."""
         before, self._known = self._known, {}
         for name, node in peers.members.items():
             known = before.get(name)
@@ -30,7 +30,8 @@ class MemberReport:
                 known = node, _describe(node, metadata), metadata.macs
             self._known[name] = known
         statuses = {name: status for name, (_, status, _) in self._known.items()}
-        # Gossip does not know all away nodes: it forgot them, or this speaker started after they had failed.
+        # A node is away if it works while its speaker is down.  Gossip may have forgotten such a speaker, or
+        # this speaker started after it had stopped.
         statuses |= {name: MemberStatus(name, "", 0, "dead", False) for name in peers.away - statuses.keys()}
         for name in statuses.keys() - ((peers.reachable or frozenset()) - peers.without_kube_proxy):
             statuses[name] = msgspec.structs.replace(

@@ -20,7 +20,7 @@ class Outbox:
     """A bounded queue for the control plane: the events, and a mark for each snapshot that has changed."""
 
     def __init__(self, snapshots: Mapping[str, Snapshot]) -> None:
-        """`snapshots`: functions that create the snapshots.  A new control plane gets all, in this order."""
+        """Start empty.  `snapshots` has a function for each kind; a new control plane gets all, in order."""
         self._snapshots = dict(snapshots)
         self._due: dict[str, None] = {}
         self._events: deque[DataPlaneEvent | MemberPinged] = deque(maxlen=MAX_EVENTS)

@@ -1,4 +1,9 @@
-"""Creates the reports to the control plane: events, and snapshots of members, VIPs and health."""
+"""Creates the data plane's reports to the control plane: events, and snapshots of members, VIPs and health.
+
+The data plane and the control plane are the two processes of a speaker.  A *snapshot* is the complete present
+state of one kind.  The *query results* come from the self-checks, which send ARP requests for VIPs and see
+who replies.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ VIPS_EVERY: Final = 30
 `claimed_by` would stay in the last report."""
 CLAIM_LIFETIME: Final = 120.0
 """Seconds for which `claimed_by` reports that another host has used a VIP."""
-_CHUNK: Final = 64
+_BATCH_SIZE: Final = 64
 """Number of VIPs that are encoded before other tasks run.  If more counters have changed, all VIPs are
 reported."""
 
@@ -83,7 +88,7 @@ class VipReport:
             self._epoch += epoch
         encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
         for number, address in enumerate(sorted(self._ownership.addresses())):
-            if number % _CHUNK == 0:
+            if number % _BATCH_SIZE == 0:
                 await trio.lowlevel.checkpoint()
             vip = self._ownership.vip(address)
             if vip is None:
@@ -105,9 +110,9 @@ class VipReport:
         counters = self._layer2.counters.get(address)
         monitor: VipMonitor | None = self._monitor
         if self._monitor.blames_former_owner(vip.address, vip.owner):
-            monitor = None  # a reader would blame the new one
+            monitor = None  # a reader would blame the new owner
         answered_by, anomaly = monitor.state(vip.address) if monitor is not None else ((), "")
-        answered_at = monitor.answered_at(vip.address) if monitor is not None else None
+        answered_at = monitor.evaluated_at(vip.address) if monitor is not None else None
         return VipStatus(
             address=vip.address,
             owner=vip.owner,
@@ -244,7 +249,7 @@ class StatusReports:
 
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
-        if len(self._l2.counted) + len(self._query_results) > _CHUNK:
+        if len(self._l2.counted) + len(self._query_results) > _BATCH_SIZE:
             return await self._vips()
         changed = self._query_results | {str(ip_address(address)) for address in self._l2.counted}
         self._l2.counted.clear()

@@ -1,8 +1,9 @@
-"""Chooses the control experiment for a VIP's query: ARP requests for other nodes' addresses.
+"""Chooses the control experiment for a self-check: ARP requests for other nodes' own addresses.
 
-A switch can isolate the nodes' ports from each other (a private VLAN), while all clients reach them.  Then no
-node gets a reply for a VIP, although it works.  So a missing reply counts only if another node's kernel
-replies on the same LAN.  This module does no I/O.
+In a self-check, a speaker sends an ARP request for a VIP to see whether its owner replies.  But a switch can
+isolate the nodes' ports from each other (a private VLAN), while all clients reach them.  Then no node gets a
+reply, although the VIP works.  So a missing reply counts only if another node's kernel replies on the same
+LAN.  This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from speaker.dataplane.peers.view import PeerView
 
 MAX_NODES: Final = 3
 """Largest number of nodes that one control queries."""
-MAX_LOOKS: Final = 32
+MAX_EXAMINED: Final = 32
 """Largest number of nodes that are examined to find such nodes."""
 _IPV4: Final = 4
 
@@ -27,14 +28,14 @@ def choose_control(
     nodes: Iterable[str], peers: PeerView, subnets: Subnets, interfaces: Interfaces
 ) -> tuple[Target, ...]:
     """Return the addresses that some of these other nodes have on the LAN of these interfaces."""
-    known = (name for name in islice(nodes, MAX_LOOKS) if name in peers.members)
+    known = (name for name in islice(nodes, MAX_EXAMINED) if name in peers.members)
     working = (name for name in known if peers.is_reachable(name) or name in peers.away)
     found = (tuple(_list_on_lan(Peer.of(peers.members[name]), subnets, interfaces)) for name in working)
     return tuple(target for targets in islice(filter(None, found), MAX_NODES) for target in targets)
 
 
 def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterator[Target]:
-    # A kernel may ignore queries for an address of another interface (`arp_ignore`), which proves nothing.
+    # A kernel may ignore requests for an address of another interface (`arp_ignore`), which proves nothing.
     for target in peer.targets:
         name = subnets.find_interface(target.address)
         is_link_local = len(target.address) != _IPV4  # the interface has no IPv4 address

@@ -1,15 +1,18 @@
 """Decides whether this node is cut off from a LAN although its link and gossip work.  Does no I/O.
 
-Its port may be in the wrong VLAN, while gossip uses another network.  The node is cut off if all this holds:
+Its switch port may be in the wrong VLAN, while gossip uses another network.  The evidence comes from
+*queries*: ARP requests or neighbor solicitations that speakers send for VIPs (`monitor.py`).  This node is
+cut off if all of this holds:
 
-1. Two of its queries in a row for another node's VIP get no reply (`monitor`).
-2. A third speaker gets a reply for this VIP.  So neither that node nor the whole LAN has failed.
+1. Two of its queries in a row for another node's VIP get no reply.
+2. A third speaker gets a reply for that VIP.  So neither the VIP's owner nor the whole LAN has failed.
 3. This node gets no reply for the VIPs of some further nodes.
-4. If this node owns a VIP there, a peer reports that the replies are missing, and no peer gets them.
+4. If this node owns a VIP on that LAN, a peer reports that the replies are missing, and no peer gets them.
    Otherwise the LAN may have split, with the clients on this node's side.
 
-The node keeps sending queries, and is a candidate again when it gets replies.  Fewer than half of the
-speakers may give up their VIPs.  Forged replies can only move VIPs to other nodes that work.
+A node that is cut off gives up its VIPs on that LAN, which a network ID identifies.  It keeps sending
+queries, and may own VIPs again when it gets replies.  Fewer than half of the speakers may give up their VIPs.
+Forged replies can only move VIPs to other nodes that work.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor
-from speaker.dataplane.self_check.unheard import MAX_ASKED, SUSPICION_TIMEOUT, may_give_up
+from speaker.dataplane.self_check.unheard import MAX_PEERS_CONSULTED, SUSPICION_TIMEOUT, may_give_up
 
 EVIDENCE_TIME: Final = 3.0
 """Seconds in which the replies for further VIPs, and the replies of other speakers, can arrive."""
@@ -38,21 +41,23 @@ ADVICE: Final = (
 
 @dataclass(slots=True)
 class _Suspicion:
+    """The evidence so far that this node is cut off from one LAN."""
+
     since: float
     address: str
     """The VIP for which this node gets no reply."""
-    own: str | None
+    own_vip: str | None
     """A VIP of this node on the same LAN."""
     compared: tuple[str, ...]
     """VIPs of other nodes on the same LAN."""
     lan_works: bool = False
     """True if another speaker gets a reply for `address`."""
-    is_missed: bool = False
-    """True if another speaker gets no reply for `own`."""
+    is_own_vip_unanswered: bool = False
+    """True if another speaker gets no reply for `own_vip`."""
 
 
 @dataclass(slots=True)
-class _Test:
+class _Retest:
     """The last queries of a node that is cut off."""
 
     at: float
@@ -75,18 +80,18 @@ class CutOffTest:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
         self._quiet_until: dict[int, float] = {}
-        """For each network, the time before which no new suspicion begins.  Speakers that are asked may have
-        suspicions themselves, and would ask each other again and again."""
-        self._tests: dict[int, _Test] = {}
-        """For each network from which this node is cut off."""
+        """For each network, the time before which no new suspicion begins.  The consulted speakers may have
+        suspicions themselves, and would consult each other again and again."""
+        self._retests: dict[int, _Retest] = {}
+        """The running retest for each network from which this node is cut off."""
         self._hold_downs: dict[int, HoldDown] = {}
-        self._askers: dict[str, dict[str, float]] = {}
+        self._requesters: dict[str, dict[str, float]] = {}
         """For each VIP, the speakers that want to know whether this node gets a reply, and since when."""
 
     @property
     def network_ids(self) -> tuple[int, ...]:
-        """See `MemberMetadata.cut_off`."""
-        return tuple(self._tests)
+        """The networks from which this node is cut off.  Its gossip metadata publishes them."""
+        return tuple(self._retests)
 
     # ----------------------------------------------------------------------------- evidence about this node
 
@@ -102,24 +107,24 @@ class CutOffTest:
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return {}
         network_id = vip.entry.network_id
-        if network_id in self._tests or now < self._quiet_until.get(network_id, now):
+        if network_id in self._retests or now < self._quiet_until.get(network_id, now):
             return {}
         if not self._ownership.peers.has_interface(self._ownership.me, network_id):
             return {}  # the cause is known, and the node would stay out after its carrier has returned
         self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
         examples = self._ownership.list_examples(network_id)
-        own = examples.pop(self._ownership.me, None)
-        self._suspicions[network_id] = _Suspicion(now, address, own, self._query(examples.values(), now))
+        own_vip = examples.pop(self._ownership.me, None)
+        self._suspicions[network_id] = _Suspicion(now, address, own_vip, self._query(examples.values(), now))
         others = speakers - {self._ownership.me}
         ordered = dict.fromkeys(
             name for name in chain(vip.entry.candidates, sorted(others)) if name in others
         )
-        asked = list(islice(ordered, MAX_ASKED))
-        questions = {address: [name for name in asked if name != vip.owner]}
-        return questions if own is None else questions | {own: asked}
+        consulted = list(islice(ordered, MAX_PEERS_CONSULTED))
+        requests = {address: [name for name in consulted if name != vip.owner]}
+        return requests if own_vip is None else requests | {own_vip: consulted}
 
     def _query(self, addresses: Iterable[str], now: float) -> tuple[str, ...]:
-        chosen = tuple(islice(addresses, MAX_ASKED))
+        chosen = tuple(islice(addresses, MAX_PEERS_CONSULTED))
         for address in chosen:
             self._monitor.check_soon(address, now)
         return chosen
@@ -127,7 +132,7 @@ class CutOffTest:
     def handle_peer_got_reply(self, address: str) -> None:
         """Handle the report of another speaker that it gets a reply for a VIP."""
         for network_id, suspicion in tuple(self._suspicions.items()):
-            if address == suspicion.own:
+            if address == suspicion.own_vip:
                 del self._suspicions[network_id]
             elif address == suspicion.address:
                 suspicion.lan_works = True
@@ -135,75 +140,79 @@ class CutOffTest:
     def handle_peer_got_no_reply(self, address: str) -> None:
         """Handle the report of another speaker that it gets no reply for a VIP of this node."""
         for suspicion in self._suspicions.values():
-            if address == suspicion.own:
-                suspicion.is_missed = True
+            if address == suspicion.own_vip:
+                suspicion.is_own_vip_unanswered = True
 
     def decide(
         self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float
     ) -> list[Change]:
-        """Update `network_ids`, and return the changes.  `unheard`: see `Availability.unheard`."""
-        changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._tests)))]
+        """Update `network_ids`, and return the changes.
+
+        `speakers`: the running speakers.  `unheard`: each node and network ID for which the node has given up
+        its VIPs.
+        """
+        changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._retests)))]
         for network_id, suspicion in tuple(self._suspicions.items()):
-            has_room = len(self._tests) < MAX_UNHEARD
+            has_room = len(self._retests) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
-            if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_answered(
+            if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_replying_vip(
                 suspicion.compared, suspicion.since
             ):
                 del self._suspicions[network_id]
             elif is_allowed and _is_proven(suspicion, now):
                 del self._suspicions[network_id]
-                self._tests[network_id] = _Test(now)
+                self._retests[network_id] = _Retest(now)
                 self._hold_downs.setdefault(network_id, HoldDown()).fail(now)
                 changes.append(Change(network_id, suspicion.address, is_cut_off=True))
         return changes
 
     def _test_again(self, network_id: int, now: float) -> Change | None:
         """Evaluate the last queries on a LAN from which this node is cut off, and request the next ones."""
-        test, hold_down = self._tests[network_id], self._hold_downs[network_id]
+        test, hold_down = self._retests[network_id], self._hold_downs[network_id]
         if now < test.at + RETRY_INTERVAL:
             return None
-        if answered := self._find_answered(test.addresses, test.at):
+        if replying_vip := self._find_replying_vip(test.addresses, test.at):
             hold_down.succeed(now)
         else:
             hold_down.fail(now)
         examples = self._ownership.list_examples(network_id)
         if not hold_down.is_down or not examples:  # without VIPs, nothing could ever end the fault
-            del self._tests[network_id]
-            return Change(network_id, answered, is_cut_off=False)
+            del self._retests[network_id]
+            return Change(network_id, replying_vip, is_cut_off=False)
         examples.pop(self._ownership.me, None)
-        self._tests[network_id] = _Test(now, self._query(examples.values(), now))
+        self._retests[network_id] = _Retest(now, self._query(examples.values(), now))
         return None
 
-    def _find_answered(self, addresses: Iterable[str], since: float) -> str:
+    def _find_replying_vip(self, addresses: Iterable[str], since: float) -> str:
         """Return one of these VIPs for which another node has replied since this time, or ""."""
         for address in addresses:
             vip = self._ownership.vip(address)
             is_elsewhere = vip is not None and vip.owner != self._ownership.me
-            if is_elsewhere and self._monitor.is_answered(address, since):
+            if is_elsewhere and self._monitor.got_reply(address, since):
                 return address
         return ""
 
     # ---------------------------------------------------------------------------- evidence for other nodes
 
-    def asked(self, address: str, speaker: str, now: float) -> None:
+    def handle_peer_request(self, address: str, speaker: str, now: float) -> None:
         """Note that another speaker wants to know whether this node gets a reply for a VIP."""
-        self._askers.setdefault(address, {})[speaker] = now
+        self._requesters.setdefault(address, {})[speaker] = now
 
     def take_replies(self, now: float) -> dict[str, list[str]]:
         """Return the VIPs for which this node has got a reply, and the speakers that wait for this news."""
         replies: dict[str, list[str]] = {}
-        for address, askers in tuple(self._askers.items()):
-            for speaker, since in tuple(askers.items()):
-                if self._find_answered([address], since):
+        for address, requesters in tuple(self._requesters.items()):
+            for speaker, since in tuple(requesters.items()):
+                if self._find_replying_vip([address], since):
                     replies.setdefault(address, []).append(speaker)
                 elif now < since + SUSPICION_TIMEOUT:
                     continue
-                del askers[speaker]
-            if not askers:
-                del self._askers[address]
+                del requesters[speaker]
+            if not requesters:
+                del self._requesters[address]
         return replies
 
 
 def _is_proven(suspicion: _Suspicion, now: float) -> bool:
-    is_unheard = suspicion.own is None or suspicion.is_missed
+    is_unheard = suspicion.own_vip is None or suspicion.is_own_vip_unanswered
     return suspicion.lan_works and is_unheard and now >= suspicion.since + EVIDENCE_TIME

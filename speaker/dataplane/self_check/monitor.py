@@ -1,10 +1,13 @@
-"""Checks with ARP and NDP queries which hosts respond for each VIP.  Does no I/O.
+"""Checks which hosts really respond for each VIP.  Does no I/O.
 
-Each VIP is queried about once per interval, less often in a large cluster.  The queries are ARP
-probes or neighbor solicitations that change no neighbor table.  The owner also queries its own VIPs, and
-then no host should respond.  A fault is reported if two queries in a row find it while the owner is the same.
-The time between them is longer than a handover takes.  A missing reply is no fault if the query's `control`
-fails, too.
+A *query* is an ARP probe or a neighbor solicitation for a VIP, which changes no host's neighbor table.  Each
+VIP is queried about once per interval, less often in a large cluster, and only by its *witnesses*: the first
+ten running speakers that could own it.  The owner queries its own VIPs too, and then no host should reply.
+
+A fault is reported if two queries in a row find it while the owner is the same.  The time between them is
+longer than a handover takes.  After a missing reply, the next query has a *control*: ARP requests for other
+nodes' own addresses.  If those get no reply either, the switch isolates the nodes, and the VIP is not at
+fault.
 """
 
 from __future__ import annotations
@@ -23,21 +26,21 @@ from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.sender import Sender
 
-ROUND: Final = 5.0
+ROUND_INTERVAL: Final = 5.0
 """Seconds between two rounds of queries, plus or minus 20 %.  Each round wakes up all speakers of the
 cluster, so it has many queries."""
-SHORT_ROUND: Final = 0.7
-"""Replaces `ROUND` while replies are awaited, or a VIP must be queried soon."""
-ANSWER_TIME: Final = 0.5
+SHORT_ROUND_INTERVAL: Final = 0.7
+"""Replaces `ROUND_INTERVAL` while replies are awaited, or a VIP must be queried soon."""
+REPLY_TIMEOUT: Final = 0.5
 """Seconds that hosts have to reply.  It is shorter than the shortest pause between two rounds."""
 MAX_RATE: Final = 5.0
 """Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
 process."""
-MAX_ASKING: Final = 10
+MAX_SPEAKERS_AT_FULL_RATE: Final = 10
 """In a larger cluster, all speakers together send as many regular queries as this number of speakers."""
-MAX_QUERIES: Final = int(MAX_RATE * ROUND)
+MAX_QUERIES: Final = int(MAX_RATE * ROUND_INTERVAL)
 """Largest number of queries in one round."""
-MAX_LOOKS: Final = 512
+MAX_EXAMINED: Final = 512
 """Largest number of VIPs among which one round looks for those of which this speaker is a witness."""
 RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
 """Seconds until a VIP with a possible fault is queried again."""
@@ -92,7 +95,7 @@ class _History:
     """Earlier results of the queries for one VIP."""
 
     answered_by: tuple[str, ...] = ()
-    answered_at: float = 0.0
+    evaluated_at: float = 0.0
     """Time at which the replies to the last query were evaluated."""
     owner: str = ""
     """The node that should have replied to it."""
@@ -116,7 +119,7 @@ class VipMonitor:
         self._rng = rng
         self._waiting: deque[str] = deque()
         """VIPs in random order that are still to be queried in this interval."""
-        self._round = min(max(interval / 12, 1.0), ROUND)
+        self._round = min(max(interval / 12, 1.0), ROUND_INTERVAL)
         self._credit = 0.0
         """Number of queries that may be sent now, so that each VIP is queried once per interval."""
         self._credited_at = -math.inf
@@ -129,12 +132,12 @@ class VipMonitor:
         """VIPs that were queried since the set was last cleared."""
         self.unanswered: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
-        self.heard: list[Query] = []
+        self.replied_by_speaker: list[Query] = []
         """The queries of the last `evaluate` to which another speaker has replied."""
 
     def pause(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
-        seconds = SHORT_ROUND if self._open or self._recheck_at else self._round
+        seconds = SHORT_ROUND_INTERVAL if self._open or self._recheck_at else self._round
         return seconds * self._rng.uniform(0.8, 1.2)
 
     def choose(
@@ -151,13 +154,13 @@ class VipMonitor:
         chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
         for address in chosen:
             del self._recheck_at[address]
-        elapsed = min(now - self._credited_at, 2 * ROUND)
+        elapsed = min(now - self._credited_at, 2 * ROUND_INTERVAL)
         if elapsed < self._round / 2:
             return chosen
         self._credited_at = now
-        rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_ASKING / speakers)
+        rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
         self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
-        for _ in range(MAX_LOOKS):
+        for _ in range(MAX_EXAMINED):
             if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
                 break
             if not self._waiting:
@@ -192,7 +195,7 @@ class VipMonitor:
 
     def sent(self, query: Query, now: float) -> None:
         """Record that the query was sent."""
-        self._open[query.address] = _OpenQuery(query, now + ANSWER_TIME)
+        self._open[query.address] = _OpenQuery(query, now + REPLY_TIMEOUT)
 
     def handle_reply(self, address: str, sender: Sender) -> None:
         """Record the reply of a host that has the address, if a query waits for replies."""
@@ -201,22 +204,22 @@ class VipMonitor:
             query.replies.append(sender)
 
     def node_answered(self, target: Target, interface: str) -> None:
-        """Record that the kernel of another node has replied on an interface of this one."""
-        for waiting in self._open.values():
-            if target in waiting.query.control and is_selected(interface, waiting.query.interfaces):
-                waiting.control_works = True
-                self._needs_control.discard(waiting.query.address)
+        """Record that the kernel of another node has replied to a control, on this interface."""
+        for open_query in self._open.values():
+            if target in open_query.query.control and is_selected(interface, open_query.query.interfaces):
+                open_query.control_works = True
+                self._needs_control.discard(open_query.query.address)
 
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to reply has ended."""
         findings: list[Finding] = []
         self.unanswered = []
-        self.heard = []
-        for address, waiting in [*self._open.items()]:
-            if waiting.until <= now:
+        self.replied_by_speaker = []
+        for address, open_query in [*self._open.items()]:
+            if open_query.until <= now:
                 del self._open[address]
-                if owner_of(address) == waiting.query.owner:
-                    self._evaluate(waiting, now, findings)
+                if owner_of(address) == open_query.query.owner:
+                    self._evaluate(open_query, now, findings)
                 else:  # the VIP has moved since the query
                     self._histories.pop(address, None)
         return findings
@@ -231,25 +234,25 @@ class VipMonitor:
             return (), ""
         return history.answered_by, "" if history.reported is CheckResult.OK else history.reported.value
 
-    def answered_at(self, address: str) -> float | None:
-        """Return the time of the last query for a VIP; None if there was none."""
+    def evaluated_at(self, address: str) -> float | None:
+        """Return when the last query for a VIP was evaluated; None if there was none."""
         history = self._histories.get(address)
-        return None if history is None else history.answered_at
+        return None if history is None else history.evaluated_at
 
     def blames_former_owner(self, address: str, owner: str | None) -> bool:
         """Return True if the last query has found a fault, but the VIP has moved since."""
         history = self._histories.get(address)
         return history is not None and history.latest is not CheckResult.OK and history.owner != owner
 
-    def is_answered(self, address: str, since: float) -> bool:
+    def got_reply(self, address: str, since: float) -> bool:
         """Return True if the last query was evaluated after `since`, and a host has replied to it."""
         history = self._histories.get(address)
-        return history is not None and history.answered_at > since and bool(history.answered_by)
+        return history is not None and history.evaluated_at > since and bool(history.answered_by)
 
-    def hears_nodes(self, address: str, since: float) -> bool:
+    def has_working_control(self, address: str, since: float) -> bool:
         """Return True if the last query was evaluated after `since`, and its control has worked."""
         history = self._histories.get(address)
-        return history is not None and history.answered_at > since and history.control_works is True
+        return history is not None and history.evaluated_at > since and history.control_works is True
 
     def is_isolated(self, address: str) -> bool:
         """Return True if neither the last query nor its control got a reply."""
@@ -259,12 +262,12 @@ class VipMonitor:
     def refutes(self, address: str, mac: str, since: float) -> bool:
         """Return True if a query after `since` got a reply, but not from the MAC address `mac`."""
         history = self._histories.get(address)
-        if history is None or history.answered_at <= since + ANSWER_TIME:
+        if history is None or history.evaluated_at <= since + REPLY_TIMEOUT:
             return False
         return bool(history.answered_by) and mac not in history.answered_by
 
-    def _evaluate(self, waiting: _OpenQuery, now: float, findings: list[Finding]) -> None:
-        query, replies = waiting.query, waiting.replies
+    def _evaluate(self, open_query: _OpenQuery, now: float, findings: list[Finding]) -> None:
+        query, replies = open_query.query, open_query.replies
         address, owner = query.address, query.owner
         result = self._result(query, replies)
         if result is None:
@@ -272,12 +275,12 @@ class VipMonitor:
         history = self._histories.setdefault(address, _History())
         own_name = {self._me} if owner == self._me else set()
         answered_by = tuple(sorted(own_name | {sender.name for sender in replies}))
-        history.answered_by, history.answered_at = answered_by, now
+        history.answered_by, history.evaluated_at = answered_by, now
         history.owner = owner
-        history.control_works = waiting.control_works if query.control else None
+        history.control_works = open_query.control_works if query.control else None
         self.changed.add(address)
         if any(sender.speaker for sender in replies):
-            self.heard.append(query)
+            self.replied_by_speaker.append(query)
         if result is history.latest:
             history.count += 1
         else:

@@ -1,6 +1,9 @@
-"""Finds out with other speakers on which LANs this node cannot serve.  Does no I/O.
+"""Finds out, with the help of other speakers, on which LANs this node cannot respond for VIPs.  Does no I/O.
 
-It connects the queries of `monitor` with the tests in `unheard` and `cut_off`.
+Speakers send ARP requests for each other's VIPs (`monitor.py`), and tell each other by gossip which replies
+are missing.  Two tests use this evidence: `cut_off.py` finds that this node gets no replies on a LAN, and
+`unheard.py` that its own replies get lost.  This node then publishes the LAN's network ID in its gossip
+metadata, and other nodes take its VIPs.
 """
 
 from __future__ import annotations
@@ -29,12 +32,14 @@ class OwnNodeTests:
 
     @property
     def cut_off(self) -> tuple[int, ...]:
-        """See `MemberMetadata.cut_off`."""
+        """The IDs of the networks on which this node gets no replies."""
         return self._cut_off.network_ids
 
     @property
     def unheard(self) -> tuple[int, ...]:
-        """See `MemberMetadata.unheard`.  Older speakers read only this list."""
+        """The IDs of the networks on which this node's replies get lost.  It includes `cut_off`, because
+        older speakers read only this list.
+        """
         return tuple(dict.fromkeys((*self.cut_off, *self._unheard.network_ids)))[:MAX_UNHEARD]
 
     @property
@@ -45,13 +50,13 @@ class OwnNodeTests:
         """Handle the replies of a round of queries.  `cut_off` and `unheard` change only here."""
         effects: list[Effect] = []
         for query in self._monitor.unanswered:
-            effects += self._report_unheard(self._speakers & {query.owner}, query.address)
-            for address, asked in self._cut_off.handle_missing_reply(
+            effects += self._send_replies_missing(self._speakers & {query.owner}, query.address)
+            for address, consulted in self._cut_off.handle_missing_reply(
                 query.address, self._speakers, now
             ).items():
-                effects += self._report_unheard(asked, address)
-        for address, askers in self._cut_off.take_replies(now).items():
-            effects.append(SendGossip(askers, messages.encode(messages.VipRepliesArrive(pack(address)))))
+                effects += self._send_replies_missing(consulted, address)
+        for address, requesters in self._cut_off.take_replies(now).items():
+            effects.append(SendGossip(requesters, messages.encode(messages.VipRepliesArrive(pack(address)))))
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
@@ -68,18 +73,20 @@ class OwnNodeTests:
         return effects
 
     def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
-        """Handle `messages.VipRepliesMissing`.  The caller must query the VIP soon."""
+        """Handle a peer's report that it gets no reply for a VIP.  The caller must query the VIP soon."""
         if not self._ownership.owns(address):
             if speaker in self._speakers:
-                self._cut_off.asked(address, speaker, now)
+                self._cut_off.handle_peer_request(address, speaker, now)
             return []
         self._cut_off.handle_peer_got_no_reply(address)
-        return self._report_unheard(self._unheard.reported(address, speaker, self._speakers, now), address)
+        return self._send_replies_missing(
+            self._unheard.handle_missing_reply_report(address, speaker, self._speakers, now), address
+        )
 
     def handle_heard(self, address: str) -> None:
-        """Handle `messages.VipRepliesArrive`."""
+        """Handle a peer's report that it gets a reply for a VIP."""
         self._cut_off.handle_peer_got_reply(address)
 
-    def _report_unheard(self, speakers: Collection[str], address: str) -> list[Effect]:
+    def _send_replies_missing(self, speakers: Collection[str], address: str) -> list[Effect]:
         message = messages.VipRepliesMissing(self._ownership.me, pack(address))
         return [SendGossip(speakers, messages.encode(message))] if speakers else []

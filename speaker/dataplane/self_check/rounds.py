@@ -1,4 +1,9 @@
-"""Runs the self-checks in rounds: each evaluates the last queries and chooses the next.  Does no I/O."""
+"""Schedules the self-checks, in which a speaker tests which hosts really respond for VIPs.  Does no I/O.
+
+A *query* is an ARP request or neighbor solicitation for a VIP.  `DataPlaneCore` runs a *round* every few
+seconds: it evaluates the replies to the last queries, and sends the next ones.  A speaker queries only the
+VIPs of which it is a *witness*: one of the first ten running speakers that could own the VIP.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +22,8 @@ from speaker.dataplane.self_check.control import choose_control
 from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, CheckResult, Query, VipMonitor
 from speaker.dataplane.self_check.own_node import OwnNodeTests
 
-FEW_VIPS: Final = 1000
-"""If there are more VIPs, new ones wait for their turn."""
+MAX_VIPS_FOR_MOVE_CHECKS: Final = 1000
+"""With more VIPs than this, a new or moved VIP gets no early query."""
 REQUEST_TIMEOUT: Final = 10.0
 """Seconds for which `request` waits for a result."""
 
@@ -36,14 +41,14 @@ class SelfChecks:
         now: float,
         rng: random.Random,
     ) -> None:
-        """`interval`: seconds in which each VIP is queried once.  With 0, no round is ever due."""
+        """Schedule the first round.  Each VIP is queried once in `interval` seconds; 0 means never."""
         self._ownership, self._peers, self._peer_protocol = ownership, peers, peer_protocol
         self._is_enabled = interval > 0
         self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
         self.own_node = OwnNodeTests(ownership, self.monitor)
         self.round_at = now + self.monitor.pause() if self._is_enabled else NEVER
         self.control_addresses: frozenset[bytes] = frozenset()
-        """The addresses of other nodes for which the last round has asked (`control`)."""
+        """The other nodes' own addresses that the last round has resolved, as a control experiment."""
         self._requested: dict[str, float] = {}
         """The VIPs of `request` without a result, and the time of each request."""
         self._claimed: frozenset[str] = frozenset()
@@ -59,16 +64,17 @@ class SelfChecks:
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
                 effects += self._peer_protocol.report_unreachable(owner)
-        for query in self.monitor.heard:
+        for query in self.monitor.replied_by_speaker:
             if self._peers.is_only_assumed(query.owner, query.interfaces):
-                # This node hears the stand-in, so the ports are not isolated.  The owner has lost that LAN.
+                # The replies of the owner's stand-in (proxy ARP) arrive, so the switch does not isolate the
+                # ports.  Yet the owner's kernel is silent, so it has lost that LAN.
                 effects += self._peer_protocol.report_unreachable(query.owner)
         return effects + self.own_node.evaluate(now)
 
     def finish_requests(self, now: float) -> bool:
         """Forget the requests that have a result or have timed out.  Return whether one has a result."""
         requested = self._requested.items()
-        done = {vip for vip, at in requested if (self.monitor.answered_at(vip) or 0.0) > at}
+        done = {vip for vip, at in requested if (self.monitor.evaluated_at(vip) or 0.0) > at}
         self._requested = {vip: at for vip, at in requested if vip not in done and now < at + REQUEST_TIMEOUT}
         return bool(done)
 
@@ -88,7 +94,7 @@ class SelfChecks:
     # ------------------------------------------------------------------------- reasons to check a VIP soon
 
     def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
-        """Handle `ownership.messages.VipRepliesMissing`."""
+        """Handle a peer's report that it gets no reply for a VIP, and query the VIP soon."""
         if not self._is_enabled:
             return []
         effects = self.own_node.handle_unheard(address, speaker, now)
@@ -96,7 +102,7 @@ class SelfChecks:
         return effects
 
     def check_stand_in(self, owner: str, now: float) -> None:
-        """Check soon that the LAN gets this node's replies for a VIP of `owner`.  A switch may drop them."""
+        """Query a VIP of a node whose speaker is down.  A switch may drop the replies of its stand-in."""
         vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
             self._check_as_witness(vip.address, now)
@@ -110,7 +116,7 @@ class SelfChecks:
         self.round_at = min(self.round_at, now + self.monitor.pause())
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
-        """Check soon which hosts respond for those of these VIPs that the last call did not contain."""
+        """Query soon the VIPs that are newly listed as addresses of other hosts."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
             self._check_as_witness(address, now)
@@ -118,7 +124,7 @@ class SelfChecks:
     def _check_moved(self, now: float) -> None:
         """Check soon who responds for VIPs that are new or have moved, unless these are many."""
         addresses = self._ownership.addresses()
-        if len(addresses) > FEW_VIPS:
+        if len(addresses) > MAX_VIPS_FOR_MOVE_CHECKS:
             return
         vips = {address: self._ownership.vip(address) for address in addresses}
         owners = {address: vip.owner for address, vip in vips.items() if vip is not None}

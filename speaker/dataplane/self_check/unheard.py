@@ -1,12 +1,15 @@
-"""Decides whether this node gives up its VIPs because its ARP replies do not arrive.  Does no I/O.
+"""Decides whether this node is *unheard*: its ARP replies do not arrive, so it must give up its VIPs.
 
-Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only peers can notice that
-(`monitor`), and the fault may also be the peer's.  So the owner decides, and needs two witnesses.
-If the whole LAN has the fault, no move helps.  So another node's VIP must get replies meanwhile, or, without
-such a VIP, another node's own address (`control`).  Fewer than half of the speakers may give up their VIPs.
+Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only peers can notice that, when
+they *query* a VIP by ARP (`monitor.py`), and the fault may also be the peer's.  So the owner decides, and
+needs reports from two peers, the *witnesses*.
+
+If the whole LAN has the fault, no move helps.  So another node's VIP must get replies meanwhile or, without
+such a VIP, another node's own address (`control.py`).  Fewer than half of the speakers may give up their
+VIPs.
 
 Without a VIP, nothing tests the node's replies.  So the decision holds until the speaker ends, and no VIP
-flaps.  The node still responds for a VIP until another node does (`crier.election.owner`).
+flaps.  The node still responds for a VIP until another node does.  This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor
 
 WITNESSES: Final = 2
-MAX_ASKED: Final = 4
+MAX_PEERS_CONSULTED: Final = 4
 """Largest number of speakers that are asked to send queries, and of other nodes whose VIP is queried."""
 SUSPICION_TIMEOUT: Final = 15.0
 """Seconds from the first report in which the evidence must be complete."""
@@ -47,9 +50,11 @@ class UnheardOwner:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
         self.network_ids: tuple[int, ...] = ()
-        """See `MemberMetadata.unheard`."""
+        """The networks on which this node is unheard.  Its gossip metadata publishes them."""
 
-    def reported(self, address: str, witness: str, speakers: AbstractSet[str], now: float) -> list[str]:
+    def handle_missing_reply_report(
+        self, address: str, witness: str, speakers: AbstractSet[str], now: float
+    ) -> list[str]:
         """Handle a report that a VIP of this node gets no reply.  Return who should send queries, too.
 
         `speakers`: the running speakers.
@@ -73,25 +78,27 @@ class UnheardOwner:
             self._monitor.check_soon(each, now)
         if not suspicion.compared:
             self._monitor.check_soon(address, now, with_control=True)
-        return [name for name in others if name != witness][:MAX_ASKED]
+        return [name for name in others if name != witness][:MAX_PEERS_CONSULTED]
 
     def _list_similar(self, vip: VipState) -> tuple[str, ...]:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""
         found = self._ownership.list_examples(vip.entry.network_id, is_ipv6=":" in vip.address)
         found.pop(self._ownership.me, None)
-        return tuple(found.values())[:MAX_ASKED]
+        return tuple(found.values())[:MAX_PEERS_CONSULTED]
 
     def decide(self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float) -> str:
         """Return the VIP because of which `network_ids` has grown; "" if it has not.
 
-        `unheard`: see `Availability.unheard`.
+        `unheard`: each node and network ID for which the node has given up its VIPs.
         """
         for network_id, suspicion in tuple(self._suspicions.items()):
             has_room = len(self.network_ids) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
-            elif is_allowed and len(suspicion.witnesses) >= WITNESSES and self._are_others_heard(suspicion):
+            elif (
+                is_allowed and len(suspicion.witnesses) >= WITNESSES and self._lan_carries_replies(suspicion)
+            ):
                 del self._suspicions[network_id]
                 self.network_ids += (network_id,)
                 return suspicion.address
@@ -101,10 +108,10 @@ class UnheardOwner:
         """Undo the decision about a network, because another test has shown that the fault is gone."""
         self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
-    def _are_others_heard(self, suspicion: _Suspicion) -> bool:
+    def _lan_carries_replies(self, suspicion: _Suspicion) -> bool:
         if not suspicion.compared:
-            return self._monitor.hears_nodes(suspicion.address, suspicion.since)
-        return any(self._monitor.is_answered(address, suspicion.since) for address in suspicion.compared)
+            return self._monitor.has_working_control(suspicion.address, suspicion.since)
+        return any(self._monitor.got_reply(address, suspicion.since) for address in suspicion.compared)
 
 
 def may_give_up(

@@ -77,7 +77,7 @@ async def test_only_a_session_that_did_not_start_needs_a_timer(
         await trio.testing.wait_all_tasks_blocked()
         assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
         sessions.set_peers((BfdPeer("192.0.2.1", local="203.0.113.9"),))
-        await trio.sleep(3.5 * bfd.RETRY)
+        await trio.sleep(3.5 * bfd.RETRY_INTERVAL)
         assert len(tried) == 4
         nursery.cancel_scope.cancel()
 

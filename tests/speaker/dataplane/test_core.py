@@ -129,5 +129,5 @@ def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: 
         speaker.core.self_checks.request([lan.vip, "192.0.2.99"], lan.now)
         lan._arm(speaker)
         lan.run(0.2)
-    has_result = (speaker.core.self_checks.monitor.answered_at(lan.vip) or 0) > began
+    has_result = (speaker.core.self_checks.monitor.evaluated_at(lan.vip) or 0) > began
     assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)

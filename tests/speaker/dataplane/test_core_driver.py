@@ -93,4 +93,4 @@ async def test_a_request_for_a_self_check_wakes_the_timers(plane) -> None:
     asked_at = trio.current_time()
     await plane.handle(AskLan((VIP,)))
     await trio.sleep(2.0)
-    assert plane.core.self_checks.monitor.answered_at(VIP) > asked_at
+    assert plane.core.self_checks.monitor.evaluated_at(VIP) > asked_at

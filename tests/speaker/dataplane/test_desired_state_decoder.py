@@ -183,7 +183,7 @@ def test_vips_of_groups_get_the_newest_candidates(states: list[GroupedVips]) -> 
 
 def test_with_many_nodes_fewer_vips_are_decoded_at_once() -> None:
     """The candidates of 32 VIPs and 500 nodes would block the event loop for 20 ms."""
-    nodes = frozenset(f"node-{number}" for number in range(desired_state_decoder.MAX_SORTED))
+    nodes = frozenset(f"node-{number}" for number in range(desired_state_decoder.MAX_RANKED_PER_BATCH))
     vips = tuple(GroupedVip(f"192.0.2.{number}", (), 0, "192.0.2.1") for number in range(9))
     message = encoded(DesiredState(1, (), grouped=GroupedVips(nodes, (NodeGroup((nodes,)),), vips)))
     assert len(list(DesiredStateDecoder("a").decode(message, DecodedState()))) == len(vips)

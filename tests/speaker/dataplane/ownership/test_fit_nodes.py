@@ -12,7 +12,7 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
-from speaker.dataplane.self_check.monitor import ANSWER_TIME, Query, VipMonitor
+from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT, Query, VipMonitor
 from speaker.dataplane.self_check.unheard import SUSPICION_TIMEOUT, UnheardOwner
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
@@ -128,14 +128,14 @@ def control(monitor: VipMonitor, now: float, answers_on: str) -> None:
     assert monitor.needs_control(VIP)
     monitor.sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
     monitor.node_answered(target, answers_on)
-    monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+    monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
 
 
 @pytest.mark.parametrize(("answers_on", "gives_up"), [("eth0", True), ("eth1", False)])
 def test_the_only_owner_gives_up_only_if_it_hears_a_node_on_that_lan(answers_on: str, gives_up: bool) -> None:
     unheard, monitor = owner()
     for witness in "bc":
-        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not unheard.decide(SPEAKERS, set(), 1.0)
     control(monitor, 1.0, answers_on)
     assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is gives_up
@@ -143,16 +143,16 @@ def test_the_only_owner_gives_up_only_if_it_hears_a_node_on_that_lan(answers_on:
 
 def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     unheard, monitor = owner()
-    assert unheard.reported(VIP, "b", SPEAKERS, 1.0) == ["c"]
+    assert unheard.handle_missing_reply_report(VIP, "b", SPEAKERS, 1.0) == ["c"]
     control(monitor, 1.0, "eth0")
     for witness in ("b", "a", "stranger"):
-        assert unheard.reported(VIP, witness, SPEAKERS, 2.0) == []
+        assert unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 2.0) == []
     assert not unheard.decide(SPEAKERS, set(), 2.0)
     later = 1.0 + SUSPICION_TIMEOUT
-    assert unheard.reported(VIP, "c", SPEAKERS, later) == ["b"]
+    assert unheard.handle_missing_reply_report(VIP, "c", SPEAKERS, later) == ["b"]
     control(monitor, later, "eth0")
     assert not unheard.decide(SPEAKERS, set(), later)
-    unheard.reported(VIP, "b", SPEAKERS, later)
+    unheard.handle_missing_reply_report(VIP, "b", SPEAKERS, later)
     assert not unheard.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
     assert (unheard.decide(SPEAKERS, {("b", 8)}, later), unheard.network_ids) == (VIP, (7,))
 
@@ -160,7 +160,7 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
 def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
     unheard, _ = owner(in_subnet=False)
     for witness in "bc":
-        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not unheard.decide(SPEAKERS, set(), 1.0)
 
 
@@ -168,13 +168,13 @@ def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
 def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> None:
     unheard, monitor = owner(OTHER_VIP)
     for witness in "bc":
-        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
     assert not unheard.decide(SPEAKERS, set(), 1.0)
     assert OTHER_VIP in monitor.choose(set(), 1.0)
     monitor.sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
     if b_is_heard:
         monitor.handle_reply(OTHER_VIP, Sender(MAC, "b"))
-    monitor.evaluate(1.0 + ANSWER_TIME, lambda _: "b")
+    monitor.evaluate(1.0 + REPLY_TIMEOUT, lambda _: "b")
     assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is b_is_heard
 
 
@@ -186,7 +186,7 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
         monitor.sent(Query(VIP, "a", tuple("abc"), None, (target,) if now else ()), now)
         if control_works:
             monitor.node_answered(target, "eth0")
-        findings += monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+        findings += monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
     assert [each.why for each in findings] == ["no host answers; a should"] * control_works
     assert monitor.is_isolated(VIP) is not control_works
 
@@ -195,6 +195,6 @@ def test_a_witness_speaks_after_the_second_query_and_after_each_further_one() ->
     monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
     for now in range(3):
         monitor.sent(query, now)
-        monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+        monitor.evaluate(now + REPLY_TIMEOUT, lambda _: "a")
         found.append(monitor.unanswered)
     assert found == [[], [query], [query]]

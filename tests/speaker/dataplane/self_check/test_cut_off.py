@@ -14,7 +14,7 @@ from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import Peers
-from speaker.dataplane.self_check.monitor import SHORT_ROUND, Query, VipMonitor
+from speaker.dataplane.self_check.monitor import SHORT_ROUND_INTERVAL, Query, VipMonitor
 from speaker.dataplane.self_check.own_node import OwnNodeTests
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import MAC, apply, member, sees
@@ -45,8 +45,8 @@ class Lan:
 
     def run(self, seconds: float, *vlans: str) -> str:
         """Let only nodes in the same VLAN hear each other.  Return those that are cut off in the end."""
-        for _ in range(round(seconds / SHORT_ROUND)):
-            self.now += SHORT_ROUND
+        for _ in range(round(seconds / SHORT_ROUND_INTERVAL)):
+            self.now += SHORT_ROUND_INTERVAL
             for name in self.speakers:
                 self._do_round(name, next(vlan for vlan in vlans if name in vlan))
         return "".join(name for name, each in self.speakers.items() if each.tests.cut_off)

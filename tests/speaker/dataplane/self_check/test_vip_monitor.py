@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.monitor import (
-    ANSWER_TIME,
     MAX_QUERIES,
     MAX_REPLIES,
     RECHECK_AFTER,
-    ROUND,
+    REPLY_TIMEOUT,
+    ROUND_INTERVAL,
     CheckResult,
     Finding,
     Query,
@@ -45,7 +45,7 @@ class MonitoredVip:
         self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
         for sender in senders:
             self.monitor.handle_reply(VIP, sender)
-        self.now += ROUND
+        self.now += ROUND_INTERVAL
         return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
 
     def ask_twice(self, *senders: Sender) -> list[Finding]:
@@ -120,7 +120,7 @@ def test_two_different_faults_do_not_confirm_each_other() -> None:
 def test_answers_without_a_query_are_ignored() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
     monitor.handle_reply(VIP, B)
-    assert monitor.evaluate(ROUND, lambda _: "a") == []
+    assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
     assert monitor.state(VIP) == ((), "")
 
 
@@ -129,7 +129,7 @@ def test_the_number_of_answers_is_bounded() -> None:
     monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
     for number in range(1000):
         monitored.monitor.handle_reply(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
-    monitored.monitor.evaluate(ROUND, lambda _: "a")
+    monitored.monitor.evaluate(ROUND_INTERVAL, lambda _: "a")
     assert len(monitored.monitor.state(VIP)[0]) == MAX_REPLIES
 
 
@@ -138,9 +138,9 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
     monitor = VipMonitor("a", interval, random.Random(seed))
     addresses = {f"10.0.{n >> 8}.{n & 255}" for n in range(count)}
     asked: dict[str, int] = dict.fromkeys(addresses, 0)
-    round_takes = max(interval / ROUND, count / MAX_QUERIES)
+    round_takes = max(interval / ROUND_INTERVAL, count / MAX_QUERIES)
     for tick in range(int(2 * round_takes) + 3):
-        chosen = monitor.choose(addresses, tick * ROUND)
+        chosen = monitor.choose(addresses, tick * ROUND_INTERVAL)
         assert len(chosen) <= MAX_QUERIES
         assert len(chosen) == len(set(chosen))
         for address in chosen:
@@ -151,16 +151,16 @@ def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: fl
 def test_a_suspected_fault_is_queried_again_soon_and_first() -> None:
     monitor = VipMonitor("b", 3600.0, random.Random(1))
     monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
-    assert monitor.evaluate(ROUND, lambda _: "a") == []
-    assert monitor.choose({VIP, "192.0.2.2"}, ROUND + RECHECK_AFTER - 0.1) == []
-    assert monitor.choose({VIP, "192.0.2.2"}, ROUND + RECHECK_AFTER) == [VIP]
+    assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
+    assert monitor.choose({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER - 0.1) == []
+    assert monitor.choose({VIP, "192.0.2.2"}, ROUND_INTERVAL + RECHECK_AFTER) == [VIP]
 
 
 def test_removed_vips_are_forgotten() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.ask(A)
     for number in range(200):
-        monitored.monitor.choose(frozenset({"192.0.2.2"}), number * ROUND)
+        monitored.monitor.choose(frozenset({"192.0.2.2"}), number * ROUND_INTERVAL)
     assert monitored.monitor.state(VIP)[0] == ()
 
 
@@ -168,16 +168,16 @@ def test_pauses_between_rounds_vary() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
     pauses = {monitor.pause() for _ in range(100)}
     assert len(pauses) > 50
-    assert all(0.8 * ROUND <= pause <= 1.2 * ROUND for pause in pauses)
+    assert all(0.8 * ROUND_INTERVAL <= pause <= 1.2 * ROUND_INTERVAL for pause in pauses)
 
 
 def test_the_next_round_comes_sooner_while_answers_are_awaited_or_a_vip_must_be_checked() -> None:
     monitor = VipMonitor("b", 60.0, random.Random(1))
     monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
-    assert ANSWER_TIME < monitor.pause() < 1
-    assert monitor.evaluate(ANSWER_TIME, lambda _: "a") == []
+    assert REPLY_TIMEOUT < monitor.pause() < 1
+    assert monitor.evaluate(REPLY_TIMEOUT, lambda _: "a") == []
     assert monitor.pause() < 1, "no host has answered, so the VIP is queried again"
-    assert monitor.choose({VIP}, RECHECK_AFTER + ANSWER_TIME) == [VIP]
+    assert monitor.choose({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
     assert monitor.pause() > 1
     monitor.check_soon(VIP, 9.0)
     assert monitor.pause() < 1
@@ -199,11 +199,11 @@ def test_each_vip_is_queried_once_per_interval() -> None:
 def test_each_query_has_its_time() -> None:
     """An old answer shows nothing about the present."""
     monitored = MonitoredVip("b", "a")
-    assert monitored.monitor.answered_at(VIP) is None
+    assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):
         monitored.monitor.changed.clear()
         monitored.ask(A)
-        assert monitored.monitor.answered_at(VIP) == monitored.now
+        assert monitored.monitor.evaluated_at(VIP) == monitored.now
         assert monitored.monitor.changed == {VIP}
 
 
