@@ -204,7 +204,7 @@ class SpeakerSimulation(Simulation):
         self._act(speaker, speaker.core.handle_gossip_open(self.now))
         if self.bpf_delay:
             self.at(self.bpf_delay, partial(self._when_awake, self._set_bpf_program, speaker, BPF_READY))
-        self._keep_joined(speaker, reconnect.FIRST_DIALS if self.now else reconnect.DIALS)
+        self._keep_joined(speaker, reconnect.FIRST_ROUND_DIALS if self.now else reconnect.DIALS)
         return host
 
     def crash(self, name: str) -> None:
