@@ -15,6 +15,7 @@ from lab.outside.calls import ask
 from lab.outside.network import SERVER, start_server
 from lab.outside.server import PORT, SERVING
 from lab.services import LabService, ServicePort
+from tests.e2e.migration import releases
 from tests.e2e.senders import FAMILIES, MAIL, NODES, open_senders
 from tests.tools.waiting import PATIENCE, eventually, wait_until
 
@@ -145,6 +146,30 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     lab.restart_speaker("node-3")
     set_gateways(lab, None, [])
     assert {node: routing_of(lab, node) for node in NODES} == before
+
+
+def test_speakers_of_the_last_release_and_of_now_share_egress_and_gateways(lab, tmp_path):
+    new = lab.cluster.programs
+    set_gateways(lab, GATEWAYS, ["active"] * 2)
+    add_service(lab, "mixed", ("TCP", "UDP"), NODES)
+    incoming, outgoing = connect(lab, "mixed"), lab.open_calls(lab.start_pods())
+    replies = lab.check(outgoing)
+    try:
+        for programs in (releases.programs(releases.RELEASES[-1], tmp_path), new):
+            lab.cluster.programs = programs
+            lab.restart_speaker("node-1")
+            set_gateways(lab, GATEWAYS, ["active"] * 2)
+            for owner in ("node-1", "node-2"):
+                lab.move(owner, "mixed")
+                lab.move(owner, "mail")
+                assert sources(incoming) == {*SERVER}
+                assert lab.check(outgoing) == replies
+                connect(lab, "mixed")
+                lab.check(lab.open_calls(lab.pods.all.values()))
+    finally:
+        lab.cluster.programs = new
+    lab.clear()
+    set_gateways(lab, None, [])
 
 
 def test_an_unusable_gateway_gives_an_event_and_changes_nothing(lab):

@@ -1,0 +1,251 @@
+"""Runs each feature in a real control plane, and checks that all its hooks are called and do their part."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+import trio
+
+from crier.inspect.speaker_documents import GatewayStatus
+from crier.kube import resources
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION
+from crier.kube.model.names import speaker_name
+from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
+from crier.kube.model.node_report import ANNOTATION as REPORT_ANNOTATION
+from crier.ops.pacing import Wakeup
+from speaker import feature_list
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.feature import Feature
+from speaker.controlplane.pages.lan_check import SERVE_HERE_TTL
+from speaker.features.egress import cleanup
+from speaker.features.egress import feature as egress
+from speaker.features.egress.lease import ClaimsWriter
+from speaker.features.persistence.feature import ConnectionPersistence
+from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.kernel import leftovers
+from speaker.features.persistence.kernel.layout import Signal
+from speaker.features.pod_failover.feature import PodFailover
+from speaker.features.pod_failover.report_writer import NodeReportWriter
+from speaker.features.symmetric_routing import feature as symmetric_routing
+from speaker.ipc.messages import InterfaceAddress, LanLink, NodeAddresses
+from tests.speaker.controlplane.lab import SPACE, open_cluster, running
+from tests.tools.waiting import until
+
+VIP = "10.20.30.2"
+HOOKS = [name for name in vars(Feature) if not name.startswith("_")]
+INTERFACES = NodeAddresses((InterfaceAddress("192.0.2.1", "eth0"),), links=(LanLink(2, "eth0", bytes(6)),))
+GATEWAY = GatewayStatus(pool="default", gateway="10.20.30.1/24", state="active")
+
+
+class HookRecorder:
+    """Records which hooks of a feature are called, and which of the watched methods each of them calls."""
+
+    def __init__(self, monkeypatch, feature_class):
+        self._monkeypatch = monkeypatch
+        self._running_hook = None
+        self.calls = {}
+        self.overridden = {name for name in HOOKS if name in vars(feature_class)}
+        for name in self.overridden:
+            monkeypatch.setattr(feature_class, name, self._wrap_hook(getattr(feature_class, name), name))
+
+    def _wrap_hook(self, hook, name):
+        def record(*arguments):
+            self.calls.setdefault(name, set())
+            self._running_hook = None if inspect.iscoroutinefunction(hook) else name
+            try:
+                return hook(*arguments)
+            finally:
+                self._running_hook = None
+
+        return record
+
+    def watch(self, owner, *names):
+        """Record the calls of these methods of a class."""
+        for name in names:
+            self._monkeypatch.setattr(owner, name, self._wrap_method(getattr(owner, name)))
+
+    def _wrap_method(self, method):
+        def record(*arguments, **options):
+            if self._running_hook is not None:
+                self.calls[self._running_hook].add(record)
+            return method(*arguments, **options)
+
+        return record
+
+    def check(self, **expected):
+        """Assert that all hooks have run, and that those in `expected` have called these methods."""
+        assert set(self.calls) == self.overridden
+        assert {name for name in self.overridden if name.startswith("handle_")} == set(expected)
+        for name, methods in expected.items():
+            assert self.calls[name] >= set(methods), name
+
+
+@pytest.fixture
+async def cluster(virtual_clock, monkeypatch):
+    """A cluster with one Service.  No feature reaches this machine's kernel."""
+    worker = SimpleNamespace(paths=["a return path"], close=lambda: None, update=report_gateway)
+    monkeypatch.setattr(symmetric_routing, "Worker", lambda *_: worker)
+    monkeypatch.setattr(egress, "KernelTable", MagicMock())
+    monkeypatch.setattr(egress, "describe_lan_addresses", lambda _: "")
+    monkeypatch.setattr(leftovers, "remove_tables", MagicMock())
+    monkeypatch.setattr(cleanup.flows, "delete_all", MagicMock())
+    async with open_cluster() as opened:
+        await opened.make_service("web", VIP)
+        yield opened
+
+
+async def report_gateway(annotations, *_):
+    return (GATEWAY,) if annotations else ()
+
+
+async def add_gateway(cluster):
+    patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: GATEWAY.gateway}}}
+    await cluster.api.patch(resources.IP_ADDRESS_POOLS, "default", patch, namespace=SPACE)
+
+
+@asynccontextmanager
+async def after_each_input(cluster, *flags):
+    """Run a control plane, and give it each kind of input that has a hook."""
+    async with running(cluster, *flags) as speaker:
+        await speaker.settle(VIP)
+        await speaker.dataplane.tell(INTERFACES)
+        await until(lambda: read_lease(cluster))
+        await cluster.rest()
+        yield speaker
+
+
+async def read_lease(cluster):
+    lease = await cluster.found(resources.LEASES, speaker_name("iris1"), SPACE)
+    return lease and lease["metadata"].get("annotations", {})
+
+
+async def read_status(speaker, query=""):
+    return json.loads((await speaker.fetch(f"/status{query}"))[1])
+
+
+async def test_connection_persistence(cluster, monkeypatch):
+    async def count_connections(_):
+        return {VIP: 7}
+
+    hooks = HookRecorder(monkeypatch, ConnectionPersistence)
+    hooks.watch(Keeper, "set_plan", "set_duties", "update")
+    monkeypatch.setattr(Keeper, "count_connections", count_connections)
+    async with after_each_input(cluster, "--balance") as speaker:
+        spreading = speaker.find_feature(ConnectionPersistence).keeper.spreading
+        monkeypatch.setattr(spreading, "find_weights", lambda _: (("iris1", 1), ("iris2", 3)))
+        status = await read_status(speaker, "?connections=all")
+        assert status["keeping"]["connections"] == {VIP: 7}
+        assert "has not loaded its BPF program" in status["keeping"]["problem"]
+        assert status["balancing"]["enabled"]
+        assert status["vips"][0]["shares"] == {"iris1": 0.25, "iris2": 0.75}
+        assert b"\ncrier_keep_enabled 1\n" in (await speaker.fetch("/metrics"))[1]
+        await until(lambda: leftovers.remove_tables.called)  # only its task does that
+    hooks.check(
+        handle_plan=[Keeper.set_plan, Keeper.set_duties],
+        handle_members=[Keeper.update],
+        handle_interfaces=[Keeper.update],
+        handle_vip_statuses=[Keeper.update],
+    )
+
+
+async def test_routes_wait_until_connection_persistence_is_ready(cluster, monkeypatch):
+    monkeypatch.setattr(Keeper, "is_ready", False)
+    monkeypatch.setattr(BgpController, "replan", MagicMock())
+    async with after_each_input(cluster):
+        assert not BgpController.replan.called
+        monkeypatch.setattr(Keeper, "is_ready", True)
+        await cluster.make_service("db", "10.20.30.3")
+        await until(lambda: BgpController.replan.called)
+
+
+async def test_symmetric_routing_is_loaded_for_the_first_gateway(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, symmetric_routing.SymmetricRouting)
+    hooks.watch(Wakeup, "set")
+    async with after_each_input(cluster) as speaker:
+        assert speaker.find_feature(symmetric_routing.SymmetricRouting) is None
+        await add_gateway(cluster)
+        await until(lambda: read_status(speaker), lambda status: status["gateways"])
+        await speaker.dataplane.tell(INTERFACES)
+        await until(lambda: "handle_interfaces" in hooks.calls)
+    hooks.check(handle_plan=[Wakeup.set], handle_interfaces=[Wakeup.set])
+
+
+async def test_egress(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, egress.Egress)
+    hooks.watch(Wakeup, "set")
+    hooks.watch(ClaimsWriter, "wake")
+    monkeypatch.setattr(Keeper, "set_steering", MagicMock())
+    await add_gateway(cluster)
+    async with after_each_input(cluster, "--egress") as speaker:
+        await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION in found)
+        await until(lambda: Keeper.set_steering.called)
+        await until(lambda: speaker.find_feature(egress.Egress)._return_paths == ["a return path"])
+        assert (await read_status(speaker))["egress"]["enabled"]
+        assert b"\ncrier_egress_" in (await speaker.fetch("/metrics"))[1]
+    hooks.check(
+        handle_plan=[Wakeup.set],
+        handle_members=[Wakeup.set],
+        handle_interfaces=[Wakeup.set],
+        handle_node_leases=[Wakeup.set, ClaimsWriter.wake],
+    )
+
+
+async def test_egress_is_cleaned_up_without_the_flag(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, cleanup.EgressCleanup)
+    hooks.watch(ClaimsWriter, "wake")
+    async with after_each_input(cluster, "--egress"):
+        await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION in found)
+    assert not cleanup.flows.delete_all.called
+    async with after_each_input(cluster):
+        await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION not in found)
+    assert cleanup.flows.delete_all.called
+    hooks.check(handle_node_leases=[ClaimsWriter.wake])
+
+
+async def test_pod_failover(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, PodFailover)
+    hooks.watch(NodeReportWriter, "update", "wake")
+    monkeypatch.setattr(NodeReportWriter, "ask_nodes", MagicMock(wraps=trio.sleep_forever))
+    async with after_each_input(cluster, "--pod-failover"):
+        await until(lambda: read_lease(cluster), lambda found: REPORT_ANNOTATION in found)
+    assert NodeReportWriter.ask_nodes.called
+    hooks.check(
+        handle_plan=[NodeReportWriter.wake],
+        handle_members=[NodeReportWriter.update],
+        handle_speaker_pods=[NodeReportWriter.update],
+    )
+
+
+async def test_the_core_works_if_no_feature_is_installed(cluster, monkeypatch):
+    monkeypatch.setattr(feature_list, "PACKAGE", "speaker.deleted")
+    await add_gateway(cluster)
+    async with after_each_input(cluster, "--egress", "--balance", "--pod-failover") as speaker:
+        assert list(speaker.program.features) == []
+        await speaker.until_ready()
+        assert [vip["address"] for vip in (await read_status(speaker))["vips"]] == [VIP]
+
+
+def test_a_broken_feature_is_not_taken_for_a_missing_one(monkeypatch):
+    monkeypatch.setitem(sys.modules, "crier.net.conntrack", None)
+    monkeypatch.delitem(sys.modules, "speaker.features.egress.flows")
+    with pytest.raises(ModuleNotFoundError):
+        feature_list.import_class("egress.flows:Flow")
+
+
+def test_the_core_imports_no_feature():
+    program = (
+        "import sys, speaker.__main__, speaker.dataplane.main, speaker.controlplane.main\n"
+        "print([name for name in sys.modules if name.startswith('speaker.features')])"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"
+
+
+def test_the_core_uses_the_ttl_of_the_bpf_program():
+    assert SERVE_HERE_TTL == Signal.TAKE
