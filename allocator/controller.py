@@ -16,16 +16,17 @@ from typing import Final, NamedTuple
 import trio
 
 from allocator import events
+from allocator.addresses.assignment import Reservation
 from allocator.addresses.former import RESERVED_FOR
 from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import AllocationPlan, Allocator
 from allocator.addresses.status_write import StatusWrite
-from allocator.addresses.table import Reservation
 from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
 from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
 from allocator.placement import Placement
+from allocator.steps import run_at_once
 from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
 from allocator.writes.queue import WriteQueue
 from allocator.writes.service_writer import is_in_place
@@ -366,7 +367,7 @@ class Controller:
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
         self.problems = (*errors, *problems)
-        self.allocator.use_pools(pools, set(map(find_object, self.problems)), now)
+        run_at_once(self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now))
         if self.allocator.configured:
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:
@@ -415,7 +416,9 @@ class Controller:
                 self._log(event)
         if other_writer:
             self._report(events.status_shared(write.service, other_writer, write.addresses))
-        return self.allocator.confirm_write(write.service)
+        frees_address = bool(self.allocator.table.pending_release(write.service))
+        self.allocator.confirm_write(write.service)
+        return frees_address
 
     def _on_refused(self, key: str, problem: ApiError) -> None:
         service = self.services.objects.get(key)

@@ -90,7 +90,7 @@ class Term:
             leader=elector.candidate.holder if elector else self._settings.pod_name,
             pools=list_pools(table),
             services=list_allocations(controller),
-            pending=tuple(sorted(set(controller.allocator.unserved) - table.assignments.keys())),
+            pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
             problems=tuple(controller.problems),
             down_nodes=failover.document() if failover else {},

@@ -31,7 +31,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from allocator.addresses.table import NO_KEY, AllocationTable, Assignment
+from allocator.addresses.assignment import NO_KEY, Assignment
+from allocator.addresses.table import AllocationTable
 from crier.kube.client import Api
 from crier.kube.model.address_ranges import parse_networks
 from crier.kube.model.pool import Pool

@@ -1,15 +1,20 @@
-"""Chooses the addresses of Services from the pools.
+"""Allocates the addresses of LoadBalancer Services from the IPAddressPools.  Start at `reconcile.py`.
 
-- `allocator/addresses/table.py` has the table of allocated addresses.  It is built from the Services'
-  statuses at the start.  From then on the table counts, because other load balancers write into the statuses,
-  too.
-- If another load balancer replaces the addresses in a status, the next write keeps those of both
-  (`allocator/writes/overwrites.py`), and speakers go on with Crier's
-  (`controlplane/cluster/overwritten_statuses.py`).
-- If Services can no longer share an address, the one that has changed loses it.
-- An address gets a new Service only after its removal from the old Service's status has been written.
-- A Service keeps its address for a while if the pool disappears, and has priority if it comes back
-  (`allocator/addresses/former.py`).
-- If another host replies to the ARP probe for an address that the controller has chosen, the Service gets the
-  next address (`allocator/addresses/trials.py`).
+    reconcile.py        `Allocator`: runs one pass over the changed Services, in three stages
+    existing.py         stage 1: which Services keep their addresses
+    allocate.py         stage 2: gives new addresses; `choose.py` picks them
+    status_write.py     stage 3: what to write into each Service
+    review.py           the result of these stages for one Service
+    state.py            what the stages remember from pass to pass
+    request.py          what a Service requests; `external.py` adds spec.externalIPs
+    pending.py          the Services that wait for an address, and why
+    table.py            which Service has which address; `assignment.py` has its entries
+    sharing.py          which Services may share an address
+    address_range.py    finds the lowest free address of a pool
+    avoided.py          addresses that other hosts use; `node_addresses.py` finds those of nodes
+    former.py           reserves an address for the Service that lost it; `former_lease.py` stores that
+    trials.py           replaces a new address if another host replies to its ARP probe
+
+The table is built from the Services' statuses when the controller starts.  From then on the table is the
+source of truth, because other load balancers write into the statuses, too (`allocator/writes/overwrites.py`).
 """

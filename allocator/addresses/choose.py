@@ -10,9 +10,10 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from allocator.addresses.assignment import Assignment
 from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
-from allocator.addresses.table import AllocationTable, Assignment
+from allocator.addresses.table import AllocationTable
 from allocator.events import NO_POOL
 from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
@@ -100,7 +101,7 @@ def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
     return Refusal(RefusalReason.NOT_COMPATIBLE, text, faulty_pool=pool.name)
 
 
-def asks_for_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
+def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
     """Return whether the Service asks for another pool than this one.
 
     A pool that does not exist does not count, because a pool can get another name.
@@ -170,7 +171,7 @@ def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | N
     if not request.accepts(family_of_all(reservation.addresses)):
         return None
     pool = _check_new(reservation.addresses, request, table)
-    if isinstance(pool, Refusal) or asks_for_other_pool(request, pool.name, table):
+    if isinstance(pool, Refusal) or requests_other_pool(request, pool.name, table):
         return None
     return Choice(pool.name, reservation.addresses)
 
@@ -256,7 +257,7 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    refusal = replace(exhausted(pool, request.family), hint=_advise_on_full_pool(request))
+    refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(request))
     obstacle = _find_sole_obstacle(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
@@ -362,7 +363,7 @@ def versions_of(family: Family) -> Iterable[int]:
             return (4, 6)
 
 
-def exhausted(pool: Pool, family: Family) -> Refusal:
+def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
     """Return the refusal for a Service that can only use this pool, which has no free address."""
     text, shortage = _none_available(pool, family), _explain_shortage(pool, family)
     considered = ((pool.name, shortage),) if shortage != text else ()

@@ -53,13 +53,13 @@ class ExternalAddresses:
         service: Service,
         request: AddressRequest,
         table: AllocationTable,
-        held: Collection[Address],
+        in_status: Collection[Address],
         *,
-        starting: bool,
+        is_first_pass: bool,
     ) -> AddressRequest:
-        """Return the request with the addresses that count.  `held`: those in the Service's status."""
+        """Return the request with the addresses that count.  `in_status`: those in the Service's status."""
         resolved = resolve_external(request, table)
-        if starting and held and resolved is not request and {*resolved.addresses} != {*held}:
+        if is_first_pass and in_status and resolved is not request and {*resolved.addresses} != {*in_status}:
             self._ignored[service.key] = service.external_ips
         return request if self._ignored.get(service.key) == service.external_ips else resolved
 

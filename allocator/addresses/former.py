@@ -15,7 +15,8 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
-from allocator.addresses.table import AllocationTable, Reservation
+from allocator.addresses.assignment import Reservation
+from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import Address, family_of_all, parse_address
 from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES
 from crier.kube.model.service import Service

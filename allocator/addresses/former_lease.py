@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import trio
 
+from allocator.addresses.assignment import Reservation
 from allocator.addresses.former import ANNOTATION, format_former, parse_former
-from allocator.addresses.table import Reservation
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, Forbidden, NotFound
 from crier.kube.model.errors import DecodeError

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from allocator.addresses.assignment import NO_KEY, SharingKey
 from allocator.addresses.avoided import Risk
-from allocator.addresses.table import NO_KEY, SharingKey
 from crier.kube.model import annotations as names
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
 from crier.kube.model.common_mistakes import useless_annotations

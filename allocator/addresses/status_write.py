@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from allocator import events
-from allocator.addresses.table import Assignment
+from allocator.addresses.assignment import Assignment
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
@@ -85,3 +85,8 @@ def plan_status_write(
 def addresses_in(service: Service) -> tuple[Address, ...]:
     """Return the valid addresses in the Service's status, each once."""
     return tuple(dict.fromkeys(valid_addresses(service.ingress_ips)))
+
+
+def most_addresses_first(service: Service) -> tuple[int, str, str]:
+    """Return a sort key: Services with more addresses in their status first, and among equals the oldest."""
+    return (-sum(1 for text in service.ingress_ips if text), service.created, service.key)

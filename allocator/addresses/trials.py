@@ -7,7 +7,7 @@ A trial ends
 
 - soon after a node has announced the Service,
 - after `UNSEEN_TIME` if the cluster has a BGPPeer, because BGP announces without a probe,
-- after `MAX_MOVES` moves, or if no other address is free.  Then `--conflict-policy` decides.
+- after `MAX_RETRIES` moves, or if no other address is free.  Then `--conflict-policy` decides.
 
 The end of a trial costs a write.  So a Service that only BGP can announce has none, and that of a Service
 which nothing announces stays open.
@@ -30,14 +30,14 @@ ANNOUNCED_TIME: Final = 3.0
 still be under way.  Speakers send no probe for an address that a node has."""
 UNSEEN_TIME: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
-MAX_MOVES: Final = 32
+MAX_RETRIES: Final = 32
 """Limit on the taken addresses that one Service skips.  With proxy ARP, a router replies for all of them."""
 
 
 @dataclass(slots=True)
 class _Trial:
     addresses: tuple[Address, ...]
-    moves: int = 0
+    retries: int = 0
     ends_at: float = inf
     """Unix time."""
 
@@ -85,19 +85,19 @@ class Trials:
         if not may_return:
             self._announced.pop(service, None)
 
-    def explain_staying(self, service: str, mirroring_nodes: Iterable[str]) -> str:
+    def explain_futile_retry(self, service: str, mirroring_nodes: Iterable[str]) -> str:
         """Return why yet another address would not help the Service, or "" if it may."""
         if node := max(mirroring_nodes):
             return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
-        if self._trials[service].moves >= MAX_MOVES:
-            return f"hosts have answered for {MAX_MOVES} other addresses, too"
+        if self._trials[service].retries >= MAX_RETRIES:
+            return f"hosts have answered for {MAX_RETRIES} other addresses, too"
         return ""
 
-    def begin(self, service: str, addresses: Iterable[Address], *, is_move: bool = False) -> None:
+    def begin(self, service: str, addresses: Iterable[Address], *, is_retry: bool = False) -> None:
         """Replace the untried addresses of a Service.  Without addresses, end its trial."""
         before = self._trials.pop(service, None)
         if untried := tuple(addresses):
-            self._trials[service] = _Trial(untried, before.moves + 1 if before and is_move else 0)
+            self._trials[service] = _Trial(untried, before.retries + 1 if before and is_retry else 0)
 
     def restore(self, service: Service) -> None:
         """Go on with the trial that a previous controller has begun."""

@@ -38,7 +38,7 @@ _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...
     (
         "crier_controller_services_pending",
         "Services that wait for an address.",
-        lambda controller: len(controller.allocator.unserved),
+        lambda controller: len(controller.allocator.pending),
     ),
     (
         "crier_controller_writes_total",

@@ -16,10 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
+from allocator.addresses.assignment import Assignment
 from allocator.addresses.choose import Choice, Refusal, RefusalReason, choose
 from allocator.addresses.external import resolve_external
 from allocator.addresses.request import AddressRequest, read_request
-from allocator.addresses.table import AllocationTable, Assignment
+from allocator.addresses.table import AllocationTable
 from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
 from allocator.status.document import OTHER_POOL
 from allocator.webhook import conversion

@@ -55,7 +55,7 @@ def test_a_service_that_waits_is_not_read_again() -> None:
     cluster.put(service("tenant/outside", load_balancer_ip="203.0.113.1")).settle()
     with (
         patch("allocator.addresses.reconcile.read_request", wraps=read_request) as read,
-        patch("allocator.addresses.reconcile.choose", wraps=choose) as choosing,
+        patch("allocator.addresses.allocate.choose", wraps=choose) as choosing,
     ):
         cluster.delete("a").settle()
     assert [call.args[0].key for call in read.call_args_list] == ["tenant/0"], "its status was written"

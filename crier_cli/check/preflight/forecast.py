@@ -11,6 +11,7 @@ from allocator.addresses.former import KEEP_WITHOUT_POOL
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.status_write import addresses_in
 from allocator.events import ServiceEvent
+from allocator.steps import run_at_once
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
@@ -66,7 +67,7 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     objects = snapshot.configuration
     allocator = Allocator(lb_class=lb_class, namespace=snapshot.namespace)
     pools, problems = read_pools(objects.pools)
-    allocator.use_pools(pools, set(map(find_object, problems)), now=0.0)
+    run_at_once(allocator.use_pools_in_steps(pools, set(map(find_object, problems)), now=0.0))
     allocator.set_namespaces(snapshot.namespace_labels)
     allocator.set_node_addresses(
         {**find_other_hosts((), objects.peers), **find_node_addresses(objects.nodes, ())}

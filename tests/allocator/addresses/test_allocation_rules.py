@@ -9,19 +9,13 @@ from typing import Any
 
 import pytest
 
-from allocator.addresses import table as ipam
+from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
 from allocator.addresses.choose import Refusal, choose
 from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR, format_former
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.request import read_request
-from allocator.addresses.table import (
-    NO_KEY,
-    AllocationTable,
-    Assignment,
-    AssignmentError,
-    Reservation,
-    SharingKey,
-)
+from allocator.addresses.sharing import MAX_NAMED
+from allocator.addresses.table import AllocationTable, AssignmentError
 from allocator.events import NO_POOL
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM
@@ -199,7 +193,7 @@ def test_a_user_cannot_reserve_addresses(addresses: tuple[str, ...], is_running:
 
 
 def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ipam, "MAX_RESERVATIONS", 1)
+    monkeypatch.setattr("allocator.addresses.table.MAX_RESERVATIONS", 1)
     table = AllocationTable()
     for name in "abc":
         table.reserve(Reservation(name, (ip_address(FIRST),), 1.0, exclusive=name == "c"))
@@ -249,13 +243,13 @@ def test_a_write_of_another_address_pool_or_node_is_no_repetition() -> None:
 
 def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
     table, address = AllocationTable(), ip_address(FIRST)
-    table.set_leaving("a", [address])
+    table.set_pending_release("a", [address])
     table.set_node_addresses({ip_address(SECOND): NodeAddress("node")})
     table.configure(pools(MAIN))
     assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
     table.configure(pools(pool("main", "192.0.2.0/31")))
     assert table.lowest("main", 4, "b", frozenset(), NO_KEY) == address
-    assert [table.is_leaving([address], name) for name in "ab"] == [False, True]
+    assert [table.awaits_release([address], name) for name in "ab"] == [False, True]
 
 
 def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
@@ -353,9 +347,9 @@ def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -
     cluster = simulate(
         [pool("main", "192.0.2.0/30", serviceAllocation=selective)], service("a"), service("b")
     )
-    assert cluster.settle().delete("b").settle().allocator.unserved == {"default/a"}
+    assert cluster.settle().delete("b").settle().allocator.pending == {"default/a"}
     assert cluster.set_namespaces({"default": {"team": "a"}}).settle().ips("a") == (FIRST,)
-    assert not cluster.allocator.unserved
+    assert not cluster.allocator.pending
 
 
 def test_external_ips_count_for_a_new_service_of_the_same_name() -> None:
@@ -469,7 +463,7 @@ def test_a_full_pool_is_named_once() -> None:
     assert message.endswith(": no available IPs in pool main for ipv4 IPFamily")
 
 
-@pytest.mark.parametrize(("others", "end"), [(ipam.MAX_NAMED, "s9"), (ipam.MAX_NAMED + 1, "s9,...")])
+@pytest.mark.parametrize(("others", "end"), [(MAX_NAMED, "s9"), (MAX_NAMED + 1, "s9,...")])
 def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> None:
     table, address = AllocationTable(pools(MAIN)), ip_address(FIRST)
     for name in ("me", *(f"s{number}" for number in range(others))):
@@ -490,7 +484,7 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
 def test_an_address_that_was_never_free_causes_no_new_attempts() -> None:
     table, nodes = AllocationTable(pools(MAIN)), {ip_address(FIRST): NodeAddress("a")}
     assert [table.set_node_addresses(each) for each in (nodes, nodes, {})] == [False, False, True]
-    assert [table.set_leaving("a", each) for each in (nodes, nodes, {})] == [False, False, True]
+    assert [table.set_pending_release("a", each) for each in (nodes, nodes, {})] == [False, False, True]
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -8,9 +8,9 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
+from allocator.addresses.assignment import Reservation
 from allocator.addresses.former import ANNOTATION
 from allocator.addresses.former_lease import MAX_STORED, NAME, decode, encode
-from allocator.addresses.table import Reservation
 from crier.kube.model.wire import MetaWire, decode_meta
 from crier.kube.resources import LEASES, SERVICES
 from crier.kube.watch import Mirror, watch

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from allocator.addresses.trials import ANNOUNCED_TIME, MAX_MOVES, UNSEEN_TIME
+from allocator.addresses.trials import ANNOUNCED_TIME, MAX_RETRIES, UNSEEN_TIME
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
@@ -174,7 +174,7 @@ async def test_a_host_that_answers_every_probe_does_not_keep_a_service_moving() 
             answered.append(address)
             await report(cluster, *answered)
             await until(lambda: untried(cluster, "web") != answered[-1])
-        assert (len(answered), cluster.ips("web")) == (MAX_MOVES + 1, answered[-1:])
+        assert (len(answered), cluster.ips("web")) == (MAX_RETRIES + 1, answered[-1:])
 
 
 @on_virtual_clock

@@ -11,14 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from allocator.addresses.address_range import AddressRange
-from allocator.addresses.table import (
-    NO_KEY,
-    AllocationTable,
-    Assignment,
-    AssignmentError,
-    ServicePort,
-    SharingKey,
-)
+from allocator.addresses.assignment import NO_KEY, Assignment, SharingKey
+from allocator.addresses.table import AllocationTable, AssignmentError, ServicePort
 from allocator.status.document import MAX_INT64, capacity
 from tests.allocator.simulated_cluster import pool, pools
 

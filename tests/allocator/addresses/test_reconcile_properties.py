@@ -229,7 +229,7 @@ class Cluster(RuleBasedStateMachine):
         name = data.draw(st.sampled_from(sorted(self.world.services)))
         self.read_writes()
         self.foreign.add(name)
-        if self.world.allocator._restoring:
+        if self.world.allocator._is_first_pass:
             self.owned.pop(name, None)  # the new controller has not read the status before
         self.world.change(name, ingress_ips=status)
 

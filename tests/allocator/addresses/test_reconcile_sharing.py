@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from allocator.addresses.table import AllocationTable, Assignment, SharingKey
+from allocator.addresses.assignment import Assignment, SharingKey
+from allocator.addresses.table import AllocationTable
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.choose import (
     ANOTHER_ADDRESS,
     ANOTHER_PORT,
@@ -16,7 +17,7 @@ from allocator.addresses.choose import (
     choose,
 )
 from allocator.addresses.request import read_request
-from allocator.addresses.table import AllocationTable, Assignment, Reservation, SharingKey
+from allocator.addresses.table import AllocationTable
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.service import Service, ServicePort
 from tests.allocator.simulated_cluster import pool, pools

@@ -1,0 +1,66 @@
+"""The entries of the allocation table (`table.py`): addresses that a Service has, or that are kept for it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.service import ServicePort
+
+
+@dataclass(frozen=True, slots=True)
+class SharingKey:
+    """The properties that Services must have in common to share an address."""
+
+    sharing: str = ""
+    """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
+    backend: str = ""
+    """The pod selector if externalTrafficPolicy is Local, else ""."""
+    namespace: str = ""
+    """The Service's namespace if the pool forbids sharing across namespaces, else ""."""
+    any_backend: bool = False
+    """True with the annotation `crier.dev/share-local`, which allows different pod selectors."""
+
+    @property
+    def group(self) -> tuple[str, str]:
+        """The fields that must always be equal."""
+        return self.sharing, self.namespace
+
+    def matches(self, other: SharingKey) -> bool:
+        """Return whether Services with these two keys may share an address.
+
+        Equal selectors always match, so the Services can get `crier.dev/share-local` one after the other.
+        """
+        backends_match = self.backend == other.backend or (self.any_backend and other.any_backend)
+        return bool(self.sharing) and self.group == other.group and backends_match
+
+
+NO_KEY: Final = SharingKey()
+"""The key of a Service that does not share its addresses."""
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    """The addresses that one Service has, and the ports that it uses on them."""
+
+    service: str
+    """The Service, as `namespace/name`."""
+    pool: str
+    addresses: tuple[Address, ...]
+    """One address, or one of each family, in the order of the Service's status."""
+    ports: frozenset[ServicePort] = frozenset()
+    key: SharingKey = NO_KEY
+
+
+@dataclass(frozen=True, slots=True)
+class Reservation:
+    """Addresses that are reserved for the Service that lost them, so that it can get them back."""
+
+    service: str
+    addresses: tuple[Address, ...]
+    until: float
+    """Unix time at which the reservation ends."""
+    exclusive: bool
+    """True if no other Service can get the addresses.  If False, another Service can get them if it requests
+    exactly these addresses, or if its pool has no other address left."""

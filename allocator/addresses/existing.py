@@ -1,0 +1,161 @@
+"""Stage 1 of the allocator's pass (`reconcile.py`): decides which Services keep the addresses that they have.
+
+A Service keeps its addresses if a pool still allows them, the Service requests no others, and they conflict
+with no other Service.  If two Services can no longer share an address, the one that has changed loses it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from allocator import events
+from allocator.addresses.assignment import Assignment
+from allocator.addresses.choose import Refusal, check_held, choose_former, requests_other_pool
+from allocator.addresses.external import ExternalAddresses
+from allocator.addresses.former import is_assignable
+from allocator.addresses.request import AddressRequest
+from allocator.addresses.review import Allocate, Decision, Keep, KeepWithoutPool, Release, ServiceReview
+from allocator.addresses.state import AllocatorState
+from allocator.addresses.status_write import most_addresses_first
+from allocator.steps import Steps
+from crier.kube.model.addresses import Address, family_of_all
+
+
+class ExistingAddresses:
+    """Checks the addresses of changed Services, and enters the valid ones into the allocation table again."""
+
+    def __init__(self, state: AllocatorState) -> None:
+        self._state = state
+        self._table = state.table
+        self._external = ExternalAddresses()
+
+    def forget(self, service: str) -> None:
+        """Forget a Service that was deleted."""
+        self._external.forget(service)
+
+    def decide_all(self, reviews: list[ServiceReview], *, is_first_pass: bool) -> Steps[None]:
+        """Set the decision of each review, and sort the reviews by priority.
+
+        The caller has removed these Services from the table.  All other Services keep their addresses.
+        The first pass also reads the annotations that the previous controller has left.
+        """
+        state = self._state
+        reviews.sort(key=self._priority)
+        for review in reviews:
+            key = review.service.key
+            if is_first_pass:
+                state.former.restore(review.service)
+                state.trials.restore(review.service)
+            review.decision = self._decide(review, is_first_pass=is_first_pass)
+            if isinstance(review.decision, Allocate | Release) and review.old_assignment is not None:
+                state.former.reserve_released(key, review.old_assignment.addresses)
+            state.update_pending_release(review)
+            state.note_change(review.old_assignment, self._table.get(key))
+            self._end_obsolete_trial(review)
+            yield
+
+    def _priority(self, review: ServiceReview) -> tuple[bool, float, int, str, str]:
+        """Return a sort key.  In a conflict, the first Service in this order keeps its address.
+
+        Services whose ports and sharing key have not changed come first, in the order in which they got their
+        addresses.  After a restart that order is unknown, and the oldest Service with an address wins.
+        """
+        old, request = review.old_assignment, review.request
+        is_unchanged = (
+            old is not None
+            and isinstance(request, AddressRequest)
+            and old.ports == request.ports
+            and (old.key == request.key or replace(old.key, namespace="") == request.key)
+        )
+        sequence_number = self._state.sequence_number(review.service.key)
+        return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
+
+    def _decide(self, review: ServiceReview, *, is_first_pass: bool) -> Decision:
+        service, key, request = review.service, review.service.key, review.request
+        if not service.is_load_balancer or not service.cluster_ips:
+            self._state.has_new_capacity |= self._state.former.forget(key)
+            return Release()
+        if isinstance(request, AddressRequest):
+            review.events += [events.unknown_annotation(key, text) for text in request.warnings]
+        old = review.old_assignment
+        if self._state.former.keeps_without_pool(service, old.addresses if old else review.status_addresses):
+            return KeepWithoutPool()
+        if not self._table.pools.pools:
+            review.events.append(events.allocation_failed(key, "no available IPs (no pool is configured)"))
+            return Release()
+        if service.ip_family_policy == "RequireDualStack" and len(service.cluster_ips) < 2:
+            review.events.append(events.not_enough_cluster_ips(key, service.cluster_ips))
+            return Release()
+        if isinstance(request, str):
+            review.events.append(events.no_service_family(key, service.cluster_ips, request))
+            return Release()
+        request = review.resolved_request = self._external.resolve(
+            service, request, self._table, review.status_addresses, is_first_pass=is_first_pass
+        )
+        assignment = self._assign_again(review, request)
+        if assignment is None:
+            return Allocate(request)
+        return self._compare_with_request(review, request, assignment)
+
+    def _assign_again(self, review: ServiceReview, request: AddressRequest) -> Assignment | None:
+        """Assign the Service's addresses to it again.  Return None if it has none or may not keep them."""
+        old = review.old_assignment
+        addresses = old.addresses if old else self._find_own(review.status_addresses, request)
+        status_texts = [text for text in review.service.ingress_ips if text]
+        if not addresses and not status_texts:
+            return None
+        try:
+            family = family_of_all(addresses)
+        except ValueError as problem:
+            review.events.append(events.no_ingress_family(request.service, status_texts, str(problem)))
+            return None
+        if not request.accepts(family):
+            return None
+        pool = check_held(addresses, request, self._table)
+        if isinstance(pool, Refusal):
+            review.events.append(events.cleared(request.service, str(pool)))
+            return None
+        return self._state.assign(request, pool.name, addresses)
+
+    def _find_own(self, in_status: tuple[Address, ...], request: AddressRequest) -> tuple[Address, ...]:
+        """Return the addresses in a status without those that other load balancers have added."""
+        in_pools = tuple(address for address in in_status if self._table.pools.containing(address))
+        for addresses in (in_status, in_pools):
+            if is_assignable(addresses) and request.accepts(family_of_all(addresses)):
+                return addresses
+        return in_status
+
+    def _compare_with_request(
+        self, review: ServiceReview, request: AddressRequest, assignment: Assignment
+    ) -> Decision:
+        """Decide about a Service that may keep its addresses: it does, unless it requests others."""
+        key = review.service.key
+        if request.invalid:
+            review.events.append(events.invalid_request(key, request.invalid))
+        elif self._wants_other_addresses(request, assignment):
+            self._table.release(key)
+            return Allocate(request)
+        if request.pool and request.pool not in self._table.pools.pools:
+            review.events.append(events.unknown_pool(key, request.pool, assignment.pool))
+        if not set(assignment.addresses) <= set(review.status_addresses):
+            # The last write did not take effect, or another client has undone it.
+            review.events_after_write.append(events.assigned(key, assignment.addresses))
+        lacks_second_family = request.prefer_dual and len(assignment.addresses) == 1 and not request.addresses
+        return Keep(request if lacks_second_family and not request.invalid else None)
+
+    def _wants_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:
+        """Return whether the Service can get its former addresses, or requests others or another pool."""
+        if choose_former(request, self._table) is not None:
+            return True
+        if request.addresses and set(request.addresses) != set(current.addresses):
+            return True
+        return requests_other_pool(request, current.pool, self._table)
+
+    def _end_obsolete_trial(self, review: ServiceReview) -> None:
+        """Stop waiting for the ARP probe of addresses that the Service has lost, or now requests by name."""
+        if isinstance(review.decision, KeepWithoutPool):
+            return
+        key, request = review.service.key, review.resolved_request
+        assignment = self._table.get(key)
+        is_automatic = request is not None and not request.addresses and not request.invalid
+        self._state.trials.keep_only(key, assignment.addresses if assignment and is_automatic else ())

@@ -1,0 +1,94 @@
+"""Tracks the *pending* Services, which lack an address, and builds the Events that say why.
+
+The allocator (`reconcile.py`) tries a pending Service again when an address becomes free, unless a free
+address would not help it, for example because its request is invalid.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from allocator import events
+from allocator.addresses.choose import Refusal, RefusalReason
+from allocator.addresses.request import AddressRequest
+from allocator.addresses.review import Keep, ServiceReview
+from allocator.events import ServiceEvent
+from crier.kube.model.service import Service
+
+_RELEASE_MAY_HELP: Final = frozenset({RefusalReason.EXHAUSTED, RefusalReason.IN_USE})
+"""The refusals that can end when another Service releases an address."""
+_OTHER_POOL_MAY_HELP: Final = frozenset(RefusalReason) - {
+    RefusalReason.IN_USE, RefusalReason.WRONG_FAMILY, RefusalReason.INVALID,
+}  # fmt: skip
+"""The refusals that can end when a user corrects an invalid pool."""
+
+
+class PendingServices:
+    """The Services that need more addresses than they have."""
+
+    def __init__(self, pool_namespace: str) -> None:
+        """Start without Services.  `pool_namespace` appears in the commands that Events suggest."""
+        self.faulty_pools: tuple[str, ...] = ()
+        """Names of the pools with errors.  Their last valid version is in use, or only their valid part."""
+        self._pool_namespace = pool_namespace
+        self._should_retry: dict[str, bool] = {}
+        """Each pending Service, and whether to try it again when an address becomes free."""
+        self._requests: dict[str, tuple[Service, AddressRequest]] = {}
+        """A cache of the requests of pending Services, because parsing a large Service takes milliseconds."""
+
+    @property
+    def services(self) -> Collection[str]:
+        return self._should_retry.keys()
+
+    def list_to_retry(self) -> list[str]:
+        """Return the Services that a newly free address may help."""
+        return [key for key, should_retry in self._should_retry.items() if should_retry]
+
+    def retry_all(self) -> None:
+        """Put every pending Service into the next `list_to_retry`."""
+        self._should_retry = dict.fromkeys(self._should_retry, True)
+
+    def find_cached_request(self, service: Service) -> AddressRequest | None:
+        """Return the request of a pending Service if the Service has not changed since it was parsed."""
+        cached_service, request = self._requests.get(service.key, (None, None))
+        return request if cached_service is service else None
+
+    def clear_cache(self) -> None:
+        self._requests.clear()
+
+    def forget(self, service: str) -> None:
+        self._should_retry.pop(service, None)
+        self._requests.pop(service, None)
+
+    def update(self, review: ServiceReview, *, has_reservation: bool) -> None:
+        """Record whether a Service is pending after this pass."""
+        key, refusal = review.service.key, review.refusal
+        if refusal is None and not review.is_deferred:
+            self.forget(key)
+            return
+        self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
+        if isinstance(review.request, AddressRequest):
+            self._requests[key] = review.service, review.request
+
+    def explain_refusal(self, review: ServiceReview, refusal: Refusal) -> ServiceEvent:
+        """Return the Event that says why a Service gets no address, or no second one."""
+        suffix = ""
+        if self.faulty_pools and refusal.reason in _OTHER_POOL_MAY_HELP:
+            suffix = f"; not all pools are in use, {self._blame_faulty_pools()}"
+        key, why = review.service.key, refusal.explain(suffix)
+        if isinstance(review.decision, Keep):
+            return events.additional_failed(key, why)
+        requested_pool = review.request.pool if isinstance(review.request, AddressRequest) else ""
+        if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in self.faulty_pools:
+            refusal = replace(refusal, hint="correct the pool", faulty_pool=requested_pool)
+        return events.allocation_failed(key, why, refusal.find_remedy(key, self._pool_namespace))
+
+    def explain_no_valid_pool(self, service: str) -> ServiceEvent:
+        """Return the Event for a Service that gets no address because every pool has errors."""
+        why = f"no available IPs (no pool can be used, {self._blame_faulty_pools()})"
+        return events.allocation_failed(service, why)
+
+    def _blame_faulty_pools(self) -> str:
+        return f"because of faults in {', '.join(self.faulty_pools)}"

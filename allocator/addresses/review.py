@@ -1,0 +1,68 @@
+"""Holds what one pass of the allocator (`reconcile.py`) finds out about one Service.
+
+Stage 1 (`existing.py`) creates the review and makes the decision.  Stage 2 (`allocate.py`) acts on the
+decision.  Stage 3 turns the review into a status write and Events.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from allocator.addresses.assignment import Assignment
+from allocator.addresses.choose import Refusal
+from allocator.addresses.request import AddressRequest
+from allocator.events import ServiceEvent
+from crier.kube.model.addresses import Address
+from crier.kube.model.service import Service
+
+
+@dataclass(frozen=True, slots=True)
+class Keep:
+    """The Service keeps its addresses."""
+
+    second_family: AddressRequest | None = None
+    """The Service's request, if it should also get an address of the other IP family (PreferDualStack)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Allocate:
+    """The Service needs new addresses."""
+
+    request: AddressRequest
+
+
+@dataclass(frozen=True, slots=True)
+class Release:
+    """The Service must have no address."""
+
+
+@dataclass(frozen=True, slots=True)
+class KeepWithoutPool:
+    """The Service keeps its status for a grace period, although no pool contains its addresses."""
+
+
+Decision: TypeAlias = Keep | Allocate | Release | KeepWithoutPool
+
+
+@dataclass(slots=True)
+class ServiceReview:
+    """The inputs and results of one pass for one Service."""
+
+    service: Service
+    status_addresses: tuple[Address, ...]
+    """The addresses in the Service's status."""
+    old_assignment: Assignment | None
+    """The Service's entry in the allocation table before the pass."""
+    request: AddressRequest | str
+    """The Service's request, or why its cluster IPs are invalid; "" if it needs no address."""
+    decision: Decision = field(default_factory=Keep)
+    resolved_request: AddressRequest | None = None
+    """The request, including the addresses that the Service requests in spec.externalIPs."""
+    refusal: Refusal | None = None
+    """Why the Service does not get all addresses that it needs."""
+    is_deferred: bool = False
+    """True if the Service must wait, because its new address is still in the status of another Service."""
+    events: list[ServiceEvent] = field(default_factory=list)
+    """The Events to record at once."""
+    events_after_write: list[ServiceEvent] = field(default_factory=list)

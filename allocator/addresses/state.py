@@ -1,0 +1,68 @@
+"""Holds the state that the stages of the allocator (`reconcile.py`) share and keep from pass to pass."""
+
+from __future__ import annotations
+
+import itertools
+from math import inf
+
+from allocator.addresses.assignment import Assignment
+from allocator.addresses.former import FormerAddresses
+from allocator.addresses.request import AddressRequest
+from allocator.addresses.review import KeepWithoutPool, ServiceReview
+from allocator.addresses.table import AllocationTable
+from allocator.addresses.trials import Trials
+from crier.kube.model.addresses import Address
+
+
+class AllocatorState:
+    """The allocation table, and the bookkeeping that must follow each change of an assignment."""
+
+    def __init__(self) -> None:
+        self.table = AllocationTable()
+        self.former = FormerAddresses(self.table)
+        """Reserves addresses for the Services that lost them."""
+        self.trials = Trials()
+        """Knows the new addresses that have not passed their ARP probe yet."""
+        self.has_new_capacity = False
+        """True if an address has become free or shareable since the pending Services were last tried."""
+        self._allocations: dict[str, tuple[tuple[Address, ...], int]] = {}
+        """The last new addresses of each Service, and the sequence number of that allocation."""
+        self._sequence = itertools.count()
+
+    def assign(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> Assignment:
+        """Enter the addresses into the table.  End the Service's reservation if it has got them back."""
+        key = request.service
+        assignment = Assignment(key, pool, addresses, request.ports, request.key)
+        self.table.assign(assignment)
+        last_addresses, _ = self._allocations.get(key, ((), 0))
+        if not set(addresses) <= set(last_addresses):
+            self._allocations[key] = (addresses, next(self._sequence))
+        reservation = self.table.reservation(key)
+        if reservation is not None and set(reservation.addresses) <= set(addresses):
+            self.table.cancel_reservation(key)
+        return assignment
+
+    def sequence_number(self, service: str) -> float:
+        """Return a number that is lower for a Service that got its addresses earlier; infinity if unknown."""
+        _, number = self._allocations.get(service, ((), inf))
+        return number
+
+    def forget_sequence_number(self, service: str) -> None:
+        self._allocations.pop(service, None)
+
+    def note_change(self, before: Assignment | None, after: Assignment | None) -> None:
+        """Set `has_new_capacity` if the change of an assignment may let a pending Service get an address."""
+        is_shareable = after is not None and bool(after.key.sharing)
+        if before != after and (before is not None or is_shareable):
+            self.has_new_capacity = True
+
+    def update_pending_release(self, review: ServiceReview) -> None:
+        """Block the addresses that the Service has lost until they are removed from its status."""
+        key = review.service.key
+        if isinstance(review.decision, KeepWithoutPool):
+            kept = review.status_addresses
+        else:
+            assignment = self.table.get(key)
+            kept = assignment.addresses if assignment is not None else ()
+        lost = [address for address in review.status_addresses if address not in kept]
+        self.has_new_capacity |= self.table.set_pending_release(key, lost)
