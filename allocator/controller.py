@@ -17,12 +17,12 @@ import trio
 
 from allocator import events
 from allocator.addresses.assignment import Reservation
-from allocator.addresses.former import RESERVED_FOR
+from allocator.addresses.former import RESERVATION_DURATION
 from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import AllocationPlan, Allocator
 from allocator.addresses.status_write import StatusWrite
-from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
+from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
 from allocator.placement import Placement
@@ -217,7 +217,7 @@ class Controller:
         yield from (each for each in table.reservations.values() if not each.exclusive)
         for key, until in self._paused.items():
             if (assignment := table.get(key)) is not None:
-                yield Reservation(key, assignment.addresses, until + RESERVED_FOR, exclusive=False)
+                yield Reservation(key, assignment.addresses, until + RESERVATION_DURATION, exclusive=False)
 
     # ------------------------------------------------------------------ reconciling
 
@@ -331,9 +331,9 @@ class Controller:
     def _find_trial_time(self, key: str) -> float:
         """Return the seconds for which the addresses of a Service may still count as untried."""
         if self._placement.is_announced(key):
-            return ANNOUNCED_TIME
+            return ANNOUNCED_GRACE_PERIOD
         # A Service may wait long for its first pod or its L2Advertisement, and no speaker probes before.
-        return UNSEEN_TIME if self._had_peers else inf
+        return BGP_TRIAL_TIMEOUT if self._had_peers else inf
 
     def _send(self, writes: Iterable[StatusWrite], received: Mapping[str, float], now: float) -> None:
         """Put writes into the queue, except those that another client undoes again and again.

@@ -1,6 +1,8 @@
-"""Warns of Services that ask for egress and cannot get it.  Does no I/O.
+"""Warns of Services whose annotation `crier.dev/egress` has no effect.  Does no I/O.
 
-The controller has no other part in egress: the speakers do all of it, and report the problems of their nodes.
+The annotation requests that the Service's pods use its address as the source of outgoing connections (SNAT).
+It has no effect if it is invalid, or if no speaker runs with `--egress`.  The controller has no other part in
+egress: the speakers do all of it, and report the problems of their nodes.
 """
 
 from __future__ import annotations
@@ -22,33 +24,39 @@ Service together, and the first new speaker needs some time to start."""
 
 
 class EgressWarnings:
-    """Call `review` after each change and at `next_at`."""
+    """Builds the warning Events.  Call `review` after each change of the Services, and at `next_at`."""
 
     def __init__(self, lb_class: str = "") -> None:
         self.reported = ReportedEvents()
         self._lb_class = lb_class
-        self._asking: set[str] = set()
+        self._requesting: set[str] = set()
         """The Services with a valid request."""
-        self._is_off = False
+        self._is_disabled = False
         """True if speakers run, and none of them has `--egress`."""
-        self._due: dict[str, float] = {}
-        """The time at which each Service gets the warning about that, the earliest first."""
+        self._warn_at: dict[str, float] = {}
+        """The time at which each Service gets the warning that egress is disabled, the earliest first."""
 
     @property
     def next_at(self) -> float:
-        return next(iter(self._due.values()), inf)
+        return next(iter(self._warn_at.values()), inf)
 
     def set_speakers(
-        self, states: Iterable[ConfigurationState], records: Iterable[NodeFacts], now: float
+        self, states: Iterable[ConfigurationState], node_leases: Iterable[NodeFacts], now: float
     ) -> None:
-        """Read whether a speaker has `--egress`.  Only the state ends with its speaker; the record stays."""
+        """Read whether any running speaker has `--egress`.
+
+        A node Lease says which speaker has the flag, but it outlives the speaker.  A ConfigurationState
+        exists only while its speaker runs.
+        """
         running = {state.node for state in states if state.node}
-        able = {record.node for record in records if record.egress_ports is not None}
-        is_off = bool(running) and running.isdisjoint(able)
-        if is_off != self._is_off:
-            self._is_off = is_off
-            self._due = dict.fromkeys(sorted(self._asking), now + WARNING_GRACE_PERIOD) if is_off else {}
-            for key in self._asking:
+        with_egress = {lease.node for lease in node_leases if lease.egress_ports is not None}
+        is_disabled = bool(running) and running.isdisjoint(with_egress)
+        if is_disabled != self._is_disabled:
+            self._is_disabled = is_disabled
+            self._warn_at = (
+                dict.fromkeys(sorted(self._requesting), now + WARNING_GRACE_PERIOD) if is_disabled else {}
+            )
+            for key in self._requesting:
                 self.reported.replace(key, ())
 
     def review(
@@ -57,29 +65,31 @@ class EgressWarnings:
         """Return the new warnings.  `changed`: the keys of Services that changed or disappeared."""
         new = [event for key in changed for event in self._read(key, services.get(key), now)]
         while self.next_at <= now:
-            del self._due[key := next(iter(self._due))]
+            del self._warn_at[key := next(iter(self._warn_at))]
             new += self.reported.replace(key, [events.egress_off(key)])
         return new
 
     def _read(self, key: str, service: Service | None, now: float) -> list[ServiceEvent]:
         try:
-            asks = service is not None and self._is_ours(service) and read_egress(service) is not None
+            requests_egress = (
+                service is not None and self._is_ours(service) and read_egress(service) is not None
+            )
         except EgressMistake as mistake:
             self._forget(key)
             return self.reported.replace(key, [events.invalid_egress(key, mistake)])
-        if not asks:
+        if not requests_egress:
             self._forget(key)
-        elif key in self._asking:
+        elif key in self._requesting:
             return []
         else:
-            self._asking.add(key)
-            if self._is_off:
-                self._due[key] = now + WARNING_GRACE_PERIOD
+            self._requesting.add(key)
+            if self._is_disabled:
+                self._warn_at[key] = now + WARNING_GRACE_PERIOD
         return self.reported.replace(key, ())
 
     def _is_ours(self, service: Service) -> bool:
         return not service.is_load_balancer or (service.load_balancer_class or "") == self._lb_class
 
     def _forget(self, key: str) -> None:
-        self._asking.discard(key)
-        self._due.pop(key, None)
+        self._requesting.discard(key)
+        self._warn_at.pop(key, None)

@@ -1,6 +1,6 @@
-"""Builds the Kubernetes Events about Services.
+"""Builds the Kubernetes Events that the controller records about Services, one function for each kind.
 
-Reasons and texts are MetalLB's, because people and programs search for them.
+Where MetalLB has the same Event, reason and text are MetalLB's, because people and programs search for them.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ COMPONENT: Final = "metallb-controller"
 
 @dataclass(frozen=True, slots=True)
 class ServiceEvent:
+    """An Event about a Service that has yet to be recorded in the API."""
+
     service: str
     """The Service, as `namespace/name`."""
     type: Literal["Normal", "Warning"]
@@ -49,26 +51,31 @@ def additional_failed(service: str, reason: str) -> ServiceEvent:
 
 
 def taken_replaced(service: str, address: Address, host: str, addresses: Sequence[Address]) -> ServiceEvent:
+    """Return the Event for a new address that is replaced, because `host` has replied to its ARP probe."""
     message = f'{host} has "{address}", so the Service gets {quoted(addresses)}'
     return ServiceEvent(service, "Normal", "AddressTaken", message)
 
 
 def taken_kept(service: str, address: Address, host: str, why: str) -> ServiceEvent:
+    """Return the Event for a Service that gets an address although `host` has replied to its ARP probe."""
     message = f'{host} has "{address}", but the Service gets it: {why}'
     return ServiceEvent(service, "Warning", "TakenAddressAssigned", message)
 
 
 def suspect_replaced(service: str, address: Address, what: str, addresses: Sequence[Address]) -> ServiceEvent:
+    """Return the Event for a new address that is replaced, for example because it is a broadcast address."""
     message = f'"{address}" is {what}, so the Service gets {quoted(addresses)}'
     return ServiceEvent(service, "Normal", "SuspectAddressReplaced", message)
 
 
 def suspect_kept(service: str, address: Address, what: str, why: str) -> ServiceEvent:
+    """Return the Event for a Service that gets an address although it may be in use.  `what` says by what."""
     message = f'"{address}" is {what}, but the Service gets it: {why}'
     return ServiceEvent(service, "Warning", "SuspectAddressAssigned", message)
 
 
 def cleared(service: str, reason: str) -> ServiceEvent:
+    """Return the Event for a Service that may not keep its addresses."""
     message = (
         f'current IP for "{service}" not allowed by config, will attempt for new IP assignment: {reason}'
     )
@@ -136,6 +143,7 @@ def egress_off(service: str) -> ServiceEvent:
 
 
 def status_overwritten(service: str, times: int, writer: str, pause: float) -> ServiceEvent:
+    """Return the Event for a Service whose writes pause, because the client `writer` keeps undoing them."""
     summary = f"{writer} undid {times} writes of this Service's status or annotations"
     message = (
         f"{summary}.  The next write waits {pause:.0f} s.  If it only removes annotations, let it keep those "
@@ -146,6 +154,7 @@ def status_overwritten(service: str, times: int, writer: str, pause: float) -> S
 
 
 def status_shared(service: str, writer: str, addresses: Sequence[str]) -> ServiceEvent:
+    """Return the Event for a Service whose status now has the addresses of two load balancers."""
     summary = f"{writer} replaced the addresses in this Service's status"
     message = (
         f"{summary}.  The status now has those of both, and {quoted(addresses)} continues to work.  Only one "
@@ -155,11 +164,13 @@ def status_shared(service: str, writer: str, addresses: Sequence[str]) -> Servic
 
 
 def node_changed(service: str, before: str, after: str) -> ServiceEvent:
+    """Return the Event for the annotation `crier.dev/node` that follows a VIP, usually after a failover."""
     message = f'its addresses are on node "{after}", not on "{before}", and stay there'
     return ServiceEvent(service, "Normal", "NodeChanged", message)
 
 
 def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEvent:
+    """Return the Event for the annotation `crier.dev/node` that named an impossible node."""
     message = (
         f'annotation {NODE_ANNOTATION} named "{printable(wanted, 100)}": {reason}; it now names "{node}"'
     )

@@ -34,11 +34,13 @@ PROBES: Final[dict[str, Handler]] = {
     "/readyz": lambda: Response.text("ok"),
 }
 LOCAL: Final = ("127.0.0.1", "::1", "::ffff:127.0.0.1")
+"""The client addresses of requests that come through `kubectl port-forward`."""
 HINT: Final = Response.text(
     "only for `kubectl port-forward deployment/controller 17472`, or with a token that may get this path\n",
     401,
     metrics_server.CHALLENGE,
 )
+"""The response to a request without a valid token."""
 GC_THRESHOLD = 10_000
 """Number of new objects that start a garbage collection.  With Python's default of 700, the start of the
 controller takes longer."""
@@ -105,11 +107,11 @@ async def run(api: Api, settings: Settings) -> None:
 
 
 def guard(api: Api) -> Guard:
-    """Return a function that accepts requests to the health port.
+    """Return the function that authorizes requests to the health port.
 
     The kubelet's probes need no permission.  Requests from the pod itself come through `kubectl
     port-forward`, for which the API server has checked the permission.  All others need a token, as on the
-    metrics port: any pod could send them, and they cost memory and processor time.
+    metrics port: any pod could send them, and they cost memory and CPU time.
     """
     review = metrics_server.Reviewer(api).review
 
@@ -123,8 +125,10 @@ def guard(api: Api) -> Guard:
 
 
 async def run_webhook(api: Api, settings: Settings) -> None:
-    """Serve the webhook.  Every replica does this, not only the leader: the webhook changes no Services,
-    only its certificate and the registration of its authority."""
+    """Serve the admission webhook.
+
+    Every replica does this, not only the leader, because the webhook changes no Services.
+    """
     from allocator.webhook.app import serve_webhook  # imported late, because most clusters do not use it
 
     await serve_webhook(

@@ -1,9 +1,10 @@
 """Runs the controller again after it has lost the leadership, without a restart of the process.
 
-A *term* begins when the controller becomes a candidate in the leader election, and ends when it loses the
-leadership or a rival appears (`allocator/leader/rivals.py`).  Each term reads all objects from the API again,
-as a new process would.  The probes and the webhooks, which every replica serves, continue between two terms:
-a rolling update ends the rival only when this pod is ready.
+A *term* begins when the controller becomes a candidate in the leader election.  It ends when the controller
+loses the leadership, or when a *rival* appears: a controller that does not take part in the election, such as
+MetalLB's (`allocator/leader/rivals.py`).  Each term reads all objects from the API again, as a new process
+would.  The probes and the webhooks, which every replica serves, continue between two terms: a rolling update
+ends the rival only when this pod is ready.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ log = logs.get(__name__)
 
 
 class Term:
-    """One term of the controller, as defined at the top of this module.
+    """One candidacy in the leader election, with the `Controller` that runs once the election is won.
 
     Without leader election, the controller leads as soon as the term runs.
     """
@@ -151,7 +152,7 @@ class Term:
 
 
 class Terms:
-    """Runs one term after the other."""
+    """Runs one term after the other, and serves the metrics and `/status` of the current one."""
 
     def __init__(
         self,

@@ -1,4 +1,8 @@
-"""Finds free addresses in the ranges of a pool, in the same time however many addresses are in use."""
+"""Finds the lowest free address in a range of a pool, in the same time however many addresses are in use.
+
+The allocation table (`table.py`) splits each pool into such ranges, and marks their addresses as taken or
+free.  Here an address is a number, because a range can be a whole IPv6 /64.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +30,11 @@ class AddressRange:
         self.start = start
         self.end = end
         self.skip_buggy = skip_buggy
-        """True if addresses that end in .0 or .255 are not used."""
+        """True if addresses that end in .0 or .255 are not used (the pool's avoidBuggyIPs)."""
         self.risk = risk
-        """The risk that all addresses of the range have."""
+        """The risk of a conflict that all addresses of the range have: it may lie in a node's podCIDR."""
         self.avoided: dict[int, Reason] = {}
-        """The addresses with a higher risk.  They do not count as free."""
+        """The addresses with a higher risk than the range's, such as a node's.  They are never free."""
         self.in_use = 0
         """Number of addresses that Services hold."""
         self._frontier = start
@@ -69,7 +73,8 @@ class AddressRange:
 def make_ranges(pool: Pool, pod_ranges: Iterable[Network] = ()) -> list[AddressRange]:
     """Return the pool's address ranges in the order of its spec.
 
-    Adjacent networks become one range, but each range lies wholly inside or outside the pod ranges.
+    Adjacent networks become one range, but each range lies wholly inside or outside `pod_ranges`, the
+    podCIDRs of the nodes.
     """
     ranges: list[AddressRange] = []
     ordered = sorted(pod_ranges, key=lambda network: int(network.network_address))

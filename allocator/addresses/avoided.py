@@ -1,7 +1,8 @@
-"""Lists the reasons to avoid an address of a pool.  Each is either certain or suspect.
+"""Collects the evidence that an address of a pool is in use outside the allocation table (`table.py`).
 
-The controller never chooses an address that is certainly in use.  A suspect one is its last choice, and never
-a reason for a Service to stay pending: the evidence may be stale, forged, or written by another tenant.
+The controller never chooses an address that is certainly in use, such as a node's.  A *suspect* address is
+one that may be in use.  It is the controller's last choice, but never a reason for a Service to stay pending:
+the evidence may be stale, forged, or written by another tenant.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from crier.kube.model.taken_addresses import Taken
 
 
 class Risk(IntEnum):
-    """Of two addresses, a Service gets the one with the lower risk."""
+    """How likely an address is to conflict.  Of two addresses, a Service gets the one with the lower risk."""
 
     NONE = 0
     POD_RANGE = 1
@@ -27,7 +28,7 @@ class Risk(IntEnum):
     EXTERNAL_IP = 2
     """A Service has it in spec.externalIPs.  That conflicts only on equal ports."""
     TAKEN = 3
-    """A host has replied to the probe for it."""
+    """A host has replied to a speaker's ARP probe (RFC 5227) for it."""
     SUBNET_ADDRESS = 4
     """It is the network or broadcast address of a subnet, which may still work from behind a router."""
     CERTAIN = 5
@@ -36,10 +37,13 @@ class Risk(IntEnum):
 
 UNUSABLE: Final = Risk.TAKEN
 """From this risk on, a suspect address probably does not work.  Speakers may report that only after a Service
-has got the address, so the Service leaves it while it is untried."""
+has got the address.  So the Service gets another one, unless the address has already worked (`trials.py`).
+"""
 
 
 class Reason(NamedTuple):
+    """Why an address is avoided."""
+
     risk: Risk
     what: str = ""
     """Completes the sentence "ADDRESS is ..."."""
@@ -48,7 +52,7 @@ class Reason(NamedTuple):
 
 
 class ServiceAddresses:
-    """Indexes one field of all Services by the addresses in it."""
+    """An index of one field of all Services, such as spec.clusterIPs, by the addresses in the field."""
 
     def __init__(self) -> None:
         self.services: dict[Address, list[str]] = {}
@@ -69,19 +73,22 @@ class ServiceAddresses:
 
 
 class AvoidedAddresses:
-    """Holds the evidence.  Only `AllocationTable` changes it, because its ranges must follow."""
+    """The evidence against addresses.  Only `AllocationTable` changes it, and updates its ranges."""
 
     def __init__(self) -> None:
         self.hosts: Mapping[Address, AddressUser] = {}
+        """The addresses of nodes, gateways, BGP peers and API servers."""
         self.cluster_ips = ServiceAddresses()
         self.subnet_addresses: Mapping[Address, str] = {}
+        """The network and broadcast addresses of the nodes' subnets, each with a description."""
         self.taken: Mapping[Address, Taken] = {}
+        """The addresses at which a host has replied to an ARP probe."""
         self.external_ips = ServiceAddresses()
         self.pod_ranges: Mapping[Network, str] = {}
         """The pod ranges that overlap a pool, each with its node."""
 
     def __iter__(self) -> Iterator[Address]:
-        """Yield the addresses that have a reason of their own, unlike those in a pod range."""
+        """Yield all avoided addresses, except those that are avoided only because they lie in a pod range."""
         of_services = chain(self.cluster_ips.services, self.external_ips.services)
         return chain(self.hosts, self.subnet_addresses, self.taken, of_services)
 
@@ -103,10 +110,10 @@ class AvoidedAddresses:
         return Reason(Risk.NONE)
 
     def find_mirroring_node(self, address: Address) -> str:
-        """Return the node that has replied for this taken address and for another one, or "".
+        """Return the node that has replied to the ARP probes for this address and for another one, or "".
 
-        One address may really be the node's own.  But kube-proxy's IPVS mode without strictARP makes a node
-        reply for whatever address a Service gets, so to move on would only use up the pool.
+        One address may really be the node's own.  But in kube-proxy's IPVS mode without strictARP, a node
+        replies for every address that a Service gets, so trying further addresses would only use up the pool.
         """
         taken = self.taken.get(address)
         if taken is None or not taken.node:
@@ -121,7 +128,7 @@ class AvoidedAddresses:
         return events.suspect_kept(service, address, self.find(address).what, why)
 
     def report_replaced(self, service: str, address: Address, new: Sequence[Address]) -> ServiceEvent:
-        """Return the Event for a Service that leaves a suspect address."""
+        """Return the Event for a Service whose suspect address is replaced by the addresses `new`."""
         if taken := self.taken.get(address):
             return events.taken_replaced(service, address, taken.host, new)
         return events.suspect_replaced(service, address, self.find(address).what, new)

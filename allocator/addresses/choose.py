@@ -1,6 +1,7 @@
-"""Chooses the addresses for a Service from its request, the pools and the existing assignments.
+"""Chooses the addresses for one Service, or explains why it gets none.
 
-Does no I/O.
+The choice depends on the Service's request, the pools and the allocation table, and changes none of them.
+The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals start with MetalLB's.
 """
 
 from __future__ import annotations
@@ -24,11 +25,12 @@ SHARE_OR_ADD: Final = (
     "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
     "Local with equal selectors or crier.dev/share-local); otherwise add addresses to the pool"
 )
+"""This constant and the next four are remedies; see `Refusal.hint`."""
 
 ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
 ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
-KEPT_BACK: Final = "request another address, or set avoidBuggyIPs of its pool to false"
+BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
 
 
 class RefusalReason(Enum):
@@ -46,27 +48,29 @@ class RefusalReason(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Choice:
+    """The addresses that a Service can get, and their pool."""
+
     pool: str
     addresses: tuple[Address, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The reason why a Service gets no address, with what would cure it."""
+    """The reason why a Service gets no address, and the remedy."""
 
     reason: RefusalReason
     text: str
     pools: tuple[tuple[str, str], ...] = ()
     """Each pool that was considered, and why it was not used."""
     hint: str = ""
-    """The remedy if it is another one than usual for the reason."""
+    """The remedy, if it is not the usual one in the value of `reason`."""
     faulty_pool: str = ""
-    """The pool that must change; "" if the Service must."""
+    """The pool that the user must edit; "" if the user must edit the Service."""
 
     def find_remedy(self, service: str, namespace: str) -> Remedy:
-        """Return what ends the refusal, with the command.
+        """Return the change that ends the refusal, with a kubectl command for it.
 
-        `service`: the Service, as `namespace/name`.  `namespace`: that of the pools.
+        `service`: the Service, as `namespace/name`.  `namespace`: the namespace of the pools.
         """
         what = self.hint or self.reason.value
         if self.hint == NO_POOL:
@@ -77,13 +81,13 @@ class Refusal:
     def __str__(self) -> str:
         return self.explain()
 
-    def explain(self, more: str = "") -> str:
-        """Return the whole message: the reason for the refusal, then `more`, then the pools.
+    def explain(self, suffix: str = "") -> str:
+        """Return the whole message: the reason for the refusal, then `suffix`, then the pools.
 
         The pools are last, because an Event cuts off the end of a long message.
         """
         pools = "; ".join(f"{pool}: {reason}" for pool, reason in self.pools)
-        return f"{self.text}{more}{f' ({pools})' if pools else ''}"
+        return f"{self.text}{suffix}{f' ({pools})' if pools else ''}"
 
 
 def find_exclusion(pool: Pool, request: AddressRequest) -> str:
@@ -102,9 +106,9 @@ def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
 
 
 def requests_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
-    """Return whether the Service asks for another pool than this one.
+    """Return whether the Service's annotation names another pool than `pool`.
 
-    A pool that does not exist does not count, because a pool can get another name.
+    A pool that does not exist does not count, because a pool can be renamed.
     """
     return request.pool != pool and request.pool in table.pools.pools
 
@@ -116,48 +120,52 @@ def choose(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     if former := choose_former(request, table):
         return former
     if request.addresses:
-        return _choose_named(request, table)
-    return _choose_unnamed(request, table)
+        return _choose_requested(request, table)
+    return _choose_automatically(request, table)
 
 
-def _choose_unnamed(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
-    """Choose the addresses with the lowest risk, even if they are in a later pool."""
+def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    """Choose for a Service that requests no particular address.
+
+    An address that no other host is likely to have wins, even if it is in a pool of lower priority.
+    """
     choice = _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
     if isinstance(choice, Refusal):
         return choice
     risk = max(table.avoided.find(address).risk for address in choice.addresses)
     if Risk.NONE < risk < request.refused_risk:
-        safer = _choose_unnamed(replace(request, refused_risk=risk), table)
+        safer = _choose_automatically(replace(request, refused_risk=risk), table)
         if isinstance(safer, Choice) and len(safer.addresses) >= len(choice.addresses):
             return safer
     return choice
 
 
 def choose_instead(
-    held: Assignment, unusable: Collection[Address], request: AddressRequest, table: AllocationTable
+    assignment: Assignment, unusable: Collection[Address], request: AddressRequest, table: AllocationTable
 ) -> Choice | None:
     """Return the Service's addresses with others in place of the unusable ones; None if there are none.
 
     A Service that loses all its addresses may get another pool.
     """
     request = replace(request, refused_risk=UNUSABLE)
-    if all(address in unusable for address in held.addresses):
-        choice = _choose_unnamed(request, table)
+    if all(address in unusable for address in assignment.addresses):
+        choice = _choose_automatically(request, table)
         return choice if isinstance(choice, Choice) else None
     addresses: list[Address] = []
-    for address in held.addresses:
+    for address in assignment.addresses:
         if address not in unusable:
             addresses.append(address)
-        elif free := choose_in_pool(held.pool, address.version, request, table):
+        elif free := choose_in_pool(assignment.pool, address.version, request, table):
             addresses.append(free)
         else:
             return None
-    return Choice(held.pool, tuple(addresses))
+    return Choice(assignment.pool, tuple(addresses))
 
 
 def choose_in_pool(
     pool: str, version: int, request: AddressRequest, table: AllocationTable
 ) -> Address | None:
+    """Return the best address of one IP version that the Service can get from a pool, or None."""
     return table.lowest(
         pool, version, request.service, request.ports, request.key, below=request.refused_risk
     )
@@ -176,7 +184,7 @@ def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | N
     return Choice(pool.name, reservation.addresses)
 
 
-def check_held(
+def check_existing(
     addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
 ) -> Refusal | Pool:
     """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
@@ -200,9 +208,9 @@ def _check_new(
 ) -> Refusal | Pool:
     """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
 
-    Unlike `check_held`, refuse addresses that belong to a host or are reserved for another Service.
+    Unlike `check_existing`, refuse addresses that belong to a host or are reserved for another Service.
     """
-    pool = check_held(addresses, request, table)
+    pool = check_existing(addresses, request, table)
     if isinstance(pool, Pool) and (refusal := _check_pool(pool, request)):
         return refusal
     for address in addresses if isinstance(pool, Pool) else ():
@@ -212,11 +220,11 @@ def _check_new(
 
 
 def _advise_on_pools(addresses: Sequence[Address], table: AllocationTable) -> str:
-    """Return the remedy for addresses that no pool offers, although each is in one; "" if one is in none."""
+    """Return the remedy for addresses that lie in pools but cannot be assigned; "" if one is in no pool."""
     pools = [pool.name for pool in map(table.pools.containing, addresses) if pool]
     if len(pools) < len(addresses):
         return ""
-    return ONE_POOL if len(set(pools)) > 1 else KEPT_BACK
+    return ONE_POOL if len(set(pools)) > 1 else BUGGY_ADDRESS
 
 
 def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> Iterable[tuple[str, str]]:
@@ -227,7 +235,8 @@ def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> I
         yield name, f"does not have {', '.join(missing)}" if missing else "avoidBuggyIPs keeps it back"
 
 
-def _choose_named(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    """Choose exactly the addresses that the Service requests, or refuse them."""
     if family_of_all(request.addresses) is not request.family:
         return Refusal(
             RefusalReason.WRONG_FAMILY,
@@ -258,24 +267,24 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
     if choice := _choose_among([pool], request, table):
         return choice
     refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(request))
-    obstacle = _find_sole_obstacle(pool, request, table)
+    obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
 
-def _find_sole_obstacle(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
-    """Return why a pool has no free address although no Service has it, such as a node's address."""
+def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
+    """Return why a pool's addresses are not free although no Service has them, or ""."""
     is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
     if is_one_address and (
         obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
     ):
         return obstacle
     if _has_versions(pool, request.family) and (skipped := table.explain_skipped(pool)):
-        return f"{_none_available(pool, request.family)}, and {skipped}"
+        return f"{_describe_exhaustion(pool, request.family)}, and {skipped}"
     return ""
 
 
 def _advise_on_full_pool(request: AddressRequest) -> str:
-    """Return the remedy if it is another one than to add addresses.  A sharing key shows another intent."""
+    """Return the remedy for a full pool if the Service wants to share an address; otherwise ""."""
     return SHARE_OR_ADD if request.key.sharing else ""
 
 
@@ -284,43 +293,43 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
     pools = [table.pools.pools[name] for name in sorted(table.pools.pools)]
     considered: list[tuple[str, str]] = []
     matching: list[tuple[tuple[bool, int], Pool]] = []
-    common: list[Pool] = []
+    unrestricted: list[Pool] = []
     for pool in pools:
         if exclusion := find_exclusion(pool, request):
             considered.append((pool.name, exclusion))
         elif not pool.auto_assign:
             considered.append((pool.name, "autoAssign is false"))
         elif pool.allocation is None:
-            common.append(pool)
+            unrestricted.append(pool)
         else:
             # Priority 0 means that none is set: such pools come last.
             matching.append(((pool.allocation.priority == 0, pool.allocation.priority), pool))
     matching.sort(key=lambda pair: pair[0])  # stable: pools of one priority stay in the order of their names
-    for stage in ([pool for _, pool in matching], common):
+    for stage in ([pool for _, pool in matching], unrestricted):
         if choice := _choose_among(stage, request, table):
             return choice
         for pool in stage:
-            shortage = _find_sole_obstacle(pool, request, table) or _explain_shortage(pool, request.family)
+            shortage = _explain_blocked_pool(pool, request, table) or _explain_shortage(pool, request.family)
             considered.append((pool.name, shortage))
-    hint, faulty = _find_change(pools, [*(pool for _, pool in matching), *common], request)
+    hint, faulty = _find_remedy(pools, [*(pool for _, pool in matching), *unrestricted], request)
     return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
 
 
-def _find_change(pools: Sequence[Pool], usable: Sequence[Pool], request: AddressRequest) -> tuple[str, str]:
+def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: AddressRequest) -> tuple[str, str]:
     """Return the change that gives the Service an address, and the name of the pool to change.
 
-    `usable`: the pools that may serve it.
+    `usable`: the pools from which the Service may get an address automatically.
     """
     if full := next((pool for pool in usable if _has_versions(pool, request.family)), None):
         return _advise_on_full_pool(request), full.name
     if usable:
         what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
         return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
-    if kept := next((p for p in pools if not p.auto_assign and not find_exclusion(p, request)), None):
+    if manual_pool := next((p for p in pools if not p.auto_assign and not find_exclusion(p, request)), None):
         hint = (
             "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
         )
-        return hint, kept.name
+        return hint, manual_pool.name
     return (RefusalReason.NOT_COMPATIBLE.value, pools[0].name) if pools else (NO_POOL, "")
 
 
@@ -365,12 +374,12 @@ def versions_of(family: Family) -> Iterable[int]:
 
 def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
     """Return the refusal for a Service that can only use this pool, which has no free address."""
-    text, shortage = _none_available(pool, family), _explain_shortage(pool, family)
+    text, shortage = _describe_exhaustion(pool, family), _explain_shortage(pool, family)
     considered = ((pool.name, shortage),) if shortage != text else ()
     return Refusal(RefusalReason.EXHAUSTED, text, considered, faulty_pool=pool.name)
 
 
-def _none_available(pool: Pool, family: Family) -> str:
+def _describe_exhaustion(pool: Pool, family: Family) -> str:
     return f"no available IPs in pool {pool.name} for {family.value} IPFamily"
 
 
@@ -381,4 +390,4 @@ def _has_versions(pool: Pool, family: Family) -> bool:
 def _explain_shortage(pool: Pool, family: Family) -> str:
     if not _has_versions(pool, family):
         return f"has no {family.value} addresses" if family is not Family.DUAL else "is not dual-stack"
-    return _none_available(pool, family)
+    return _describe_exhaustion(pool, family)

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from allocator import events
 from allocator.addresses.assignment import Assignment
-from allocator.addresses.choose import Refusal, check_held, choose_former, requests_other_pool
+from allocator.addresses.choose import Refusal, check_existing, choose_former, requests_other_pool
 from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import is_assignable
 from allocator.addresses.request import AddressRequest
@@ -111,7 +111,7 @@ class ExistingAddresses:
             return None
         if not request.accepts(family):
             return None
-        pool = check_held(addresses, request, self._table)
+        pool = check_existing(addresses, request, self._table)
         if isinstance(pool, Refusal):
             review.events.append(events.cleared(request.service, str(pool)))
             return None

@@ -1,7 +1,7 @@
-"""Reads the addresses that a Service requests in spec.externalIPs.
+"""Decides which addresses in a Service's spec.externalIPs count as a request for a load balancer address.
 
-Programs such as Envoy Gateway request an address there.  Others list the nodes' own addresses, which are no
-request.
+Programs such as Envoy Gateway request an address of a pool in this field.  Other programs list the nodes' own
+addresses there, which are no request.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from crier.kube.model.service import Service
 def resolve_external(request: AddressRequest, table: AllocationTable) -> AddressRequest:
     """Return the request with the addresses of spec.externalIPs that lie in one of the Service's pools.
 
-    loadBalancerIPs and loadBalancerIP go first.
+    The annotation loadBalancerIPs and spec.loadBalancerIP take precedence.
     """
     if not request.external or request.addresses or request.invalid:
         return request
@@ -39,14 +39,15 @@ def resolve_external(request: AddressRequest, table: AllocationTable) -> Address
 
 
 class ExternalAddresses:
-    """Decides whether spec.externalIPs counts as a request.
+    """Ignores spec.externalIPs of a Service that already has another address when the controller starts.
 
-    It does not if a Service already has another address when the controller starts.  An earlier version may
-    have chosen it, and an update must not take it away.  The next edit of the field counts again.
+    An earlier release may have chosen that address, and an upgrade must not take it away.  The field counts
+    again after its next edit.
     """
 
     def __init__(self) -> None:
         self._ignored: dict[str, tuple[str, ...]] = {}
+        """For each such Service, the value of spec.externalIPs that is ignored."""
 
     def resolve(
         self,
@@ -57,7 +58,7 @@ class ExternalAddresses:
         *,
         is_first_pass: bool,
     ) -> AddressRequest:
-        """Return the request with the addresses that count.  `in_status`: those in the Service's status."""
+        """Return the request with the external IPs that count.  `in_status`: the Service's addresses."""
         resolved = resolve_external(request, table)
         if is_first_pass and in_status and resolved is not request and {*resolved.addresses} != {*in_status}:
             self._ignored[service.key] = service.external_ips

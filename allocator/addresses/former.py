@@ -1,9 +1,13 @@
-"""Keeps addresses for the Services that lost them, so that these Services can get them again.
+"""Reserves a Service's *former addresses*, those that it has lost, so that it can get them back.
 
-Clients still use such an address, and `kubectl replace --force` removes a pool only for a moment.  If the
-pool of an address is removed, the address stays in the Service's status for a short time.  Then it is
-reserved for the Service.  An annotation of the Service contains the reservation, so that it survives a
-restart of the controller.  A Lease contains those of deleted Services (`former_lease.py`).
+Clients still use such an address, and `kubectl replace --force` removes a pool or a Service only for a
+moment.
+
+- If the pool of an address is removed, the address stays in the Service's status for a grace period.  Then it
+  is reserved *exclusively* for the Service.  An annotation of the Service contains this reservation, so that
+  it survives a restart of the controller.
+- If a Service is deleted or gives up an address, the reservation is not exclusive: another Service gets the
+  address if it requests it, or if no other is free.  A Lease contains these reservations (`former_lease.py`).
 """
 
 from __future__ import annotations
@@ -23,10 +27,10 @@ from crier.kube.model.service import Service
 from crier.kube.model.timestamps import parse_time
 
 ANNOTATION: Final = FORMER_ADDRESSES
-KEEP_WITHOUT_POOL: Final = 15.0
+POOL_REMOVAL_GRACE_PERIOD: Final = 15.0
 """Seconds for which a Service keeps addresses after their pool was removed.  MetalLB's end-to-end tests
 expect that it has addresses of another pool within 30 s."""
-RESERVED_FOR: Final = 600.0
+RESERVATION_DURATION: Final = 600.0
 """Seconds for which an address stays reserved for the Service that lost it."""
 
 _CLOCK_ERROR: Final = 60.0
@@ -54,7 +58,7 @@ class FormerAddresses:
 
     @property
     def kept(self) -> Collection[str]:
-        """The Services that keep addresses although no pool contains them."""
+        """The Services that keep their addresses for the grace period, although no pool contains them."""
         return self._keep_until.keys()
 
     def end_timers(self) -> tuple[set[str], bool]:
@@ -72,11 +76,11 @@ class FormerAddresses:
         return due, freed
 
     def handle_pool_removal(self, key: str, addresses: tuple[Address, ...]) -> None:
-        """Let the Service keep its addresses for now, if no pool contains them any more."""
+        """Start a Service's grace period and reserve its addresses, if no pool contains them."""
         if self._lacks_pool(addresses):
-            self._keep_until[key] = self.now + KEEP_WITHOUT_POOL
+            self._keep_until[key] = self.now + POOL_REMOVAL_GRACE_PERIOD
             heapq.heappush(self._timers, (self._keep_until[key], key))
-            self._reserve(key, addresses, KEEP_WITHOUT_POOL + RESERVED_FOR, exclusive=True)
+            self._reserve(key, addresses, POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION, exclusive=True)
 
     def keeps_without_pool(self, service: Service, recorded: tuple[Address, ...]) -> bool:
         """Return whether the Service keeps its addresses for now, although no pool contains them."""
@@ -94,17 +98,17 @@ class FormerAddresses:
     def reserve_released(self, key: str, addresses: tuple[Address, ...]) -> None:
         """Reserve addresses that the Service releases, unless a reservation exists."""
         if self._table.reservation(key) is None:
-            self._reserve(key, addresses, RESERVED_FOR, exclusive=False)
+            self._reserve(key, addresses, RESERVATION_DURATION, exclusive=False)
 
     def restore_stored(self, reservations: Iterable[Reservation]) -> None:
-        """Use reservations again that a previous controller process stored."""
+        """Restore the reservations that the previous controller has stored in the Lease."""
         for each in reservations:
-            seconds = min(each.until - self.now, RESERVED_FOR)
+            seconds = min(each.until - self.now, RESERVATION_DURATION)
             if seconds > 0:
                 self._reserve(each.service, each.addresses, seconds, exclusive=False)
 
     def restore(self, service: Service) -> None:
-        """Use the reservation again that a previous controller process wrote to the Service's annotation."""
+        """Restore the reservation that the previous controller has written into the Service's annotation."""
         text, known = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
         if not text or (known is not None and known.exclusive):
             return
@@ -113,21 +117,21 @@ class FormerAddresses:
         except ValueError:
             return  # a user has edited the annotation
         # A user who writes a later time could keep addresses from others after each restart.
-        if 0 < until - self.now <= KEEP_WITHOUT_POOL + RESERVED_FOR + _CLOCK_ERROR:
-            seconds = min(until - self.now, RESERVED_FOR)
+        if 0 < until - self.now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
+            seconds = min(until - self.now, RESERVATION_DURATION)
             self._reserve(service.key, addresses, seconds, exclusive=True)
 
     def annotation(self, key: str) -> str:
-        """Return the value of the Service's annotation; "" removes it."""
+        """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
         reservation = self._table.reservation(key)
         if reservation is None or not reservation.exclusive or reservation.until <= self.now:
             return ""
         return format_former(reservation.addresses, reservation.until)
 
     def forget(self, key: str) -> bool:
-        """Let other Services use the former addresses of a Service that needs none any more.
+        """Make the reservation of a Service non-exclusive, because the Service needs no address any more.
 
-        Returns whether there were such addresses.
+        Returns whether it had an exclusive reservation.
         """
         self._keep_until.pop(key, None)
         reservation = self._table.reservation(key)

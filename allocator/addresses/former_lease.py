@@ -1,7 +1,8 @@
-"""Stores the reservations of former addresses in a Lease, for the next controller.
+"""Stores in a Lease which addresses are reserved for the Services that lost them, for the next controller.
 
-A Service that was deleted has no annotation for its reservation.  The status of a Service does not have its
-addresses, either, while another load balancer overwrites it.
+Most such reservations are in an annotation of their Service (`former.py`).  But a deleted Service has no
+annotation.  The Lease also has the addresses of a Service whose status another load balancer keeps
+overwriting.  The Lease is only storage: it has no holder.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ class FormerAddressesLease:
         self._version = ""
         """The Lease's resourceVersion; "" if there is no Lease."""
         self._stored = ""
+        """The text of the reservations in the Lease, as it was last read or written."""
 
     async def read(self) -> tuple[Reservation, ...]:
         """Return the reservations that the last controller has stored.  Wait until the API responds."""

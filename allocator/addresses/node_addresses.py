@@ -1,8 +1,9 @@
 """Finds the addresses that no Service may get, because a node has them or had them until recently.
 
 keepalived or kube-vip moves an address from one node to another, and for a moment no node has it.  If a
-Service got it then, two hosts would respond.  Speakers publish the addresses that their nodes have lost
-(`crier/kube/model/node_facts.py`).  Older speakers do not, so the controller remembers their addresses.
+Service got it then, two hosts would respond.  Each speaker publishes its node's present and former addresses
+in its node Lease (`crier/kube/model/node_facts.py`).  A *legacy* speaker, of an earlier release, publishes
+only the present ones, so the controller remembers these.
 """
 
 from __future__ import annotations
@@ -17,36 +18,38 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_node_addresses
 from crier.kube.model.node_facts import NodeFacts
 
-FORMER_TIME: Final = 600.0
+FORMER_ADDRESS_GRACE_PERIOD: Final = 600.0
 """Seconds for which an address that a node has lost stays reserved."""
 
 
 class ReservedNodeAddresses:
-    """Call `update` after each change of the nodes and records, and at `next_at`."""
+    """Tracks the nodes' addresses.  Call `update` after each change of nodes or Leases, and at `next_at`."""
 
     def __init__(self) -> None:
         self.next_at = inf
         """Unix time at which the next reservation ends."""
-        self._annotated: dict[Address, NodeAddress] = {}
-        """Addresses that older speakers publish."""
-        self._lost: dict[Address, tuple[NodeAddress, float]] = {}
-        """Those that they no longer publish, and the Unix time at which the reservation ends."""
+        self._legacy: dict[Address, NodeAddress] = {}
+        """The addresses that legacy speakers publish."""
+        self._lost_by_legacy: dict[Address, tuple[NodeAddress, float]] = {}
+        """The addresses that legacy speakers no longer publish, and the Unix time at which each is free."""
 
     def update(
-        self, nodes: Iterable[Node], records: Collection[NodeFacts], now: float
+        self, nodes: Iterable[Node], node_leases: Collection[NodeFacts], now: float
     ) -> dict[Address, NodeAddress]:
         """Return the addresses, each with the node that has it or had it.  `now`: the Unix time."""
-        present = find_node_addresses(nodes, records)
-        annotated = find_node_addresses((), (record for record in records if record.from_annotations))
-        for address in self._annotated.keys() - annotated.keys():
-            self._lost[address] = self._annotated[address], now + FORMER_TIME
-        self._annotated = annotated
-        self._lost = {address: lost for address, lost in self._lost.items() if now < lost[1]}
-        former = dict(self._lost)
-        for record in records:
-            for address, lost_at in record.former.items():
-                if abs(now - lost_at) < FORMER_TIME:  # the clock of the node may be wrong
-                    former[address] = NodeAddress(record.node), lost_at + FORMER_TIME
+        present = find_node_addresses(nodes, node_leases)
+        legacy = find_node_addresses((), (lease for lease in node_leases if lease.from_annotations))
+        for address in self._legacy.keys() - legacy.keys():
+            self._lost_by_legacy[address] = self._legacy[address], now + FORMER_ADDRESS_GRACE_PERIOD
+        self._legacy = legacy
+        self._lost_by_legacy = {
+            address: lost for address, lost in self._lost_by_legacy.items() if now < lost[1]
+        }
+        former = dict(self._lost_by_legacy)
+        for lease in node_leases:
+            for address, lost_at in lease.former.items():
+                if abs(now - lost_at) < FORMER_ADDRESS_GRACE_PERIOD:  # the clock of the node may be wrong
+                    former[address] = NodeAddress(lease.node), lost_at + FORMER_ADDRESS_GRACE_PERIOD
         former = {address: lost for address, lost in former.items() if address not in present}
         self.next_at = min((until for _, until in former.values()), default=inf)
         return present | {address: replace(node, is_former=True) for address, (node, _) in former.items()}

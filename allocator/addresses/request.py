@@ -1,4 +1,7 @@
-"""Reads from a Service which addresses and which pool it asks for, and how it shares addresses."""
+"""Parses what a Service requests from the allocator: addresses, a pool, IP families, and sharing.
+
+The request comes from the Service's spec and from MetalLB's annotations.  `choose.py` tries to fulfil it.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class RequestError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddressRequest:
-    """What one Service asks of the allocator: IP families, addresses, a pool, and sharing."""
+    """What one Service requests from the allocator: IP families, addresses, a pool, and sharing."""
 
     service: str
     """The Service, as `namespace/name`."""
@@ -56,12 +59,12 @@ class AddressRequest:
     """The pool that the Service names, or ""."""
     ports: frozenset[ServicePort] = frozenset()
     tcp_ports: tuple[int, ...] = ()
-    """See `Service.tcp_ports`."""
+    """The Service's first TCP ports.  They show whether it is in front of the API server."""
     key: SharingKey = NO_KEY
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
     refused_risk: Risk = Risk.CERTAIN
-    """The Service gets no address with this risk or a higher one, unless it names it."""
+    """The Service gets no address whose risk of a conflict is this or higher, unless it names the address."""
 
     def accepts(self, family: Family) -> bool:
         """Return whether the Service may have addresses of this family."""
@@ -74,7 +77,7 @@ def service_family(service: Service) -> Family:
 
 
 def requested_addresses(service: Service) -> tuple[Address, ...]:
-    """Return the addresses that the Service asks for; () if it does not ask for certain addresses.
+    """Return the addresses that the Service names; () if it names none.
 
     Raises:
         RequestError: the request is invalid.  The text is MetalLB's.
@@ -102,7 +105,7 @@ def requested_addresses(service: Service) -> tuple[Address, ...]:
 
 
 def check_requested(addresses: tuple[Address, ...]) -> None:
-    """Raise RequestError if a Service asks for more than one address of a family."""
+    """Raise RequestError if a Service names more than one address of a family."""
     if len(addresses) > 2:
         raise RequestError(f"more than two addresses {quoted(addresses)}: {_ONE_OF_EACH}")
     if len(addresses) == 2 and addresses[0].version == addresses[1].version:

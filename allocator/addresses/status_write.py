@@ -1,4 +1,7 @@
-"""Compares a Service with its assignment, and plans the write that corrects its status.  Does no I/O."""
+"""Stage 3 of the allocator's pass (`reconcile.py`): plans the write that corrects a Service's status.
+
+It compares the Service in the API with its entry in the allocation table.  `allocator/writes/` does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,11 @@ class StatusWrite:
     pool: str
     """Value of the annotation `metallb.io/ip-allocated-from-pool`; "" removes it."""
     former: str = ""
-    """Value of the annotation `crier.dev/former-addresses`; "" removes it."""
+    """Value of `crier.dev/former-addresses`, which reserves lost addresses; "" removes it."""
     node: str = ""
-    """Value of the annotation `crier.dev/node`; "" removes it.  `Placement` sets it."""
+    """Value of `crier.dev/node`, the node for the VIPs, which `allocator/placement/` adds; "" removes it."""
     untried: str = ""
-    """Value of the annotation `UNTRIED_ANNOTATION`; "" removes it."""
+    """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
     others: frozenset[str] = frozenset()
     """Addresses of another load balancer that stay in the status; "" for host names."""
     events: tuple[ServiceEvent, ...] = ()
@@ -40,7 +43,7 @@ class StatusWrite:
 
     @property
     def content(self) -> tuple[object, ...]:
-        """The fields that another client could undo."""
+        """The written values.  If they must be written again, another client has undone the write."""
         return self.addresses, self.pool, self.node, self.untried
 
 

@@ -49,14 +49,16 @@ class Usage:
 
 
 class AllocationTable:
-    """All assignments of addresses to Services.  No two of them conflict."""
+    """All assignments of addresses to Services, of which no two conflict, and all reservations."""
 
     def __init__(self, pools: Iterable[Pool] = ()) -> None:
         self._assignments: dict[str, Assignment] = {}
         """All assignments, by Service.  Only `assign` and `release` change them and the indexes below."""
         self._holders = HolderIndex(PoolIndex(()))
         self._ranges: dict[str, list[AddressRange]] = {}
+        """The address ranges of each pool, by its name."""
         self._ordered_ranges: dict[int, list[AddressRange]] = {4: [], 6: []}
+        """The ranges of all pools, by IP version, sorted by their first address."""
         self._reservations: dict[str, Reservation] = {}
         """The reservation of each Service."""
         self.reservation_changes = 0
@@ -67,7 +69,7 @@ class AllocationTable:
         self.avoided = AvoidedAddresses()
         self._pod_ranges: Mapping[Network, str] = {}
         self._releasing_services: dict[Address, set[str]] = {}
-        """Addresses that are still in the status of Services that have lost them, with these Services."""
+        """For each address that is pending release, the Services in whose status it still is."""
         self._pending_release: dict[str, frozenset[Address]] = {}
         """The same addresses by Service."""
         self._index = PoolIndex(())
@@ -88,6 +90,7 @@ class AllocationTable:
         return self._assignments.get(service)
 
     def holders(self, address: Address) -> tuple[str, ...]:
+        """Return the Services that have the address."""
         return self._holders.holders(address)
 
     def usage(self, pool: str) -> Usage:
@@ -106,9 +109,10 @@ class AllocationTable:
         return isinstance(self.avoided.hosts.get(address), NodeAddress)
 
     def find_obstacle(self, address: Address, service: str, tcp_ports: Iterable[int] = ()) -> str:
-        """Return why a Service that does not have the address yet cannot get it, or "" if it can.
+        """Return why a host or a reservation keeps a Service from getting the address, or "".
 
-        `tcp_ports`: those of a Service that asks for this address by name.
+        `tcp_ports`: the Service's ports, if it requests the address by name.  They show whether the Service
+        is in front of the API server.
         """
         match self.avoided.hosts.get(address):
             case NodeAddress(is_former=True) as node:
@@ -129,11 +133,11 @@ class AllocationTable:
 
     @property
     def taken(self) -> Mapping[Address, Taken]:
-        """The addresses at which a probe has found another host."""
+        """The addresses at which a speaker's ARP probe has found another host."""
         return self.avoided.taken
 
     def explain_skipped(self, pool: Pool) -> str:
-        """Return an example of the pool's addresses that no Service has or gets; "" if there is none."""
+        """Return an example of the pool's addresses that a host has, and no Service; "" if there is none."""
         for address_range in self._ranges.get(pool.name, ()):
             for number, reason in address_range.avoided.items():
                 if reason.risk is Risk.CERTAIN and address_range.address(number) not in self._holders:
@@ -150,12 +154,12 @@ class AllocationTable:
         *,
         below: Risk = Risk.CERTAIN,
     ) -> Address | None:
-        """Choose an address of the pool whose risk is below this one; None if there is none.
+        """Return the best address of the pool for a Service, of those with a risk below `below`, or None.
 
         The first choice is the address that the Service had before.  The second choice is the lowest address
         that is free or can be shared, in the order of the pool's networks.  Then comes an address that is
-        reserved for another Service, but not exclusively, or that is still in another one's status.  Suspect
-        addresses are last, in the order of their risks.
+        reserved for another Service, but not exclusively, or that is pending release.  Avoided addresses are
+        last, in the order of their risks.
         """
         ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
 
@@ -193,6 +197,7 @@ class AllocationTable:
     def _is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
+        """Return whether the address is in the pool, and nothing keeps the Service from getting it."""
         owner = self._index.locate(address)
         if owner is None or owner.name != pool or self.find_obstacle(address, service):
             return False
@@ -306,17 +311,17 @@ class AllocationTable:
         return not before.items() <= node_addresses.items()
 
     def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
-        """Replace the taken addresses.  Return those that have changed."""
+        """Replace the addresses at which ARP probes have found a host.  Return those that have changed."""
         before, self.avoided.taken = self.avoided.taken, taken
         return self._update_changed(before, taken)
 
     def set_subnet_addresses(self, addresses: Mapping[Address, str]) -> set[Address]:
-        """Replace the result of `find_subnet_addresses`.  Return the addresses that have changed."""
+        """Replace the network and broadcast addresses of the nodes' subnets.  Return those that changed."""
         before, self.avoided.subnet_addresses = self.avoided.subnet_addresses, addresses
         return self._update_changed(before, addresses)
 
     def set_pod_ranges(self, pod_ranges: Mapping[Network, str]) -> None:
-        """Replace the result of `find_pod_ranges`."""
+        """Replace the podCIDRs of the nodes.  `pod_ranges` has the node of each."""
         before, self._pod_ranges = self._pod_ranges, pod_ranges
         if before != pod_ranges and self._find_overlapping_pod_ranges() != self.avoided.pod_ranges:
             self.configure(tuple(self._index.pools.values()))
@@ -342,10 +347,7 @@ class AllocationTable:
         return self._pending_release.get(service, frozenset())
 
     def set_pending_release(self, service: str, addresses: Iterable[Address]) -> bool:
-        """Replace the result of `pending_release`.  Return whether an address is no longer in it.
-
-        Another Service can get such an address only after the new status of the old Service was written.
-        """
+        """Replace the addresses of `pending_release`.  Return whether an address is no longer among them."""
         before, after = self._pending_release.pop(service, frozenset()), frozenset(addresses)
         if after:
             self._pending_release[service] = after
@@ -362,7 +364,7 @@ class AllocationTable:
     def _update_changed(
         self, before: Mapping[Address, object], after: Mapping[Address, object]
     ) -> set[Address]:
-        """Update the ranges after a change of `avoided`.  Return the addresses that differ."""
+        """Update the ranges after a mapping in `avoided` was replaced.  Return the addresses that differ."""
         changed = {address for address, _ in before.items() ^ after.items()}
         for address in changed:
             self._update_range(address)
@@ -392,7 +394,7 @@ class AllocationTable:
 
 
 def _list_suspects(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:
-    """Return the avoided addresses of ranges of one family whose risk is below this one, the best first."""
+    """Return the avoided addresses in the ranges whose risk is below `below`, the lowest risk first."""
     suspects = sorted(
         (reason.risk, reason.since, number, address_range)
         for address_range in ranges

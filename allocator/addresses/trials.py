@@ -1,16 +1,18 @@
-"""Tracks which addresses are untried: the controller has chosen them, and they have not worked yet.
+"""Tracks the *untried* addresses: the controller has chosen them, and no node has announced them yet.
 
-Only an untried address is replaced if another host replies to its ARP probe.  So a forged reply moves no
-address that clients use.  The annotation `UNTRIED_ANNOTATION` tells the speakers and the next controller.
+Before a speaker announces a new address, it sends an ARP probe (RFC 5227).  If another host replies, the
+Service gets another address.  That happens only during the *trial*, while the address is untried, so a forged
+reply cannot take away an address that clients use.  The annotation `UNTRIED_ANNOTATION` tells the speakers
+and the next controller which addresses are untried.
 
 A trial ends
 
 - soon after a node has announced the Service,
-- after `UNSEEN_TIME` if the cluster has a BGPPeer, because BGP announces without a probe,
-- after `MAX_RETRIES` moves, or if no other address is free.  Then `--conflict-policy` decides.
+- after `BGP_TRIAL_TIMEOUT` if the cluster has a BGPPeer, because BGP announces without a probe,
+- after `MAX_RETRIES` replacements, or if no other address is free.  Then `--conflict-policy` decides.
 
-The end of a trial costs a write.  So a Service that only BGP can announce has none, and that of a Service
-which nothing announces stays open.
+The end of a trial costs a write.  So a Service that only BGP can announce gets no trial, and the trial of a
+Service that no node announces stays open.
 """
 
 from __future__ import annotations
@@ -25,10 +27,10 @@ from typing import Final
 from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 
-ANNOUNCED_TIME: Final = 3.0
+ANNOUNCED_GRACE_PERIOD: Final = 3.0
 """Seconds from the announcement of a Service to the end of its trial.  The probe for its other address may
 still be under way.  Speakers send no probe for an address that a node has."""
-UNSEEN_TIME: Final = 30.0
+BGP_TRIAL_TIMEOUT: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
 MAX_RETRIES: Final = 32
 """Limit on the taken addresses that one Service skips.  With proxy ARP, a router replies for all of them."""
@@ -38,6 +40,7 @@ MAX_RETRIES: Final = 32
 class _Trial:
     addresses: tuple[Address, ...]
     retries: int = 0
+    """Number of times that the addresses have been replaced."""
     ends_at: float = inf
     """Unix time."""
 
@@ -50,7 +53,7 @@ class Trials:
 
     def __init__(self) -> None:
         self.expects_probe: Callable[[Service, str], bool] = lambda _service, _pool: True
-        """Says whether a speaker may probe the address that a Service gets from a pool."""
+        """Returns whether a speaker may send an ARP probe for the address that a Service gets from a pool."""
         self._announced: dict[str, tuple[Address, ...]] = {}
         self._trials: dict[str, _Trial] = {}
         self._timers: list[tuple[float, str]] = []
@@ -76,7 +79,8 @@ class Trials:
         return self._announced.get(service, ())
 
     def note_announced(self, service: str, addresses: tuple[Address, ...]) -> None:
-        if service not in self._trials:  # else the announcement may be that of its previous addresses
+        """Remember the addresses that a node announces, so that they get no second trial."""
+        if service not in self._trials:  # else the node may announce its previous addresses
             self._announced[service] = addresses
 
     def forget(self, service: str, *, may_return: bool) -> None:
@@ -86,7 +90,10 @@ class Trials:
             self._announced.pop(service, None)
 
     def explain_futile_retry(self, service: str, mirroring_nodes: Iterable[str]) -> str:
-        """Return why yet another address would not help the Service, or "" if it may."""
+        """Return why yet another address would not help the Service, or "" if it may.
+
+        `mirroring_nodes`: for each unusable address, the node that replies to all ARP probes, or "".
+        """
         if node := max(mirroring_nodes):
             return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
         if self._trials[service].retries >= MAX_RETRIES:
@@ -94,17 +101,20 @@ class Trials:
         return ""
 
     def begin(self, service: str, addresses: Iterable[Address], *, is_retry: bool = False) -> None:
-        """Replace the untried addresses of a Service.  Without addresses, end its trial."""
+        """Replace the untried addresses of a Service.  Without addresses, end its trial.
+
+        `is_retry`: they replace addresses that another host has.
+        """
         before = self._trials.pop(service, None)
         if untried := tuple(addresses):
             self._trials[service] = _Trial(untried, before.retries + 1 if before and is_retry else 0)
 
     def restore(self, service: Service) -> None:
-        """Go on with the trial that a previous controller has begun."""
+        """Continue the trial that the previous controller has begun."""
         self.begin(service.key, service.untried_addresses)
 
     def keep_only(self, service: str, addresses: Iterable[Address]) -> None:
-        """End the trial of the Service's other addresses."""
+        """End the trial of all the Service's addresses except these."""
         if (trial := self._trials.get(service)) is not None:
             kept = frozenset(addresses)
             trial.addresses = tuple(address for address in trial.addresses if address in kept)

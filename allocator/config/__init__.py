@@ -1,1 +1,1 @@
-"""Watches and checks the speakers' configuration."""
+"""Validates the speakers' configuration objects, so that the controller reports their errors in one place."""

@@ -52,7 +52,7 @@ class ConfigObjects:
     communities: tuple[CommunityObject, ...] = ()
     nodes: tuple[Node, ...] = ()
     undecoded: Mapping[Resource, Mapping[str, str]] = field(default_factory=dict)
-    """Why objects could not be decoded, by their kind and `namespace/name`."""
+    """The decoding error of each malformed object, by its kind and `namespace/name`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,12 +133,12 @@ def _findings(
 
 @dataclass(frozen=True, slots=True)
 class _Targets:
-    """The objects of one kind to which others can refer."""
+    """The existing objects of one kind, to which other objects can refer by name."""
 
     kind: str
     names: Collection[str]
     effect: str
-    """The result of a reference with another name."""
+    """What happens if a reference names none of them; the end of the warning."""
 
     def check(
         self, resource: Resource, obj: SpecObject[Any], path: str, named: Iterable[str] | None
@@ -197,6 +197,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
 
 
 def _check_gateways(pools: Iterable[PoolObject]) -> Iterator[ConfigFinding]:
+    """Find the pools with an invalid annotation `crier.dev/gateways`."""
     for pool in pools:
         if why := explain_invalid(pool.gateways):
             yield ConfigFinding(

@@ -1,4 +1,8 @@
-"""Validates the configuration of the speakers, and watches the objects that only this needs."""
+"""Watches the configuration objects that speakers use, and validates them after each change.
+
+The controller itself needs only some of these kinds.  `allocator/status/writer.py` records the findings as
+Events.  A `Mirror` is the local copy of all objects of one kind.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class ConfigWatch:
         *,
         namespace: str,
     ) -> None:
-        """Use four mirrors of the controller, which need no second watch."""
+        """Share four mirrors with the controller, so that these kinds need no second watch."""
         self.l2_advertisements = l2_advertisements
         self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
         self.peers = peers

@@ -1,4 +1,8 @@
-"""Takes part in the leader election: sends the candidate's requests, and opens the fence while it leads."""
+"""Does the I/O of the controllers' leader election: reads and writes the Lease.
+
+`election.py` decides what to send and when.  While this controller leads, the driver keeps the *fence* open,
+which all other writes of the controller must pass (`fence.py`).
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ class LeaderElector:
     ) -> None:
         self.candidate = LeaseCandidate(identity, rng=random.Random(), now=now())
         self.elected = trio.Event()
-        # The idle connections of other clients may all lead to one dead API server.
+        # Use connections of its own: the controller's other ones may all lead to one dead API server.
         self._api = api.with_patience(SHORT_CONNECTION_TIMEOUT)
         self._fence = fence
         self._namespace = namespace
@@ -99,9 +103,9 @@ class LeaderElector:
         """Refuse new writes, and wait until those under way have ended.  Return False after a timeout."""
         self._fence.close()
         with trio.move_on_after(DRAIN_TIMEOUT):
-            while self._fence.passing:  # noqa: ASYNC110 - threads cannot set a trio event
+            while self._fence.active_writes:  # noqa: ASYNC110 - threads cannot set a trio event
                 await trio.sleep(0.01)
-        return not self._fence.passing
+        return not self._fence.active_writes
 
     # ------------------------------------------------------------------------ requests
 
@@ -153,7 +157,7 @@ class LeaderElector:
             },
         }
         if write.resource_version:
-            answer = await self._api.replace(LEASES, LEASE_NAME, body, namespace=self._namespace)
+            response = await self._api.replace(LEASES, LEASE_NAME, body, namespace=self._namespace)
         else:
-            answer = await self._api.create(LEASES, body, namespace=self._namespace)
-        return Lease.decode(answer)
+            response = await self._api.create(LEASES, body, namespace=self._namespace)
+        return Lease.decode(response)

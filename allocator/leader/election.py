@@ -15,7 +15,7 @@ There are never two leaders that write:
 
 The algorithm and the durations are those of client-go's `leaderelection`, so the controller keeps its Lease
 on a busy machine as long as those of Kubernetes do.  There are two differences: the deadline counts from the
-request and not from the answer, and a deleted Lease is created again only after its duration.
+request and not from the response, and a deleted Lease is created again only after its duration.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class LeaseCandidate:
     """The state of one candidate.  It requests one read or write at a time, and waits for the result."""
 
     def __init__(self, identity: str, *, rng: random.Random, now: float) -> None:
-        """`identity`: unique to this process.  Two processes with the same identity would both lead."""
+        """Start as a follower.  `identity` must be unique: two processes with one would both lead."""
         self.identity = identity
         self.leading = False
         self.valid_until = now
@@ -161,7 +161,7 @@ class LeaseCandidate:
         self._lease, self._stale = lease, False
         self._next_at = self._requested_at + RENEW_INTERVAL
         valid_until = self._requested_at + RENEW_DEADLINE
-        if now >= valid_until:  # the answer came too late
+        if now >= valid_until:  # the response came too late
             self._next_at = now
             return self.tick(now)
         self.valid_until = valid_until
@@ -178,7 +178,7 @@ class LeaseCandidate:
         return []
 
     def handle_failure(self, now: float) -> list[LeaseEffect]:
-        """Handle a request without a valid answer.  The next read shows if a WriteLease took effect."""
+        """Handle a request without a valid response.  The next read shows if a WriteLease took effect."""
         if self._end_request():
             period = RETRY_AS_LEADER if self.leading else RETRY_PERIOD
             self._next_at = now + period * (0.5 + self._rng.random())

@@ -1,4 +1,8 @@
-"""Blocks the writes of a controller that is not the leader."""
+"""Blocks the API writes of a controller that is not the leader (fencing).
+
+A suspended process may not have noticed yet that its Lease has expired.  So each write checks the time
+itself, just before it is sent.
+"""
 
 from __future__ import annotations
 
@@ -22,21 +26,22 @@ class Fence:
         self._lock = threading.Lock()
         self._open_until = float("-inf")
         self._closed = False
-        self._passing = 0
+        self._active_writes = 0
 
     def open_until(self, moment: float) -> None:
+        """Allow writes until this time of the clock `now`."""
         with self._lock:
             self._open_until = moment
 
     def close(self) -> None:
-        """Refuse all further writes.  Writes that are under way continue, and `passing` counts them."""
+        """Refuse all further writes.  Writes that are under way continue, and `active_writes` counts them."""
         with self._lock:
             self._closed = True
 
     @property
-    def passing(self) -> int:
+    def active_writes(self) -> int:
         """Number of writes under way."""
-        return self._passing
+        return self._active_writes
 
     @contextmanager
     def enter(self) -> Iterator[None]:
@@ -44,12 +49,12 @@ class Fence:
         with self._lock:
             if self._closed or self._now() >= self._open_until:
                 raise Unavailable(0, "NotLeading", "this controller does not lead, so it does not write")
-            self._passing += 1
+            self._active_writes += 1
         try:
             yield
         finally:
             with self._lock:
-                self._passing -= 1
+                self._active_writes -= 1
 
 
 class FencedTransport(WrappedTransport):

@@ -1,4 +1,8 @@
-"""Watches the controller pods of this namespace for rivals (`allocator/leader/rivals.py`)."""
+"""Watches the pods of this namespace for *rivals*: controllers that the leader election does not cover.
+
+MetalLB's controller is one, during a migration.  This controller pauses while a rival runs
+(`allocator/term.py`).  `rivals.py` decides which pods count.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +72,10 @@ class RivalWatch:
         self._changed.set()
 
     async def _may_list_pods(self) -> bool:
-        """Ask until the API answers.  Hand-written roles may lack this permission, and must still work."""
+        """Return whether RBAC allows listing pods; retry until the API responds.
+
+        Hand-written roles may lack this permission, and the controller must still work.
+        """
         failures = itertools.count(1)
         while True:
             try:

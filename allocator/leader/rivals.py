@@ -20,7 +20,7 @@ from allocator.settings import Settings
 from crier.kube.model.wire import MetaWire, ObjectDecoder
 from crier.ops.settings.flags import restore_dashes
 
-EXIT_TIME: Final = 5.0
+EXIT_GRACE_PERIOD: Final = 5.0
 """Seconds for which a process may outlive its pod.  MetalLB's pod has no grace period, so the API server
 deletes it at once, and the kubelet kills the process up to 2 s after it has noticed."""
 TERMINATION_TIMEOUT: Final = 60.0
@@ -104,9 +104,11 @@ class Rivals:
         """The latest time at which the process of each rival ends, by the name of its pod."""
 
     def update(self, pods: Iterable[ControllerPod], now: float) -> None:
-        """Take the current pods of the namespace."""
+        """Replace the controller pods of the namespace."""
         before = self._runs_until
-        self._runs_until = {name: min(end, now + EXIT_TIME) for name, end in before.items() if end > now}
+        self._runs_until = {
+            name: min(end, now + EXIT_GRACE_PERIOD) for name, end in before.items() if end > now
+        }
         for pod in filter(self._is_rival, pods):
             timeout = min(before.get(pod.name, math.inf), now + TERMINATION_TIMEOUT)
             self._runs_until[pod.name] = timeout if pod.terminating else math.inf

@@ -1,4 +1,4 @@
-"""Builds the small parts of the status page.  All text from the cluster is escaped."""
+"""Builds the HTML elements from which `html.py` makes the status page.  Text from the cluster is escaped."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ Row: TypeAlias = tuple[str, ...]
 
 
 def tag(word: str, title: str = "") -> str:
+    """Return a state such as "ok" as a coloured label.  `title` is its tooltip."""
     explained = f' title="{escape(title)}"' if title else ""
     return f'<span class="tag {TONES.get(word, "plain")}"{explained}>{escape(word)}</span>'
 
@@ -32,15 +33,16 @@ def section(title: str, count: str, body: str) -> str:
 
 
 def folded(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
-    """Return a part that can be folded.  `name`: its id, which keeps it open when the page is renewed."""
+    """Return a collapsible part.  `name`: its id, which keeps it open when the page is refreshed."""
     opened = " open" if is_open else ""
     return f'<details id="{escape(name)}"{opened}><summary>{summary}</summary>{body}</details>'
 
 
 def table(caption: str, heads: Sequence[str], rows: Sequence[Row], nothing: str, kind: str = "") -> str:
-    """Return a table.  A head that begins with # is above numbers.  `kind`: the class for the style.
+    """Return a table, or the text `nothing` if there are no rows.  `kind`: the table's CSS class.
 
-    Each cell knows its head, because a phone shows each row as a paragraph.
+    A column whose heading begins with # contains numbers.  Each cell carries its heading, because a phone
+    shows each row as a paragraph.
     """
     if not rows:
         return f'<p class="none">{escape(nothing)}</p>'

@@ -1,4 +1,4 @@
-"""Renders the status page as HTML.
+"""Renders the controller's status page as HTML, from the overview that `crier status` also shows.
 
 The document contains its style and script, so it works offline.  The Content-Security-Policy allows only this
 style and this script, by their digests.  All text from the cluster is escaped.
@@ -24,7 +24,7 @@ from crier.ops.text import escape
 MAX_ROWS: Final = 1000
 """Largest number of VIPs in the page.  The JSON document contains all VIPs."""
 FEW_SHARES: Final = 10
-"""Largest number of nodes whose shares of a VIP are named."""
+"""Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
 FEW_VIPS: Final = 20
 """If there are more VIPs, they are in groups."""
 MAX_NODES: Final = 12
@@ -34,6 +34,7 @@ MAX_NAMED: Final = 200
 """Largest number of addresses that a problem names."""
 MAX_SHOWN_MOVES: Final = 50
 PALETTE: Final = 8
+"""Number of colours for nodes in the style sheet."""
 
 
 @cache

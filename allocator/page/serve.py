@@ -1,4 +1,8 @@
-"""Serves the status page.  It reads the cluster when a request arrives, at most once in `MAX_AGE` seconds."""
+"""Serves the controller's status page, as HTML and as JSON.
+
+The page shows the same overview as `crier status`.  It reads the API and the speakers' `/status` documents
+when a request arrives, at most once in `MAX_AGE` seconds.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,9 @@ T = TypeVar("T")
 
 MAX_AGE: Final = 2.0
 SPEAKER_TIMEOUT: Final = 3.0
-"""Longest wait in seconds for a speaker's answer, so that a dead speaker does not delay the page for long."""
+"""Longest wait in seconds for a speaker's response, so that a dead speaker delays the page little."""
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
-"""Longest wait in seconds for the state of the cluster, from the request or from the last answer of a pod."""
+"""Longest wait in seconds for the state of the cluster, from the request or from a pod's last response."""
 COUNT_INTERVAL: Final = 15.0
 """Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
 COUNT_TIMEOUT: Final = 1.0
@@ -48,7 +52,7 @@ OPTIONS: Final = ReadOptions(
 
 
 class StatusPage:
-    """Answers requests for `/` and `/page.json`."""
+    """Handles requests for `/` and `/page.json`, and caches the responses."""
 
     def __init__(
         self,
@@ -57,14 +61,14 @@ class StatusPage:
         version: str,
         services: Callable[[], Mapping[str, Service]] = dict,
     ) -> None:
-        """`services` returns the controller's copy of all Services.  If it is empty, the page reads them."""
+        """Prepare the page.  `services` returns the controller's Services; if none, the page lists them."""
         self._services = services
         self._api = api
         self._namespace = namespace
         self._version = version
         self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)
-        self._pods.on_progress = self._wait_longer
-        self._waiting: set[trio.CancelScope] = set()
+        self._pods.on_progress = self._extend_deadlines
+        self._request_scopes: set[trio.CancelScope] = set()
         self._lock = trio.Lock()
         self._responses: dict[Callable[[Overview], Response], Response] = {}
         """The responses that were made from `_overview`, by the function that made each of them."""
@@ -77,11 +81,11 @@ class StatusPage:
         return {"/": self.show, "/page.json": self.document}
 
     async def show(self) -> Response:
-        """Return the page.  While the Kubernetes API does not answer, it shows the last known state.
+        """Return the page.  While the Kubernetes API is unavailable, the page shows the last known state.
 
-        Its script tries again, so it also recovers if it was opened meanwhile.
+        The page's script retries, so a browser recovers even if it opened the page during the outage.
         """
-        found = await self._answer(self._as_page)
+        found = await self._respond(self._as_page)
         if isinstance(found, Response):
             return found
         text = f"{found} The page tries again every few seconds."
@@ -90,24 +94,25 @@ class StatusPage:
         return await _in_thread(partial(self._render, self._overview, 503, text))
 
     async def document(self) -> Response:
-        found = await self._answer(_as_json)
+        found = await self._respond(_as_json)
         return found if isinstance(found, Response) else Response.text(f"{found}\n", 503)
 
-    async def _answer(self, form: Callable[[Overview], Response]) -> Response | str:
+    async def _respond(self, render: Callable[[Overview], Response]) -> Response | str:
         """Return the response, or why there is none."""
         problem = f"The Kubernetes API has not answered within {API_TIMEOUT:g} s."
         with trio.move_on_after(API_TIMEOUT) as scope:
-            self._waiting.add(scope)
+            self._request_scopes.add(scope)
             try:
-                return await self._read(form)
+                return await self._read(render)
             except* ApiError as problems:
                 problem = f"The Kubernetes API does not answer: {problems.exceptions[0]}."
             finally:
-                self._waiting.remove(scope)
+                self._request_scopes.remove(scope)
         return problem
 
-    def _wait_longer(self) -> None:
-        for scope in self._waiting:
+    def _extend_deadlines(self) -> None:
+        """Give the waiting requests more time, because a speaker has responded."""
+        for scope in self._request_scopes:
             scope.deadline = trio.current_time() + API_TIMEOUT
 
     def _as_page(self, status: Overview) -> Response:
@@ -117,8 +122,8 @@ class StatusPage:
         text = html.page(status, self._version, failure, self._connections)
         return Response(code, text.encode(), "text/html; charset=utf-8", html.headers())
 
-    async def _read(self, form: Callable[[Overview], Response]) -> Response:
-        """Return the response that `form` creates from the state of the cluster.
+    async def _read(self, render: Callable[[Overview], Response]) -> Response:
+        """Return the response that `render` creates from the state of the cluster.
 
         Any pod can send many requests, so all requests within `MAX_AGE` seconds get the same response.  With
         thousands of Services, the work takes a second.  So threads do it, and the controller goes on.
@@ -131,29 +136,34 @@ class StatusPage:
                 self._overview, self._responses = await _in_thread(partial(overview, cluster)), {}
                 now = trio.current_time()
                 self._valid_until = now + max(MAX_AGE, now - started_at)
-            if form not in self._responses:
-                self._responses[form] = await _in_thread(partial(form, self._overview))
-            return self._responses[form]
+            if render not in self._responses:
+                self._responses[render] = await _in_thread(partial(render, self._overview))
+            return self._responses[render]
 
     async def _count_connections(self, cluster: ClusterState) -> None:
-        """Let the speakers that keep connections count them, if it is time.  A slow count is a rare one."""
+        """Let the speakers with connection persistence count their connections, if that is due.
+
+        The longer a count takes, the later the next one is due.
+        """
         began = trio.current_time()
         if began < self._count_at:
             return
         counts: dict[str, int] = {}
 
-        async def ask(speaker: Speaker) -> None:
+        async def count(speaker: Speaker) -> None:
             with suppress(Unreachable):
                 path = "/status?connections=now#view=own"
                 found = (await self._pods.ask(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
                 if found.connections is not None:
                     counts[speaker.node] = sum(found.connections.values())
 
-        keeping = [each for each in cluster.speakers if each.document and each.document.keeping.enabled]
+        with_persistence = [
+            each for each in cluster.speakers if each.document and each.document.keeping.enabled
+        ]
         try:
             async with trio.open_nursery() as nursery:
-                for speaker in keeping[:MAX_COUNTED]:
-                    nursery.start_soon(ask, speaker)
+                for speaker in with_persistence[:MAX_COUNTED]:
+                    nursery.start_soon(count, speaker)
         finally:
             self._connections = counts
             self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))

@@ -1,4 +1,4 @@
-"""Draws which node served each Service during the last hour, and when none did.  Does no I/O."""
+"""Draws the status page's timeline as SVG: which node announced each Service in the last hour."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ MIN_SPAN: Final = 60.0
 """Shortest time in seconds that the drawing shows."""
 MAX_SERVICES: Final = 40
 BAR: Final = 20
+"""Height of a Service's bar in pixels."""
 AXIS: Final = 22
+"""Height of the time axis in pixels."""
 LETTER_WIDTH: Final = 6.6
 """Approximate width of a letter in pixels."""
 STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
+"""The possible intervals between two marks on the time axis, in seconds."""
 NONE: Final = ""
 """Stands for the node while none served the Service."""
 
@@ -149,6 +152,7 @@ def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announce
 
 
 def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> str:
+    """Return the vertical lines and the labels of the time axis."""
     span, right = now - begin, size.width - 8
     step = next((step for step in STEPS if span / step <= size.labels), STEPS[-1])
     parts = []

@@ -51,12 +51,12 @@ log = logs.get(__name__)
 WRITERS: Final = 8
 """Number of pods that are changed at the same time."""
 STANDBY_DELAY: Final = 0.3
-"""Seconds that a controller leaves to the leader."""
-SHORT_FAILURE: Final = 1.0
-"""Seconds without an answer from any API server that are no outage."""
+"""Seconds that a controller waits if it is not the leader, so that the leader acts first."""
+API_RETRY_GRACE_PERIOD: Final = 1.0
+"""A failed request counts as no outage of the API if another one succeeds within this many seconds."""
 MAX_ROUNDS: Final = 5
 """Largest number of times that the pods of a node are listed, because some changed in the meantime."""
-REPORT_PATIENCE: Final = 60.0
+REPORT_GRACE_PERIOD: Final = 60.0
 """Seconds for which most speakers may lack a report, because they start at the same time."""
 
 
@@ -75,19 +75,19 @@ class Leadership(Protocol):
 
 
 class ObservedTransport(WrappedTransport):
-    """Sends requests over another transport, and records when the API did not answer.
+    """Sends requests over another transport, and records when the API was unavailable.
 
-    If another request is answered at once, only one of several API servers has failed.  It may have been on
-    the dead node, so this does not count.
+    If another request succeeds at once, only one of several API servers has failed.  That server may have
+    been on the dead node, so such a failure does not count.
     """
 
     def __init__(self, inner: Transport, clock: Callable[[], float]) -> None:
         super().__init__(inner)
         self.failed_at = -math.inf
-        """Unix time of the last request without an answer."""
+        """Unix time of the last request without a response."""
         self._clock = clock
         self._first_failure: float | None = None
-        """Time of the first failure since the last answer."""
+        """Time of the first failure since the last response."""
         self._failed_before = -math.inf
         """The value of `failed_at` before that failure."""
 
@@ -102,7 +102,7 @@ class ObservedTransport(WrappedTransport):
             self.failed_at = now
             raise
         first, self._first_failure = self._first_failure, None
-        if first is not None and 0 <= self._clock() - first <= SHORT_FAILURE:
+        if first is not None and 0 <= self._clock() - first <= API_RETRY_GRACE_PERIOD:
             self.failed_at = self._failed_before
 
 
@@ -152,7 +152,7 @@ class PodFailover:
 
     @property
     def inactive(self) -> str:
-        """The reason if the cluster is too old or too small for this, which is no fault; "" otherwise."""
+        """Why the cluster is too old or too small for pod failover, which is no fault; "" if it is not."""
         if self._policies.problem == TOO_OLD:
             return TOO_OLD
         speakers = self._count_speakers()
@@ -162,7 +162,7 @@ class PodFailover:
 
     @property
     def problem(self) -> str:
-        """The fault because of which this cannot work at all; "" if there is none."""
+        """The fault because of which pod failover cannot work at all; "" if there is none."""
         if self.inactive:
             return ""
         why = self._policies.problem or self._check_speakers()
@@ -170,7 +170,7 @@ class PodFailover:
 
     def _check_speakers(self) -> str:
         """Return why the speakers' reports are not enough; "" if they are."""
-        if trio.current_time() < self._started_at + REPORT_PATIENCE:
+        if trio.current_time() < self._started_at + REPORT_GRACE_PERIOD:
             return ""
         evidence = self._evidence()
         if not evidence.speakers:
@@ -229,6 +229,7 @@ class PodFailover:
         return decide(self._evidence(), self._settings.max_nodes_down, self._clock())
 
     async def _act(self, leadership: Leadership) -> None:
+        """Carry out the decisions, one node at a time.  Never returns."""
         failures = 0
         while True:
             if self._policies.problem:
@@ -293,7 +294,7 @@ class PodFailover:
         self._forgotten.wake()
 
     async def _restore(self, node: str, pods: list[ReadyCondition]) -> None:
-        """Make those of these pods ready that a controller has made unready.  Raises ApiError."""
+        """Make the pods ready that a controller has made unready.  Raises ApiError."""
         changed, refused = await self._change(node, pods, None)
         if changed or refused:
             text = f"speakers reach the node again: put {changed} pods back into their Services"

@@ -1,7 +1,8 @@
-"""Finds pods that a controller has made unready and that none would make ready again.
+"""Finds *forgotten* pods: pod failover has made them unready, and no controller would make them ready again.
 
-A controller remembers only the nodes for which it has finished its work.  If it dies, or the API fails in
-the middle, pods of a node that has returned would stay out of their Services until their kubelet notices.
+When the speakers report a node as down, the controller makes its pods unready (`driver.py`), and ready again
+when the node returns.  But it remembers only the nodes for which it has finished that work.  If it dies, or
+the API fails in the middle, the pods would stay out of their Services until their kubelet notices.
 """
 
 from __future__ import annotations
@@ -40,7 +41,11 @@ class ForgottenPods:
         evidence: Callable[[], Evidence],
         restore: Callable[[str, list[ReadyCondition]], Awaitable[None]],
     ) -> None:
-        """`restore` makes pods of a node ready again, and raises ApiError."""
+        """Prepare the task.
+
+        `evidence` returns the speakers' reports and the nodes.  `restore` makes pods of a node ready again,
+        and raises ApiError.
+        """
         self._api = api
         self._namespace = namespace
         self._evidence = evidence
@@ -50,7 +55,7 @@ class ForgottenPods:
         self._wakeup = Wakeup()
 
     def wake(self) -> None:
-        """Say that the evidence may have changed."""
+        """Wake the task, because the reports or the nodes may have changed."""
         self._wakeup.set()
 
     def check_later(self, node: str) -> None:
@@ -88,7 +93,7 @@ class ForgottenPods:
         pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
         if not any(pod.is_ours for pod in pods):
             return
-        # Another controller may have acted just now, on reports that this one's watch has not brought yet.
+        # Another controller may have acted just now, on reports that the local watch has not delivered yet.
         reports = await self._api.in_thread(self._read_reports)
         evidence = replace(
             self._evidence(),

@@ -1,8 +1,9 @@
 """Decides for which failed nodes the controller makes the pods unready.  Does no I/O.
 
 Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  Speakers notice it in less
-than a second.  A wrong decision would take working pods out of all Services, so each rule prevents one kind
-of mistake.
+than a second, and each writes a *report* into its Lease.  A wrong decision would take working pods out of all
+Services, so it needs reports from a majority of all speakers.  In a large cluster, only `REPORTERS` speakers
+are *chosen* to report each node, and two thirds of them are enough.
 """
 
 from __future__ import annotations
@@ -20,15 +21,16 @@ REPORT_LIFETIME: Final = 15.0
 MAX_TIME_DIFFERENCE: Final = 5.0
 """Largest difference in seconds between the reports about one failure.  Speakers notice it within a second,
 but their clocks differ.  A report that a speaker cannot withdraw must not meet one about a later failure."""
-API_SETTLE_TIME: Final = 3.0
-"""Seconds for which the API must have answered before the controller acts.  After an outage, the reports of
-speakers may be old."""
+API_RECOVERY_DELAY: Final = 3.0
+"""Seconds for which the API must have been available before the controller acts.  After an outage, the
+reports of speakers may be old.
+"""
 MIN_REPORTS: Final = 2
 """Smallest number of speakers that can cause an action, even if only one speaker should run."""
 CHOSEN_REPORTS: Final = 2 * REPORTERS // 3
 """Number of a node's chosen reporters that cause an action."""
-LARGEST_SHARE: Final = 3
-"""The controller acts for at most one node in so many."""
+NODES_PER_FAILURE: Final = 3
+"""The controller acts for at most one in this many nodes.  More failures suggest a network partition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +40,7 @@ class Evidence:
     reports: Mapping[str, Mapping[str, float]]
     """For each speaker, by the name of its node: the nodes that it reports as down, and the Unix time."""
     chosen: AbstractSet[str] = frozenset()
-    """The speakers that report only the nodes for which they are chosen.  Older ones report all."""
+    """The speakers that report only the nodes for which they are chosen.  Legacy speakers report all."""
     speakers: int
     """Number of speakers that should run, including those on failed nodes."""
     nodes: Mapping[str, bool]
@@ -46,11 +48,13 @@ class Evidence:
     handled: AbstractSet[str] = frozenset()
     """Nodes whose pods the controller has made unready, until their speakers are reachable again."""
     api_failed_at: float = -inf
-    """Unix time of the last request that the API did not answer."""
+    """Unix time of the last request to which the API did not respond."""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
+    """What the controller must do about the pods of failed and returned nodes."""
+
     make_unready: Mapping[str, float] = field(default_factory=dict)
     """Nodes whose pods must become unready, and the Unix time of the newest report."""
     make_ready: tuple[str, ...] = ()
@@ -69,11 +73,12 @@ def count_majority(speakers: int) -> int:
 def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     """Return the actions that follow from the evidence.  `now`: the Unix time."""
     chosen = {name: down for name, down in evidence.reports.items() if name in evidence.chosen}
-    # By chance, most reporters of a node can be on the smaller side of a partition.  They miss many nodes.
-    sound = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // LARGEST_SHARE}
+    # By chance, most chosen reporters of a node can be on the smaller side of a partition.  Such speakers
+    # report many nodes at once, so their reports do not count.
+    plausible = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // NODES_PER_FAILURE}
     majority = count_majority(evidence.speakers)
-    newest = _find_current(_collect(evidence.reports, evidence.nodes), majority, now)
-    newest |= _find_current(_collect(sound, evidence.nodes), CHOSEN_REPORTS, now)
+    newest = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
+    newest |= _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
     reported = find_reported(evidence)
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
     down = sorted(newest.keys() & ready - evidence.handled)
@@ -83,7 +88,7 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     if not evidence.speakers:
         reason = "the DaemonSet in --speaker-daemonset does not exist, so the number of speakers is unknown"
         return Decision(make_ready=returned, refused=dict.fromkeys(down, reason))
-    limit = min(len(evidence.nodes) // LARGEST_SHARE, max_nodes_down)
+    limit = min(len(evidence.nodes) // NODES_PER_FAILURE, max_nodes_down)
     total = len(evidence.handled & ready) + len(down)
     if total > limit:
         reason = (
@@ -91,8 +96,8 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
             f"(a third of the nodes, and --max-nodes-down={max_nodes_down})"
         )
         return Decision(make_ready=returned, refused=dict.fromkeys(down, reason))
-    if abs(now - evidence.api_failed_at) < API_SETTLE_TIME:  # if it is far ahead, the clock was set back
-        return Decision(make_ready=returned, again_at=evidence.api_failed_at + API_SETTLE_TIME)
+    if abs(now - evidence.api_failed_at) < API_RECOVERY_DELAY:  # if it is far ahead, the clock was set back
+        return Decision(make_ready=returned, again_at=evidence.api_failed_at + API_RECOVERY_DELAY)
     return Decision(make_unready={name: newest[name] for name in down}, make_ready=returned)
 
 
@@ -103,12 +108,14 @@ def find_reported(evidence: Evidence) -> set[str]:
     return {
         name
         for reports, needed in ((evidence.reports, majority), (chosen, CHOSEN_REPORTS))
-        for name, times in _collect(reports, evidence.nodes).items()
+        for name, times in _group_by_node(reports, evidence.nodes).items()
         if len(times) >= needed
     }
 
 
-def _collect(reports: Mapping[str, Mapping[str, float]], nodes: Container[str]) -> dict[str, list[float]]:
+def _group_by_node(
+    reports: Mapping[str, Mapping[str, float]], nodes: Container[str]
+) -> dict[str, list[float]]:
     """Return the times of the reports about each node.  A speaker has none about its own node."""
     times: dict[str, list[float]] = {}
     for speaker, down in reports.items():
@@ -119,7 +126,7 @@ def _collect(reports: Mapping[str, Mapping[str, float]], nodes: Container[str]) 
     return times
 
 
-def _find_current(times: Mapping[str, list[float]], needed: int, now: float) -> dict[str, float]:
+def _find_recent(times: Mapping[str, list[float]], needed: int, now: float) -> dict[str, float]:
     """Return the nodes with enough reports from about the same time just now, and the time of the newest."""
     newest: dict[str, float] = {}
     for name, reported in times.items():

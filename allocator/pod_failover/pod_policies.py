@@ -1,6 +1,8 @@
-"""Checks whether the cluster's admission policies limit the controller's permission to change pods.
+"""Checks that ValidatingAdmissionPolicies limit the controller's permission to change pods.
 
-Without them, a stolen token of the controller could change any field of a pod's status.
+Pod failover (`driver.py`) needs to patch pods/status, but only the condition Ready.  Without the policies, a
+stolen token of the controller could change any field of a pod's status.  So pod failover stays off until they
+have an effect.
 """
 
 from __future__ import annotations
@@ -22,9 +24,8 @@ from crier.ops.pacing import backoff
 
 log = logs.get(__name__)
 
-POLICY_PATIENCE: Final = 30.0
-"""Seconds after the start from which on a missing admission policy is a problem.  `kubectl apply` may create
-them last."""
+POLICY_GRACE_PERIOD: Final = 30.0
+"""Seconds after the start in which a policy may be missing, because `kubectl apply` may create it last."""
 POLICY_INTERVAL: Final = 1.0
 """Seconds between two checks of the admission policies while they have no effect."""
 RECHECK_INTERVAL: Final = 30.0
@@ -41,7 +42,7 @@ class PolicyCheck:
     """Checks the policies regularly, because an administrator can delete or change them."""
 
     def __init__(self, api: Api, settings: Settings, changed: Callable[[], None]) -> None:
-        """`changed` is called when `problem` has changed."""
+        """Prepare the checks.  `changed` is called when `problem` has changed."""
         self.problem = ""
         """Why the policies have no effect; "" if they have one.  Without an effect no pod may be changed."""
         self._api = api
@@ -53,7 +54,7 @@ class PolicyCheck:
 
         Calls `task_status.started` when they have one for the first time.
         """
-        deadline, failures, has_started = trio.current_time() + POLICY_PATIENCE, 0, False
+        deadline, failures, has_started = trio.current_time() + POLICY_GRACE_PERIOD, 0, False
         while True:
             try:
                 why = await self._find_problem()

@@ -1,4 +1,4 @@
-"""Changes the condition Ready of the pods on a node.
+"""Reads and changes the condition Ready of the pods on a node, for pod failover (`driver.py`).
 
 Each change is a JSON patch that applies only if the pod and its condition are still as they were read.  So it
 never overwrites a kubelet's newer decision, and two controllers can do the same work at the same time.
@@ -88,7 +88,7 @@ class ReadyCondition:
 def list_conditions(api: Api, node: str, *, cached: bool) -> list[ReadyCondition]:
     """Return the condition of each pod on a node.  Blocks the thread.  Raises ApiError.
 
-    `cached`: let the API server answer from its cache.  This is faster, but the answer can be a little old.
+    `cached`: let the API server respond from its cache.  This is faster, but the list can be a little old.
     """
     selector = f"spec.nodeName={node}"
     if cached:

@@ -1,1 +1,1 @@
-"""Creates the gossip key, and lets speakers read the BGP passwords."""
+"""Creates the Secret with the speakers' gossip key, and lets speakers read the Secrets with BGP passwords."""

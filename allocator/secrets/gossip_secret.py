@@ -1,4 +1,7 @@
-"""Creates the Secret with the gossip key, restores it after a deletion, and never changes it."""
+"""Creates the Secret with the key that encrypts the speakers' gossip, and restores it after a deletion.
+
+The controller never changes an existing key.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ KEY_OCTETS: Final = 16
 CHECK_INTERVAL: Final = 30.0
 """Seconds between two reads of the Secret."""
 RESTORE_DELAY: Final = 10.0
-"""Seconds for which a deleted Secret stays away, because someone may be replacing it or removing Crier."""
+"""Seconds until a deleted Secret is restored, because someone may be replacing it or removing Crier."""
 
 
 def new_key() -> bytes:
@@ -49,7 +52,7 @@ async def keep_secret(api: Api, namespace: str, name: str, deployment: str) -> N
 
 
 async def ensure_secret(api: Api, namespace: str, name: str, deployment: str, key: bytes = b"") -> bytes:
-    """Create the Secret if it does not exist, and return its key.  Repeat this until the API answers.
+    """Create the Secret if it does not exist, and return its key.  Retry until that succeeds.
 
     The Secret's owner is the controller's Deployment, so that Kubernetes deletes both together.  If there is
     no such Deployment, the Secret has no owner.  `key`: the key that the Secret had before, if any.

@@ -1,1 +1,1 @@
-"""Reports the controller's state: in objects, in `/status` and as metrics."""
+"""Reports the controller's state: in API objects, in the HTTP document `/status`, and as metrics."""

@@ -1,4 +1,8 @@
-"""Builds the controller's reports: pool counters, conditions, and the lists of `/status`.  Does no I/O."""
+"""Builds the controller's reports from its allocation table.  Does no I/O.
+
+`writer.py` writes the pools' counters and errors to the API.  The lists are parts of the HTTP document
+`/status`, which the command `crier` reads.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in p
 
 
 def capacity(pool: Pool) -> Usage:
-    """Return how many addresses the pool can give, by family; each number is at most `MAX_INT64`."""
+    """Return how many addresses the pool contains, by IP family; each number is at most `MAX_INT64`."""
     totals = {4: 0, 6: 0}
     for network in pool.networks:
         bits = network.max_prefixlen - network.prefixlen
@@ -65,7 +69,7 @@ def pool_findings(
 
 
 def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
-    """Return the Services that get no address, by the reason.  The remedy names the first of them."""
+    """Return the Services that get no address, by reason.  The remedy names a group's first Service."""
     refused: dict[str, list[ServiceEvent]] = {}
     for event in controller.allocator.reported.warnings:
         if event.why:

@@ -1,4 +1,9 @@
-"""Writes pool counters and the controller's ConfigurationState, and records Events about configuration."""
+"""Writes the status of the IPAddressPools and the controller's ConfigurationState.
+
+A pool's status has the *counters* of its assigned and available addresses.  The ConfigurationState, one of
+MetalLB's kinds, says whether the pools are valid.  Each *finding*, an error or a warning about a
+configuration object, becomes an Event on that object.  Only the leading controller runs this.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ FIELD_MANAGER: Final = "poolReconciler"
 FORMER_CONDITION: Final = "configurationReviewed"
 """Type of a condition that older controllers have written, with the field manager `FORMER_FIELD_MANAGER`."""
 FORMER_FIELD_MANAGER: Final = "configurationReview"
-SETTLE_TIME: Final = 0.1
+COALESCE_DELAY: Final = 0.1
 """Seconds between two checks of the statuses, so that several changes are written together."""
 COUNTERS_INTERVAL: Final = 1.0
 """Seconds between two writes of a pool's counters, so that many allocations cause few writes."""
@@ -94,7 +99,7 @@ class ConfigStatusWriter:
                     log.warning("status_not_written", error=problem, attempt=failures)
                     self._wakeup.set()
                     await trio.sleep(backoff(failures))
-                await trio.sleep(SETTLE_TIME)
+                await trio.sleep(COALESCE_DELAY)
 
     async def _follow_controller(self) -> None:
         while True:
@@ -197,6 +202,7 @@ class ConfigStatusWriter:
     # ------------------------------------------------------------- ConfigurationState
 
     async def _write_state(self) -> None:
+        """Write the ConfigurationState if it differs from what the pools' errors call for."""
         key = f"{self._namespace}/{STATE_NAME}"
         if key not in self._controller.states.objects:
             await self._create_state()
@@ -248,7 +254,7 @@ class ConfigStatusWriter:
             log.debug("state_exists", name=STATE_NAME)
 
     async def _find_owner(self) -> dict[str, Any]:
-        """Return a reference to the controller's own Pod, or {} if it does not run in a Pod."""
+        """Return an owner reference to the controller's own Pod, or {} if it does not run in a Pod."""
         try:
             pod = Pod.decode(await self._api.get(PODS, self._pod_name, namespace=self._namespace))
         except (NotFound, DecodeError) as problem:

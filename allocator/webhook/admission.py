@@ -1,7 +1,8 @@
-"""Validates a new object together with the other objects of its kind.  Does no I/O.
+"""Decides whether the admission webhook accepts a change of a configuration object.  Does no I/O.
 
-The rules and messages are those of the controller and the speakers.  A change is refused only if it adds a
-fault.  So a user can repair several faults one after the other.
+The object is validated together with the other objects of its kind, by the rules of the controller and the
+speakers.  A change is refused only if it adds an error.  So a user can repair several errors one after the
+other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Serves the webhook over HTTPS."""
+"""Serves the admission and conversion webhooks over HTTPS.  The API server calls them.
+
+`admission.py` and `conversion.py` decide about each request, which Kubernetes calls a *review*.
+"""
 
 from __future__ import annotations
 
@@ -30,14 +33,14 @@ CHECK_INTERVAL: Final = 30.0
 """Seconds between two checks of the certificate and its registration."""
 
 REQUEST_TIMEOUT: Final = 15.0
-"""Longest time in seconds for receiving a request, and for answering it.  The API server waits for 10 s."""
+"""Longest time in seconds for receiving a request, and for responding.  The API server waits for 10 s."""
 MAX_LISTS: Final = 4
 """Largest number of lists that the webhook reads at the same time, because any pod can send it many
 requests."""
 
 
 class Webhook:
-    """Answers the admission and conversion reviews of the API server."""
+    """Handles the admission and conversion reviews of the API server."""
 
     def __init__(self, api: Api, namespace: str) -> None:
         self._api = api
@@ -46,17 +49,17 @@ class Webhook:
         self._log_limit = RateLimit(burst=50, interval=1.0, max_keys=1)
 
     async def respond(self, request: Request) -> Response:
-        """Answer an HTTP request."""
+        """Return the response to an HTTP request."""
         try:
-            answer = await self.answer(request.path, request.body)
+            response = await self.handle_review(request.path, request.body)
         except reviews.InvalidReview as problem:
             return Response.text(f"{problem}\n", 400)
-        if answer is None:
+        if response is None:
             return Response.text("not found\n", 404)
-        return Response(200, answer, "application/json")
+        return Response(200, response, "application/json")
 
-    async def answer(self, path: str, body: bytes) -> bytes | None:
-        """Return the answer to a review, or None if the path does not exist.  Raises InvalidReview."""
+    async def handle_review(self, path: str, body: bytes) -> bytes | None:
+        """Return the response to a review, or None if the path does not exist.  Raises InvalidReview."""
         if path == CONVERT:
             return _convert(reviews.decode_conversion(body))
         rule = RULES.get(path)

@@ -63,16 +63,16 @@ class CertificateManager:
 
     async def _ensure_secret(self) -> Mapping[str, bytes]:
         document: dict[str, Any] | None = None
-        held: Mapping[str, bytes] = {}
+        stored: Mapping[str, bytes] = {}
         try:
             raw = await self._api.get(SECRETS, self._secret, namespace=self._namespace)
             document = decode_document(raw)
-            held = Secret.decode(raw).data
+            stored = Secret.decode(raw).data
         except NotFound:
             log.info("webhook_secret_missing", object=self._secret)
         except DecodeError as problem:
             log.warning("webhook_secret_not_decoded", object=self._secret, error=problem)
-        outcome = await _run_certificate_program(self._names, held)
+        outcome = await _run_certificate_program(self._names, stored)
         if not outcome.changed:
             return outcome.data
         encoded = {name: base64.b64encode(value).decode() for name, value in outcome.data.items()}

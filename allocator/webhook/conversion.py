@@ -1,4 +1,4 @@
-"""Converts BGPPeers between v1beta1 and v1beta2.  Does no I/O.
+"""Converts BGPPeers between v1beta1 and v1beta2, for the CRD's conversion webhook.  Does no I/O.
 
 v1beta2 has all fields of v1beta1 under the same names.  Fields that only v1beta2 has are left out of v1beta1,
 as in MetalLB.  Unlike MetalLB, the conversion does not add timers that the v1beta1 object does not set.

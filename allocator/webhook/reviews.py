@@ -62,12 +62,12 @@ def decode_admission(body: bytes) -> Review[AdmissionRequest]:
     return _decode(_ADMISSION, body, "AdmissionReview", "admission.k8s.io")
 
 
-def encode_admission(review: Review[AdmissionRequest], answer: AdmissionResponse) -> bytes:
-    response: dict[str, Any] = {"allowed": answer.allowed}
-    if answer.warnings:
-        response["warnings"] = answer.warnings
-    if not answer.allowed:
-        response["status"] = {"code": answer.code, "message": answer.message}
+def encode_admission(review: Review[AdmissionRequest], verdict: AdmissionResponse) -> bytes:
+    response: dict[str, Any] = {"allowed": verdict.allowed}
+    if verdict.warnings:
+        response["warnings"] = verdict.warnings
+    if not verdict.allowed:
+        response["status"] = {"code": verdict.code, "message": verdict.message}
     return _encode(review, response)
 
 
@@ -88,8 +88,8 @@ def encode_conversion_failure(review: Review[ConversionRequest], reason: str) ->
 
 
 def _encode(review: Review[AnyRequest], response: Mapping[str, Any]) -> bytes:
-    answer = {"uid": review.request.uid, **response}
-    return msgspec.json.encode({"apiVersion": review.api_version, "kind": review.kind, "response": answer})
+    body = {"uid": review.request.uid, **response}
+    return msgspec.json.encode({"apiVersion": review.api_version, "kind": review.kind, "response": body})
 
 
 def _decode(

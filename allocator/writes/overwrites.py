@@ -1,8 +1,9 @@
 """Detects another client that undoes the controller's writes, and decides how long to wait.  Does no I/O.
 
 Other load balancers replace the addresses in a Service's status by their own.  Some of them accept a status
-with both.  So after the second time, the writes keep their entries.  If they undo them nevertheless, the
-controller waits longer each time.
+with the addresses of both.  So after the second undone write, the status is *shared*: the controller's writes
+keep the other load balancer's entries.  If that is undone as well, the controller pauses, each time for
+longer.
 """
 
 from __future__ import annotations
@@ -36,14 +37,18 @@ class _LastWrite:
     undone: int = 0
     """Number of times in a row that another client undid this write."""
     is_undone: bool = False
+    """True once `check` has counted this write as undone."""
     retry_at: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
+    """The order to delay a write, because another client keeps undoing it."""
+
     until: float
     """Time before which the write must not be repeated."""
     undone: int
+    """Number of times in a row that the write was undone."""
     is_new: bool
     """True the first time that this pause is reported."""
 
@@ -69,9 +74,9 @@ class OverwriteDetector:
                 del self._last[key]
 
     def check(self, name: str, content: object, now: float) -> Pause | None:
-        """Return None if the write may be sent now.
+        """Return a `Pause` if another client has undone the same write too often; None if it may be sent.
 
-        Return a `Pause` if another client has undone the same write too often.
+        A write counts as undone when the controller needs to write the same `content` again.
         """
         last = self._last.get(name)
         if last is None or last.content != content:
@@ -83,7 +88,7 @@ class OverwriteDetector:
             self.undone += last.undone > 0
             if last.undone == MAX_UNDONE - 1:
                 self._shared.add(name)
-            elif last.undone >= MAX_UNDONE:  # it does not accept a status with both
+            elif last.undone >= MAX_UNDONE:  # the other client accepts no shared status
                 self._shared.discard(name)
                 last.retry_at = now + min(MAX_PAUSE, FIRST_PAUSE * 2 ** (last.undone - MAX_UNDONE))
         return Pause(last.retry_at, last.undone, is_new) if now < last.retry_at else None
@@ -126,9 +131,9 @@ _DECODER: Final = msgspec.json.Decoder(_ObjectWire)
 
 
 def name_last_writer(document: bytes) -> str:
-    """Return the name of the client, other than Crier, that changed the object last.
+    """Return the name of the client, other than Crier, that changed the object last, for an Event.
 
-    If another client has written the addresses in a Service's status, it is this one.
+    A client that has written the addresses in a Service's status takes precedence.
     """
     try:
         managers = _DECODER.decode(document).metadata.managed_fields

@@ -45,7 +45,7 @@ class _Attempt:
 
 
 class WriteQueue:
-    """The writes that the API has not confirmed yet."""
+    """Sends the writes to Services from several threads, and knows which Services are busy."""
 
     def __init__(
         self,
@@ -56,22 +56,24 @@ class WriteQueue:
         refused: Callable[[str, ApiError], None],
         wake: Callable[[], None],
     ) -> None:
-        """`services`: all Services, as the watch delivers them.
+        """Create an empty queue.
 
-        `written` is called after each successful write, with the seconds since the change that led to it, and
-        with `Done.other_writer`.  It returns whether other Services can get an address now.
-        `refused` is called with the Service when the API server refuses a write for the first time.
-        `wake` is called when the controller must reconcile again.
+        Args:
+            services: all Services, as the watch delivers them.
+            written: called after each successful write, with the seconds since the change that led to it, and
+                with `Done.other_writer`.  It returns whether other Services can get an address now.
+            refused: called with the Service when the API server refuses a write for the first time.
+            wake: called when the controller must reconcile again.
         """
         self._api = api
         self._services = services
-        self._written = written
-        self._report_refusal = refused
+        self._on_written = written
+        self._on_refused = refused
         self._wake = wake
         self._busy: set[str] = set()
         self._refused: set[str] = set()
         """Busy Services whose write the API has refused, for example because of a policy."""
-        self._awaited: dict[str, str] = {}
+        self._awaited_versions: dict[str, str] = {}
         """Services that stay busy after their write, until the watch delivers this resourceVersion; "": any
         version."""
         self._finished: set[str] = set()
@@ -96,12 +98,13 @@ class WriteQueue:
     def take_finished(self, changed: Collection[str], restores: int) -> set[str]:
         """Return the Services that are no longer busy since the last call.
 
-        `changed`: the Services that the watch has delivered since then.  `restores`: see `Mirror`.
+        `changed`: the Services that the watch has delivered since then.  `restores`: how often the watch has
+        seen resourceVersions go back, as after a restore of etcd.
         """
         if restores != self._restores:  # the awaited versions are lost
             self._restores = restores
-            changed = self._awaited = dict.fromkeys(self._awaited, "")
-        for service in self._awaited.keys() & changed:
+            changed = self._awaited_versions = dict.fromkeys(self._awaited_versions, "")
+        for service in self._awaited_versions.keys() & changed:
             self._end_waiting(service)
         finished, self._finished = self._finished, set()
         return finished
@@ -110,9 +113,9 @@ class WriteQueue:
         """Make the writes.  Never returns."""
         async with trio.open_nursery() as nursery:
             for _ in range(WRITERS):
-                nursery.start_soon(self._write_out, nursery)
+                nursery.start_soon(self._run_writer, nursery)
 
-    async def _write_out(self, nursery: trio.Nursery) -> None:
+    async def _run_writer(self, nursery: trio.Nursery) -> None:
         async for first in self._writes:
             attempts: list[_Attempt] = []
             for attempt in (first, *self._take_batch()):
@@ -150,7 +153,7 @@ class WriteQueue:
         log.warning("service_not_written", service=service, error=problem, attempt=attempt.number)
         if isinstance(problem, Conflict | Forbidden | Invalid):
             if service not in self._refused:
-                self._report_refusal(service, problem)
+                self._on_refused(service, problem)
             self._refused.add(service)
             self._wake()
 
@@ -161,23 +164,24 @@ class WriteQueue:
         self._to_write.send_nowait(replace(attempt, number=attempt.number + 1))
 
     def _finish(self, attempt: _Attempt, outcome: Done | Stale) -> None:
+        """Handle a write that needs no retry.  Its Service stays busy until the watch delivers the result."""
         service = attempt.write.service
         self._refused.discard(service)
         freed = False
         if isinstance(outcome, Done):
             seconds = monotonic() - attempt.received_at
-            freed = self._written(attempt.write, seconds, outcome.other_writer)
+            freed = self._on_written(attempt.write, seconds, outcome.other_writer)
         # If the watch has not delivered this version yet, the controller reconciles again when it does.
-        self._awaited[service] = outcome.resource_version
+        self._awaited_versions[service] = outcome.resource_version
         if self._end_waiting(service) or freed:
             self._wake()
 
     def _end_waiting(self, key: str) -> bool:
         """End the busy state of a Service if the watch has delivered the awaited version."""
-        service, version = self._services.get(key), self._awaited[key]
+        service, version = self._services.get(key), self._awaited_versions[key]
         if version and service is not None and not is_at_least(service.resource_version, version):
             return False
-        del self._awaited[key]
+        del self._awaited_versions[key]
         self._busy.discard(key)
         self._finished.add(key)
         return True

@@ -1,4 +1,4 @@
-"""Replaces the status and the annotations of a Service in the API.  `write_queue` decides when."""
+"""Sends one write of a Service's status and annotations to the API.  `queue.py` decides when."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ from crier.kube.resources import SERVICES
 
 @dataclass(frozen=True, slots=True)
 class Done:
+    """The write has succeeded."""
+
     resource_version: str
     """The Service's version after the write."""
     other_writer: str = ""
@@ -42,8 +44,8 @@ class Stale:
 def write_services(api: Api, writes: Sequence[StatusWrite]) -> list[Done | Stale | ApiError]:
     """Make the writes one after the other and return their outcomes.  Blocks the thread.
 
-    An ApiError means that the write must be repeated.  If the API does not answer or asks for a pause, the
-    remaining writes are not tried.
+    An ApiError means that the write must be repeated.  If the API server is unavailable or asks for a pause,
+    the remaining writes are not tried.
     """
     outcomes: list[Done | Stale | ApiError] = []
     for write in writes:
@@ -61,7 +63,7 @@ def write_service(api: Api, write: StatusWrite) -> Done | Stale:
 
     This is a PUT and not a PATCH, because MetalLB's roles allow only `update` of services/status.  The body
     is made from the object that the watch delivered, or the Service is read first.  If an attempt took effect
-    but its answer was lost, the next attempt returns `Stale`.
+    but its response was lost, the next attempt returns `Stale`.
 
     Raises:
         ApiError: the write was refused, or its outcome is unknown.  Repeat it.
@@ -78,9 +80,9 @@ def write_service(api: Api, write: StatusWrite) -> Done | Stale:
         before = decode_document(document)
         was_replaced = not set(write.addresses) <= {entry.get("ip") for entry in _ingress(before)}
         body = _change(before, write)
-        answer = api.call("PUT", SERVICES.path(namespace, name, "status"), body=body)
+        response = api.call("PUT", SERVICES.path(namespace, name, "status"), body=body)
         other_writer = name_last_writer(document) if write.others and was_replaced else ""
-        return Done(_decode_meta(answer).resource_version or "", other_writer)
+        return Done(_decode_meta(response).resource_version or "", other_writer)
     except NotFound:
         return Stale("")
     except Conflict:
@@ -92,13 +94,13 @@ def write_service(api: Api, write: StatusWrite) -> Done | Stale:
 
 def is_in_place(write: StatusWrite, service: Service) -> bool:
     """Return whether the Service already is as the write would make it."""
-    notes = service.annotations
+    annotations = service.annotations
     return (
         set(service.ingress_ips) == {*write.addresses, *write.others}
-        and notes.get(ALLOCATED_FROM, "") == write.pool
-        and notes.get(ANNOTATION, "") == write.former
-        and notes.get(NODE_ANNOTATION, "") == write.node
-        and notes.get(UNTRIED_ANNOTATION, write.untried) == write.untried
+        and annotations.get(ALLOCATED_FROM, "") == write.pool
+        and annotations.get(ANNOTATION, "") == write.former
+        and annotations.get(NODE_ANNOTATION, "") == write.node
+        and annotations.get(UNTRIED_ANNOTATION, write.untried) == write.untried
     )
 
 

@@ -22,7 +22,9 @@ Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 @pytest.fixture(params=[*SEEDS, "kube"])
 def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Opened:
     """Return a function that opens a cluster: a virtual one for each seed, and a real one."""
-    monkeypatch.setattr(former_addresses, "KEEP_WITHOUT_POOL", 0.2 if request.param == "kube" else 2.0)
+    monkeypatch.setattr(
+        former_addresses, "POOL_REMOVAL_GRACE_PERIOD", 0.2 if request.param == "kube" else 2.0
+    )
     if request.param != "kube":
         use_virtual_clock(request, request.param)
         return open_cluster

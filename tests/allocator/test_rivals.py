@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from allocator.leader.rivals import EXIT_TIME, TERMINATION_TIMEOUT, ControllerPod, Rivals
+from allocator.leader.rivals import EXIT_GRACE_PERIOD, TERMINATION_TIMEOUT, ControllerPod, Rivals
 from allocator.settings import parse
 
 
@@ -56,8 +56,8 @@ def test_a_process_outlives_its_pod():
     rivals.update([pod()], 0)
     rivals.update([], 100)
     rivals.update([], 101)
-    assert (rivals.running(101), rivals.next_deadline(101)) == (["other"], 100 + EXIT_TIME)
-    assert rivals.running(100 + EXIT_TIME) == []
+    assert (rivals.running(101), rivals.next_deadline(101)) == (["other"], 100 + EXIT_GRACE_PERIOD)
+    assert rivals.running(100 + EXIT_GRACE_PERIOD) == []
 
 
 def test_a_pod_on_a_dead_node_causes_one_pause():

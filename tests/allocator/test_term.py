@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from allocator.leader.driver import LEASE_NAME
-from allocator.leader.rivals import EXIT_TIME
+from allocator.leader.rivals import EXIT_GRACE_PERIOD
 from allocator.settings import parse
 from allocator.term import Term, Terms
 from crier.kube.client import Api
@@ -122,7 +122,7 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
         status = json.loads(terms.show_status().body)
         assert (status["leading"], status["waiting_for"]) == (False, ["metallb"])
         await cluster.api.delete(PODS, "metallb", namespace=SYSTEM)
-        await trio.sleep(EXIT_TIME / 2)
+        await trio.sleep(EXIT_GRACE_PERIOD / 2)
         assert cluster.ips(service) == []
         await until(lambda: cluster.ips(service))
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from allocator.addresses.former import KEEP_WITHOUT_POOL
+from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.status_write import addresses_in
 from allocator.events import ServiceEvent
@@ -82,7 +82,7 @@ def _settle(
     """Apply the allocator's writes to a copy of the Services, until it has no more."""
     services, changed = dict(given), set(given)
     events: dict[str, list[ServiceEvent]] = defaultdict(list)
-    for now in (0.0, KEEP_WITHOUT_POOL):
+    for now in (0.0, POOL_REMOVAL_GRACE_PERIOD):
         while True:
             plan = allocator.reconcile(services, changed, now=now)
             for event in plan.events:

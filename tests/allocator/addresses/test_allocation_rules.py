@@ -11,7 +11,12 @@ import pytest
 
 from allocator.addresses.assignment import NO_KEY, Assignment, Reservation, SharingKey
 from allocator.addresses.choose import Refusal, choose
-from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR, format_former
+from allocator.addresses.former import (
+    ANNOTATION,
+    POOL_REMOVAL_GRACE_PERIOD,
+    RESERVATION_DURATION,
+    format_former,
+)
 from allocator.addresses.reconcile import Allocator
 from allocator.addresses.request import read_request
 from allocator.addresses.sharing import MAX_NAMED
@@ -45,7 +50,7 @@ def prefers_dual(name: str, *ingress: str, **fields: Any) -> Service:
 
 def moved() -> SimulatedCluster:
     """Return a cluster in which Service a has just lost its address, because the pool was removed."""
-    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).wait(KEEP_WITHOUT_POOL)
+    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert cluster.ips("a") == (SPARE,)
     return cluster
 
@@ -56,7 +61,9 @@ def moved() -> SimulatedCluster:
 @pytest.mark.parametrize("how", ["deleted", "no load balancer"])
 def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
-    cluster.wait(KEEP_WITHOUT_POOL).put(service("b", load_balancer_ip=FIRST)).set_pools(MAIN, OTHER).settle()
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD).put(service("b", load_balancer_ip=FIRST)).set_pools(
+        MAIN, OTHER
+    ).settle()
     assert cluster.ips("a") == cluster.ips("b") == ()
     (cluster.delete("a") if how == "deleted" else cluster.change("a", type="ClusterIP")).settle()
     assert cluster.ips("b") == (FIRST,)
@@ -71,9 +78,9 @@ def test_the_time_without_a_pool_begins_anew_with_each_removal() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle()
     for _ in range(2):
         cluster.now += 1000
-        assert cluster.set_pools(OTHER).wait(KEEP_WITHOUT_POOL - 1).ips("a") == (FIRST,)
+        assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD - 1).ips("a") == (FIRST,)
         cluster.set_pools(MAIN, OTHER).settle()
-    assert cluster.set_pools(OTHER).wait(KEEP_WITHOUT_POOL).ips("a") == (SPARE,)
+    assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD).ips("a") == (SPARE,)
 
 
 def test_a_service_keeps_both_addresses_for_a_moment_if_one_loses_its_pool() -> None:
@@ -96,7 +103,7 @@ def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once()
 def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, address: str) -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
     cluster.allocator.reject(["main"])
-    assert cluster.wait(2 * KEEP_WITHOUT_POOL).ips("a") == (address,)
+    assert cluster.wait(2 * POOL_REMOVAL_GRACE_PERIOD).ips("a") == (address,)
     assert FIRST not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
 
 
@@ -128,7 +135,7 @@ def test_a_former_address_of_another_family_does_not_return() -> None:
 
 def test_a_waiting_service_gets_an_address_when_its_reservation_for_another_one_ends() -> None:
     cluster = moved().annotate("a", pool="other").put(service("b", load_balancer_ip=FIRST))
-    assert cluster.set_pools(MAIN, OTHER).wait(RESERVED_FOR - 1).ips("b") == ()
+    assert cluster.set_pools(MAIN, OTHER).wait(RESERVATION_DURATION - 1).ips("b") == ()
     assert cluster.wait(1).ips("b") == (FIRST,)
 
 
@@ -161,7 +168,9 @@ def test_a_service_that_has_moved_on_request_does_not_move_back() -> None:
     assert cluster.annotate("a", pool="").settle().ips("a") == (SPARE,)
 
 
-@pytest.mark.parametrize(("left", "lasts"), [(-1, 0), (0, 0), (100, 100), (RESERVED_FOR + 30, RESERVED_FOR)])
+@pytest.mark.parametrize(
+    ("left", "lasts"), [(-1, 0), (0, 0), (100, 100), (RESERVATION_DURATION + 30, RESERVATION_DURATION)]
+)
 @pytest.mark.parametrize("source", ["lease", "annotation"])
 def test_a_restart_does_not_prolong_a_reservation(source: str, left: float, lasts: float) -> None:
     cluster, addresses = SimulatedCluster(), (ip_address(FIRST),)

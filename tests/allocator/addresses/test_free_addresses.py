@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from allocator.addresses.trials import ANNOUNCED_TIME, MAX_RETRIES, UNSEEN_TIME
+from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT, MAX_RETRIES
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
@@ -51,7 +51,7 @@ async def report(cluster: Cluster, *addresses: str, age: float = 0.0, node: str 
 async def announce(cluster: Cluster, name: str) -> None:
     labels = {"metallb.io/service-name": name, "metallb.io/service-namespace": "default"}
     await make(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
-    await trio.sleep(ANNOUNCED_TIME)
+    await trio.sleep(ANNOUNCED_GRACE_PERIOD)
     await until(lambda: not untried(cluster, name))
 
 
@@ -67,7 +67,7 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
             await add_lan(cluster, "192.0.2.1-192.0.2.9")
             await cluster.serve("web")
             assert (cluster.ips("web"), untried(cluster, "web")) == ([FIRST], FIRST)
-            await trio.sleep(10 * UNSEEN_TIME)  # it waits for its first pod
+            await trio.sleep(10 * BGP_TRIAL_TIMEOUT)  # it waits for its first pod
         async with open_controller(cluster):
             await report(cluster, FIRST)
             await until(lambda: (cluster.ips("web"), untried(cluster, "web")) == ([SECOND], SECOND))
@@ -119,7 +119,7 @@ async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: s
         elif how == "routed":
             spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
             await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
-            await trio.sleep(UNSEEN_TIME)
+            await trio.sleep(BGP_TRIAL_TIMEOUT)
         elif how == "requested later":
             await cluster.patch_service("web", {"spec": {"loadBalancerIP": FIRST}})
         await until(lambda: not untried(cluster, "web"))
@@ -264,7 +264,7 @@ async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untri
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
         await cluster.serve("web")
-        await trio.sleep(10 * UNSEEN_TIME)
+        await trio.sleep(10 * BGP_TRIAL_TIMEOUT)
         assert (cluster.controllers[0].writes, untried(cluster, "web")) == (1, FIRST)
 
 

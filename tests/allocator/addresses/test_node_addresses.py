@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
-from allocator.addresses.node_addresses import FORMER_TIME, ReservedNodeAddresses
+from allocator.addresses.node_addresses import FORMER_ADDRESS_GRACE_PERIOD, ReservedNodeAddresses
 from crier.kube import resources
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
@@ -23,8 +23,8 @@ def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
     reserved = ReservedNodeAddresses()
     record = NodeFacts(node="a", former={VIP: NOW})
     assert reserved.update([], [record], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
-    assert reserved.next_at == NOW + FORMER_TIME
-    assert reserved.update([], [record], NOW + FORMER_TIME) == {}
+    assert reserved.next_at == NOW + FORMER_ADDRESS_GRACE_PERIOD
+    assert reserved.update([], [record], NOW + FORMER_ADDRESS_GRACE_PERIOD) == {}
     assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [record], NOW) == {
         VIP: NodeAddress("b")
     }
@@ -37,7 +37,7 @@ def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None
     assert reserved.update([], [], NOW + 5) == {VIP: NodeAddress("a", "eth0", is_former=True)}
     assert reserved.update([], [record], NOW + 9) == {VIP: NodeAddress("a", "eth0")}
     assert reserved.update([], [], NOW + 10)
-    assert reserved.update([], [], NOW + 10 + FORMER_TIME) == {}
+    assert reserved.update([], [], NOW + 10 + FORMER_ADDRESS_GRACE_PERIOD) == {}
 
 
 async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:

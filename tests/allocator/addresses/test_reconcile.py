@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from allocator.addresses.former import RESERVED_FOR
+from allocator.addresses.former import RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.service import ServicePort
 from tests.allocator.service_cases import BOTH, CASES, ONE, POOLS, SIX, Case
@@ -47,7 +47,7 @@ def test_cases_do_not_depend_on_each_other() -> None:
             cluster.settle(rng)
             assert cluster.ips("s") == case.ips, f"{case.name}, seed {seed}"
             cluster.delete("s")
-            cluster.wait(RESERVED_FOR)
+            cluster.wait(RESERVATION_DURATION)
             assert not cluster.allocator.table.assignments
 
 
@@ -101,7 +101,7 @@ def test_a_second_address_waits_until_it_has_left_another_status() -> None:
     cluster = simulate([pool("one", "192.0.2.0/32", "2001:db8::/128")], service("old", "v6")).settle()
     assert cluster.put(prefers).settle().ips("s") == ("192.0.2.0",)
     cluster.change("old", type="ClusterIP").reconcile()
-    cluster.now += RESERVED_FOR + 1
+    cluster.now += RESERVATION_DURATION + 1
     cluster.change("s").reconcile()
     assert cluster.under_way.keys() == {"default/old"}
     assert cluster.ips("old") == ("2001:db8::",)
@@ -123,7 +123,7 @@ def test_a_service_that_is_deleted_during_its_write_blocks_no_address() -> None:
     cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
     cluster.change("old", type="ClusterIP").reconcile()
     cluster.delete("old").put(service("s"))
-    assert cluster.wait(RESERVED_FOR).ips("s") == ("192.0.2.0",)
+    assert cluster.wait(RESERVATION_DURATION).ips("s") == ("192.0.2.0",)
 
 
 def test_prefer_is_at_rest_on_a_single_stack_service() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from allocator.addresses.former import KEEP_WITHOUT_POOL, RESERVED_FOR
+from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
@@ -121,14 +121,14 @@ def test_a_second_address_is_not_taken_from_another_service() -> None:
 
 def test_all_pools_gone() -> None:
     cluster = filled()
-    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     assert [cluster.ips(name) for name in "abcd"] == [()] * 4
     assert all(ALLOCATED_FROM not in item.annotations for item in cluster.services.values())
 
 
 def test_a_pool_gone_another_there() -> None:
     cluster = filled()
-    cluster.set_pools(pool("other", "198.51.100.0/24")).wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools(pool("other", "198.51.100.0/24")).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert sorted(cluster.ips(name)[0] for name in "abcd") == [f"198.51.100.{n}" for n in range(4)]
     assert len(cluster.messages("ClearAssignment")) == 2
 
@@ -150,7 +150,7 @@ def test_a_pool_gone_another_there() -> None:
 def test_a_pool_changes(pools: list[object], kept: bool) -> None:
     cluster = filled()
     cluster.set_pools(*pools)  # type: ignore[arg-type]
-    cluster.wait(KEEP_WITHOUT_POOL)
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD)
     assert (cluster.ips("a") == ("192.0.2.0",)) is kept
     if kept:
         owner = cluster.allocator.table.pools.locate_all(cluster.statuses()["default/a"])
@@ -187,7 +187,7 @@ def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
     cluster.set_pools(pool("p", *four, *six), other).settle()
     assert cluster.ips("s") == ("192.0.2.0", "2001:db8::")
     # Its pool shrinks: both go, and another pool that has both is preferred.
-    cluster.set_pools(pool("p", *four), other).wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools(pool("p", *four), other).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert cluster.ips("s") == ("198.51.100.0", "2001:db8:9::")
 
 
@@ -282,7 +282,7 @@ def test_a_replaced_pool_changes_no_address(restart: bool, meanwhile: tuple[Pool
     cluster.set_pools(*meanwhile).settle()
     if restart:
         cluster.restart()
-    cluster.wait(KEEP_WITHOUT_POOL - 1)
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD - 1)
     cluster.set_pools(SMALL, *meanwhile).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
     assert {write.service for write in cluster.writes[written:]} <= {"default/c", "default/d"}
@@ -294,9 +294,9 @@ def test_an_address_that_exists_again_returns_to_its_service(
     restart: bool, meanwhile: tuple[PoolObject, ...]
 ) -> None:
     cluster = filled()
-    cluster.set_pools(*meanwhile).wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools(*meanwhile).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert not cluster.ips("a") or cluster.ips("a")[0].startswith("198.51.100.")
-    cluster.wait(RESERVED_FOR - 60)
+    cluster.wait(RESERVATION_DURATION - 60)
     if restart:
         cluster.restart()
     cluster.put(
@@ -312,7 +312,7 @@ def test_an_address_that_exists_again_returns_to_its_service(
 @pytest.mark.parametrize("end", ["delete", "retype"])
 def test_a_reservation_ends_with_its_service(end: str) -> None:
     cluster = filled()
-    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     if end == "delete":
         cluster.delete("a")
     else:
@@ -323,12 +323,12 @@ def test_a_reservation_ends_with_its_service(end: str) -> None:
 
 def test_a_reservation_ends() -> None:
     cluster = filled()
-    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     cluster.change("a", type="ClusterIP")
     cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
     assert cluster.ips("b") == ("192.0.2.1",)
     cluster.set_pools()
-    cluster.wait(KEEP_WITHOUT_POOL + RESERVED_FOR)
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION)
     cluster.put(service("default/older", created="2020-01-01"))
     cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
     assert cluster.ips("older") == ("192.0.2.1",)

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from allocator.addresses.external import resolve_external
-from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR
+from allocator.addresses.former import ANNOTATION, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from allocator.addresses.request import ports_of, read_request, sharing_key
 from allocator.addresses.status_write import StatusWrite, addresses_in
 from crier.kube.model.addresses import parse_address
@@ -286,13 +286,13 @@ class Cluster(RuleBasedStateMachine):
         self.edited |= self.world.services.keys()  # nor who has changed what
         self.world.restart()
 
-    @rule(seconds=st.sampled_from([1.0, KEEP_WITHOUT_POOL, RESERVED_FOR]))
+    @rule(seconds=st.sampled_from([1.0, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION]))
     def let_time_pass(self, seconds: float) -> None:
         self.world.now += seconds
 
     @rule()
     def come_to_rest(self) -> None:
-        self.world.wait(2 * RESERVED_FOR, self.rng)
+        self.world.wait(2 * RESERVATION_DURATION, self.rng)
         self.check_rest()
         # A restart changes nothing.
         before = {name: svc.ingress_ips for name, svc in self.world.services.items()}

@@ -10,7 +10,7 @@ from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.choose import (
     ANOTHER_ADDRESS,
     ANOTHER_PORT,
-    KEPT_BACK,
+    BUGGY_ADDRESS,
     ONE_POOL,
     Refusal,
     RefusalReason,
@@ -32,7 +32,7 @@ HTTP = ServicePort("TCP", 80)
         ("192.0.2.7", "k", ANOTHER_PORT),
         ("192.0.2.8", "", ANOTHER_ADDRESS),
         ("192.0.2.9,2001:db8::1", "", ONE_POOL),
-        ("192.0.2.255", "", KEPT_BACK),
+        ("192.0.2.255", "", BUGGY_ADDRESS),
         ("198.51.100.1", "", RefusalReason.NOT_ALLOWED.value),
     ],
 )

@@ -425,8 +425,8 @@ def test_a_closed_fence_refuses_writes() -> None:
         pass
     fence.open_until(4.0)
     with fence.enter():
-        assert fence.passing == 1
-    assert fence.passing == 0
+        assert fence.active_writes == 1
+    assert fence.active_writes == 0
     now = 4.0
     with pytest.raises(Unavailable), fence.enter():
         pass

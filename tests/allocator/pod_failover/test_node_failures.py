@@ -9,7 +9,7 @@ from typing import Any, Final
 import pytest
 
 from allocator.pod_failover.node_failures import (
-    API_SETTLE_TIME,
+    API_RECOVERY_DELAY,
     MAX_TIME_DIFFERENCE,
     REPORT_LIFETIME,
     Decision,
@@ -131,8 +131,8 @@ def test_no_nodes_at_all_with_the_limit_0() -> None:
 
 def test_an_api_server_that_was_away_must_answer_for_a_while() -> None:
     reports = evidence("a", "b", "c", "d", api_failed_at=NOW - 1)
-    assert decide(reports, 3, NOW) == Decision(again_at=NOW - 1 + API_SETTLE_TIME)
-    assert failed(reports, now=NOW - 1 + API_SETTLE_TIME) == ("f",)
+    assert decide(reports, 3, NOW) == Decision(again_at=NOW - 1 + API_RECOVERY_DELAY)
+    assert failed(reports, now=NOW - 1 + API_RECOVERY_DELAY) == ("f",)
     assert failed(replace(reports, api_failed_at=NOW + 3600)) == ("f",), "the clock was set back"
 
 

@@ -14,7 +14,7 @@ import trio
 
 from allocator.pod_failover import driver as pod_failover
 from allocator.pod_failover import pod_policies
-from allocator.pod_failover.driver import SHORT_FAILURE, ObservedTransport, PodFailover
+from allocator.pod_failover.driver import API_RETRY_GRACE_PERIOD, ObservedTransport, PodFailover
 from allocator.pod_failover.node_failures import MAX_TIME_DIFFERENCE, REPORT_LIFETIME
 from allocator.pod_failover.pod_policies import POLICIES
 from allocator.pod_failover.pod_readiness import REASON
@@ -477,7 +477,9 @@ async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
             assert "took 2 pods out of all Services" in message
 
 
-@pytest.mark.parametrize(("seconds", "counts"), [(SHORT_FAILURE, False), (SHORT_FAILURE + 0.1, True)])
+@pytest.mark.parametrize(
+    ("seconds", "counts"), [(API_RETRY_GRACE_PERIOD, False), (API_RETRY_GRACE_PERIOD + 0.1, True)]
+)
 @on_virtual_clock
 async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: bool) -> None:
     now = 1e9
@@ -499,7 +501,7 @@ async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
         interrupted = Interrupted(cluster.access, 1)
         transport = ObservedTransport(interrupted, lambda: now)
         api = Api(transport)
-        for seconds in (SHORT_FAILURE + 1, 0.1):
+        for seconds in (API_RETRY_GRACE_PERIOD + 1, 0.1):
             interrupted.failures = 1
             with pytest.raises(Unavailable):
                 await api.patch(PODS, "web", {}, namespace="default")
@@ -512,7 +514,7 @@ async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
 async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(pod_failover, "REPORT_PATIENCE", 0.0)
+    monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)
     async with open_world() as world, running(world) as failover:
         await world.report(("a", "b"))
         await until(lambda: "2 of 4 speakers write reports" in failover.problem)
@@ -527,7 +529,7 @@ async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
 async def test_it_is_inactive_until_the_cluster_has_three_nodes(
     monkeypatch: pytest.MonkeyPatch, speakers: int
 ) -> None:
-    monkeypatch.setattr(pod_failover, "REPORT_PATIENCE", 0.0)
+    monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)
     async with open_world() as world, running(world) as failover:
 
         async def set_speakers(count: int) -> None:
@@ -585,7 +587,7 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
 
 @on_virtual_clock
 async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
+    monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
     async with open_world() as world:
         await world.cluster.api.delete(ADMISSION_POLICY_BINDINGS, f"{POLICIES[1]}.{SYSTEM}")
         async with running(world) as failover:
@@ -604,7 +606,7 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
 @on_virtual_clock
 async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     """The controller tries it, at the start and later, and goes on trying."""
-    monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
+    monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
     monkeypatch.setattr(pod_policies, "RECHECK_INTERVAL", 5.0)
     async with open_world() as world:
         api = world.cluster.api

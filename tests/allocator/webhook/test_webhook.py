@@ -304,7 +304,7 @@ class NoObjects(Webhook):
 @given(st.sampled_from([*RULES, "/convert", "/", ""]), BODIES)
 def test_any_body_is_answered_or_refused(path: str, body: bytes) -> None:
     async def send() -> bytes | None:
-        return await NoObjects().answer(path, body)
+        return await NoObjects().handle_review(path, body)
 
     try:
         answer = trio.run(send)
@@ -324,12 +324,12 @@ async def test_existing_objects_are_read_for_each_request() -> None:
         api = hook._api
         await api.create(NAMESPACES, {"metadata": {"name": SYSTEM}})
         body = msgspec.json.encode(admission("ipaddresspool", "b", {"addresses": ["192.0.2.0/24"]}))
-        answer = json.loads(await hook.answer(path_of("ipaddresspool"), body) or b"")
+        answer = json.loads(await hook.handle_review(path_of("ipaddresspool"), body) or b"")
         assert answer["response"] == {"uid": "1", "allowed": True}
         await api.create(
             IP_ADDRESS_POOLS, thing("ipaddresspool", "a", {"addresses": ["192.0.2.0/28"]}), namespace=SYSTEM
         )
-        answer = json.loads(await hook.answer(path_of("ipaddresspool"), body) or b"")
+        answer = json.loads(await hook.handle_review(path_of("ipaddresspool"), body) or b"")
         assert not answer["response"]["allowed"]
         assert "overlaps with already defined CIDR" in answer["response"]["status"]["message"]
 
@@ -337,7 +337,7 @@ async def test_existing_objects_are_read_for_each_request() -> None:
 async def test_without_an_api_nothing_is_allowed() -> None:
     hook = Webhook(Api.at("http://127.0.0.1:1", timeout=1), SYSTEM)
     body = msgspec.json.encode(admission("ipaddresspool", "b", {"addresses": ["192.0.2.0/24"]}))
-    answer = json.loads(await hook.answer(path_of("ipaddresspool"), body) or b"")
+    answer = json.loads(await hook.handle_review(path_of("ipaddresspool"), body) or b"")
     assert not answer["response"]["allowed"]
     assert answer["response"]["status"]["code"] == 500
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from allocator.addresses.former import KEEP_WITHOUT_POOL, RESERVED_FOR
+from allocator.addresses.former import POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
 from tests.allocator.simulated_cluster import pool, service, simulate
 
@@ -33,7 +33,7 @@ def test_a_restart_with_any_status(status: tuple[str, ...], pools: tuple[object,
     web = service("default/web", "v4", *status, annotations={ALLOCATED_FROM: "lan"})
     cluster = simulate(pools, web)  # type: ignore[arg-type]
     for _ in range(2):
-        cluster.wait(KEEP_WITHOUT_POOL + RESERVED_FOR + 1)
+        cluster.wait(POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + 1)
         assert len(cluster.ips("web")) == bool(pools)
         cluster.restart()
 
@@ -66,7 +66,7 @@ def test_addresses_of_others_while_the_pool_is_away(pools: tuple[object, ...]) -
     cluster = simulate([LAN], service("default/web")).settle()
     cluster.change("web", ingress_ips=NODES)
     cluster.set_pools(*pools).settle()  # type: ignore[arg-type]
-    cluster.wait(KEEP_WITHOUT_POOL)
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD)
     assert cluster.ips("web") == (("198.51.100.0",) if pools else ())
     cluster.set_pools(LAN, *pools).settle()  # type: ignore[arg-type]
     assert cluster.ips("web") == ("192.0.2.0",), "the address is reserved for it"
@@ -79,7 +79,7 @@ def test_a_pool_gets_another_name(named: str) -> None:
         "pool": {"metallb.io/address-pool": "lan"},
     }
     cluster = simulate([LAN], service("default/web", annotations=notes.get(named, {}))).settle()
-    for pause in (0.0, 1.0, KEEP_WITHOUT_POOL + 1):
+    for pause in (0.0, 1.0, POOL_REMOVAL_GRACE_PERIOD + 1):
         cluster.set_pools(SAME_AS_LAN if pause else LAN).settle()
         cluster.set_pools().wait(pause)
         cluster.set_pools(SAME_AS_LAN).settle()
