@@ -109,9 +109,8 @@ def print_checks(command: Command, report: Report) -> None:
     table = Table("", "CHECK", "FINDING")
     for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
         if check.state in ("fail", "warn"):
-            findings.setdefault(
-                (check.state, check.text, Remedy.read(check.advice, check.command)), []
-            ).append(check.name)
+            remedy = Remedy.read(check.advice, check.command)
+            findings.setdefault((check.state, check.text, remedy), []).append(check.name)
         else:
             is_note = check.state == "ok" and check.grade  # it has found something that needs no action
             table.add_row(tables.mark("note" if is_note else check.state), check.name, check.text)

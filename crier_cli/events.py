@@ -39,13 +39,9 @@ async def show(command: Command) -> Exit:
     if reason := cluster.gaps.get("events"):
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
     about: str | None = command.options.service
-    events = [
-        event
-        for event in cluster.events
-        if (about is None or about in (event.about, event.about.partition("/")[2]))
-        and (about is not None or command.scope in ("", event.about.partition("/")[0]))
-        and (not command.options.warnings or event.type == "Warning")
-    ]
+    events = [event for event in cluster.events if _is_about(event, about, command.scope)]
+    if command.options.warnings:
+        events = [event for event in events if event.type == "Warning"]
     if command.options.json:
         command.document("Events", Events(events))
     elif events:
@@ -53,6 +49,12 @@ async def show(command: Command) -> Exit:
     else:
         command.say(f"No Events{f' about {about}' if about else ''}. The API server keeps them for an hour.")
     return Exit.OK
+
+
+def _is_about(event: Event, wanted: str | None, scope: str) -> bool:
+    """Return whether an Event is about the `wanted` object or, without one, about the namespace `scope`."""
+    namespace, _, name = event.about.partition("/")
+    return scope in ("", namespace) if wanted is None else wanted in (event.about, name)
 
 
 def render(command: Command, events: Sequence[Event]) -> None:

@@ -441,8 +441,10 @@ class ClusterReader:
                 nursery.start_soon(read_next)
         answered = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
         others = [pod for pod in answered if pod not in pods[:WITNESSES]]
+        full_reports = len(answered) - len(others)
+        missing = max(0, WITNESSES // 2 - full_reports)
         async with trio.open_nursery() as nursery:
-            for pod in others[: max(0, WITNESSES // 2 - len(answered) + len(others))]:
+            for pod in others[:missing]:
                 nursery.start_soon(self._read_speaker, pod, options, "all")
         await self._mark_replaced()
         for name, speaker in self._speakers.items():

@@ -52,7 +52,8 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
             if is_served and path == _OWN and names.is_misspelled(key):
                 continue
             if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
-                yield Remark(fields.lines[key], f"{path}: {printable(key, 100)} {mistake[0]}", mistake[1])
+                cause, fix = mistake
+                yield Remark(fields.lines[key], f"{path}: {printable(key, 100)} {cause}", fix)
     if is_served or kind != "Service":
         yield from _check_values(kind, part(document, "metadata", "annotations"))
 
@@ -79,7 +80,11 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     if prefix == _PREFIX and kind in names.BOOKKEEPING_KINDS:
         return None
     is_crier = prefix.startswith("crier.") or difflib.get_close_matches(prefix, [_PREFIX], cutoff=_SIMILAR)
-    meant = find_meant(key) if is_crier else find_meant(key, _SIMILAR) if names.is_for_us(key) else ""
+    meant = ""
+    if is_crier:
+        meant = find_meant(key)
+    elif names.is_for_us(key):
+        meant = find_meant(key, _SIMILAR)
     if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
         meant = bare
     if not meant:

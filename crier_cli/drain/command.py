@@ -229,12 +229,12 @@ class _Drain:
 
     def _is_here(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
         """Return True if the node answers for the group, should answer for it, or announces it by BGP."""
-        return any(
+        is_reported = any(
             self._node in owners.answering.get(address, ()) or self._node in owners.owners.get(address, ())
             for address in group.addresses
-        ) or any(
-            self._node == shift.before or self._node in shift.bgp_before for shift in self._shifts(group)
         )
+        is_elected = any(self._node == shift.before for shift in self._shifts(group))
+        return is_reported or is_elected or self._is_routed(group)
 
     def _obstacle(self, group: AddressGroup) -> str:
         """Return why no other node can serve the group; "" if one can."""

@@ -199,10 +199,11 @@ class VipOwners:
 
     def only_owner(self, group: AddressGroup) -> str:
         """Return the owner of all addresses of the group; "" if other nodes answer for them, too."""
-        found = {(self.answering.get(address, ()), self.owners.get(address)) for address in group.addresses}
-        nodes, owners = found.pop()
-        is_settled = not found and len(nodes) == 1 and owners == frozenset(nodes)
-        return nodes[0] if is_settled else ""
+        states = {(self.answering.get(address, ()), self.owners.get(address)) for address in group.addresses}
+        if len(states) > 1:  # the addresses are not on the same node yet
+            return ""
+        responders, owners = states.pop()
+        return responders[0] if len(responders) == 1 and owners == frozenset(responders) else ""
 
     def describe(self, group: AddressGroup) -> str:
         parts = [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import product
+from itertools import chain, product
 from typing import Final, Literal, NamedTuple
 
 from crier.diagnosis.finding import Finding, Grade, Symptom
@@ -65,7 +65,10 @@ def conclude(results: Results) -> Conclusion:
             )
         return Conclusion(verdict, f"{words}: {cause}", cause.remedy, cause.grade)
     doubts = sorted((each for each in results.steps if each.explains & HIDDEN), key=rank)
-    return _describe_gap(results, words, gap, doubts) if gap else _describe_success(results, words, doubts)
+    asymmetry = _describe_asymmetry(results)
+    if gap:
+        return _describe_gap(results, words, gap, doubts, asymmetry)
+    return _describe_success(results, words, doubts, asymmetry)
 
 
 def _find_gaps(results: Results) -> Iterator[Finding]:
@@ -111,7 +114,8 @@ def _find_reach(results: Results, *, is_proven: bool) -> Reach:
         return Reach.CLIENTS
     if any(result.accepted for each in own for result in each.connections):
         return Reach.SOME
-    if any(each.closed_ports and (each.stalled_ports or not each.location.doubt) for each in own):
+    conclusive = (each for each in own if each.stalled_ports or not each.location.doubt)
+    if any(each.closed_ports for each in conclusive):
         return Reach.NOTHING
     over_lan = {each.severity for each in steps if each.check == StepName.CLIENT} - {"skipped"}
     if over_lan & {"ok", "warning"}:  # with a warning, some connections have worked
@@ -120,36 +124,41 @@ def _find_reach(results: Results, *, is_proven: bool) -> Reach:
     return Reach.SOME if has_other_signs and not over_lan else Reach.NOTHING
 
 
-def _describe_gap(results: Results, words: str, gap: Finding, doubts: Sequence[Finding]) -> Conclusion:
+def _describe_gap(
+    results: Results, words: str, gap: Finding, doubts: Sequence[Finding], asymmetry: str
+) -> Conclusion:
     """Say how far the tests have got.  A finding that can keep clients away comes before the gap."""
     passed = {each.check for each in results.steps if each.severity == "ok"}
     progress = next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
     if any(each.open_ports for each in results.own):
         progress, doubts = "this machine connects to it", ()
     unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
-    reason = (*doubts, *unknown, gap)[0] if gap.severity == "skipped" else gap
+    is_only_untested = gap.severity == "skipped"
+    reason = next(chain(doubts, unknown), gap) if is_only_untested else gap
     grade = reason.shown_grade if not results.path.is_idle else ""
-    text, untested = f"{words}: {progress}, but {reason}", (*_list_untested(results), str(gap))
-    if asymmetry := _describe_asymmetry(results):
+    text, untested = f"{words}: {progress}, but {reason}", (*_list_untested(results, asymmetry), str(gap))
+    if asymmetry:
         text = f"{text.removesuffix('.')}. {asymmetry}"
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
 
 
-def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -> Conclusion:
+def _describe_success(results: Results, words: str, doubts: Sequence[Finding], asymmetry: str) -> Conclusion:
     """Name the proof, and the clients for which it does not hold."""
     path, own = results.path, results.own
-    opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results))
-    if len(opened) < len(path.addresses) or any(port.protocol != "TCP" for port in path.service.ports):
+    opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results, asymmetry))
+    has_only_tcp = all(port.protocol == "TCP" for port in path.service.ports)
+    if len(opened) < len(path.addresses) or not has_only_tcp:
         words += " from this machine, and" if opened else ":"
         text = f"{words} clients got replies in the last minute."
     elif all(each.is_past_handshake for each in opened):
         text = f"{words} from this machine: connections open and close. No request was sent."
     else:
         text = f"{words} from this machine, as far as a handshake shows."
-    if asymmetry := _describe_asymmetry(results):
+    if asymmetry:
         text += f" {asymmetry}"
     for doubt in doubts:
-        if doubt.is_problem and not (opened and doubt.grade == "possible"):  # a connection disproves a guess
+        is_disproved = opened and doubt.grade == "possible"  # a connection disproves a guess
+        if doubt.is_problem and not is_disproved:
             text += f" Other clients may fail: {doubt}"
             return Conclusion("works", text, doubt.remedy, doubt.grade, untested)
     return Conclusion("works", text, untested=untested)
@@ -163,11 +172,11 @@ def _describe_asymmetry(results: Results) -> str:
     return f"Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
 
 
-def _list_untested(results: Results) -> Iterator[str]:
+def _list_untested(results: Results, asymmetry: str) -> Iterator[str]:
     yield "requests (the test only opens connections)"
     if any((each.check, each.severity) == (StepName.EGRESS, "skipped") for each in results.steps):
         yield StepName.EGRESS
     if ranges := some(results.path.service.source_ranges):
         yield f"whether your clients are in its loadBalancerSourceRanges ({ranges})"
-    if _describe_asymmetry(results):
+    if asymmetry:
         yield ROUTED_CLIENTS

@@ -93,9 +93,10 @@ def describe_senders(
         return
     addresses = ", ".join(filter(None, service.ingress_ips))
     fails = any((each.check, each.severity) == (StepName.EGRESS, "error") for each in found)
-    if sending := [
-        each for each in senders if each.pods and (not fails or {*each.problems} <= _STILL_SENDING)
-    ]:
+    sending = [each for each in senders if each.pods]
+    if fails:
+        sending = [each for each in sending if _STILL_SENDING.issuperset(each.problems)]
+    if sending:
         destinations = some(map(str, request.destinations)) or "the outside"
         if exceptions := some(map(str, request.exceptions)):
             destinations += f", except {exceptions}"

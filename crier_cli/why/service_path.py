@@ -96,9 +96,10 @@ class ServicePath:
         """True if a node that gets the packets connects to one of the ports, or to only some of the pods."""
         speakers = (each for each in self.cluster.speakers if each.node in self.serving)
         tried = [each for speaker in speakers if speaker.why for each in speaker.why.connections]
-        pods = {bool(each.error) for each in tried if each.node}
-        ports = (each for each in tried if not each.node and each.protocol == "TCP")
-        return pods == {True, False} or any(not each.error for each in ports)
+        to_pods = [each for each in tried if each.node]
+        to_vip = [each for each in tried if not each.node and each.protocol == "TCP"]
+        only_some_pods_work = 0 < sum(not each.error for each in to_pods) < len(to_pods)
+        return only_some_pods_work or any(not each.error for each in to_vip)
 
     def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
         """`tested_from`: the clients that have connected.  One behind a router has tested the return path."""
@@ -262,9 +263,12 @@ class ServicePath:
         yield step(StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}")
         planned = plan.services.get(self.service.key)
         sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
-        if sole and sole[1] != owner:
-            text = f"only {sole[1]} has an interface in {sole[0]}, but the addresses stay on {owner}"
-            text += f"; {NODE_ANNOTATION}={sole[1]} moves them"
+        if not sole:
+            return
+        subnet, only_node = sole
+        if only_node != owner:
+            text = f"only {only_node} has an interface in {subnet}, but the addresses stay on {owner}"
+            text += f"; {NODE_ANNOTATION}={only_node} moves them"
             yield step(StepName.SUBNET, "warning", text, grade="seen")
 
     def _find_reason(self, placed: str) -> str:
@@ -344,9 +348,8 @@ class ServicePath:
         if count := len(self._decision.candidates):
             unable = sum(bool(role.obstacle) for role in self.roles)
             text = f"{count - unable} of {count} candidates can serve it"
-            yield step(
-                StepName.GOSSIP, "warning" if unable and count - unable < 2 else "ok", text, grade="seen"
-            )
+            has_no_spare = unable and count - unable < 2
+            yield step(StepName.GOSSIP, "warning" if has_no_spare else "ok", text, grade="seen")
         if others := some(role.node for role in self.roles if not role.agrees):
             text = f"{others}: the speaker has other candidates than the API shows"
             look = Remedy(

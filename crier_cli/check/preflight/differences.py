@@ -101,12 +101,9 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
         return [Difference(each, Fate.KEPT, is_in_values=True) for each in own]
     differences = [_decide(workload, each, has_chart=has_chart) for each in own]
     # Helm replaces a list as a whole, so the printed values must have all sidecars or none.
-    if has_chart and any(
-        each.setting.field == "containers" and each.fate is not Fate.CARRIED for each in differences
-    ):
-        return [
-            _leave_to_values(each) if each.setting.field == "containers" else each for each in differences
-        ]
+    sidecars = [each for each in differences if each.setting.field == "containers"]
+    if has_chart and any(each.fate is not Fate.CARRIED for each in sidecars):
+        return [_leave_to_values(each) if each in sidecars else each for each in differences]
     return differences
 
 

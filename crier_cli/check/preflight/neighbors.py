@@ -124,8 +124,7 @@ async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighb
         own_frr_configurations=tuple(
             f"{each.metadata.namespace}/{each.metadata.name}"
             for each in await reader.list(_FRR_CONFIGURATIONS, None)
-            if each.metadata.name
-            != f"metallb-{each.spec.node_selector.match_labels.get('kubernetes.io/hostname')}"
+            if not _is_written_by_speaker(each)
         ),
         resource_policies=policies,
         helm_charts=tuple(each.metadata.name for each in await reader.list(_HELM_CHARTS, None)),
@@ -136,6 +135,12 @@ async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighb
 
 def _decode(data: bytes) -> _Object:
     return wire.decode(_DECODER, data)
+
+
+def _is_written_by_speaker(frr_configuration: _Object) -> bool:
+    """Return whether an FRRConfiguration has the name that a speaker gives the one for its own node."""
+    node = frr_configuration.spec.node_selector.match_labels.get("kubernetes.io/hostname")
+    return frr_configuration.metadata.name == f"metallb-{node}"
 
 
 def _forces_cpu_limit(spec: _Spec) -> bool:
