@@ -1,4 +1,5 @@
-"""The command `crier`.
+"""The command `crier`, with which an operator inspects, tests and maintains a cluster that runs Crier.
 
-Each subcommand is a module, or a folder with a `command.py` and its helpers.  `common/` has what they share.
+`main.py` is the entry point.  Each subcommand is a module, or a folder with a `command.py` and its helpers.
+`common/` has what they share.
 """

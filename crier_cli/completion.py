@@ -1,6 +1,7 @@
-"""`crier completion SHELL`: prints the script that lets a shell complete verbs, flags and names.
+"""`crier completion SHELL`: prints the script that lets a shell complete subcommands, flags and object names.
 
-At each Tab, the script runs `crier` with the line in the environment, as argcomplete defines it.
+At each Tab, the script runs `crier` with the command line in the environment, as argcomplete defines it.
+`main.py` then calls `complete_line`.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from argcomplete.lexers import split_line
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.transport import NoCluster
-from crier_cli.common.command import Completing, Exit, Parser, connect, usual_namespace, verb_parser
+from crier_cli.common.command import Completing, Exit, Parser, connect, subcommand_parser, usual_namespace
 from crier_cli.common.names import list_names
 from crier_cli.common.output import Output
 from crier_cli.common.subcommands import SUMMARIES
-from crier_cli.main import module_of, split_verb, verbs
+from crier_cli.main import module_of, split_subcommand, verbs
 
 KINDS: Final = {
     "[NAMESPACE/]SERVICE": resources.SERVICES,
@@ -48,16 +49,16 @@ def main(argv: list[str]) -> int:
 def complete_line() -> None:
     """Print the choices for the word at the cursor, and exit."""
     line = os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]
-    verb, _ = split_verb(split_line(line)[3][1:])
-    if verb in verbs():  # its parser does not know the verb itself
-        line = re.sub(rf"\s{verb}(?=\s)", "", line, count=1)
+    subcommand, _ = split_subcommand(split_line(line)[3][1:])
+    if subcommand in verbs():  # its parser expects only the words after its name
+        line = re.sub(rf"\s{subcommand}(?=\s)", "", line, count=1)
         os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
         try:
-            module_of(verb).main([])
+            module_of(subcommand).main([])
         except Completing as stopped:
             offer(stopped.flags)
     else:
-        flags = verb_parser("")
+        flags = subcommand_parser("")
         flags.add_argument("verb", choices=verbs())
         offer(flags)
 
@@ -68,10 +69,11 @@ def offer(flags: argparse.ArgumentParser) -> None:
 
 
 def _choices(prefix: str, action: argparse.Action, parsed_args: argparse.Namespace, **_: Any) -> list[str]:
+    """Return the file names, or the names of API objects, that can be the value of an argument."""
     kind = KINDS.get(str(action.metavar))
     if kind is None:
         return list(FilesCompleter()(prefix)) if "FILE" in str(action.metavar or action.dest).upper() else []
-    if "kubeconfig" not in parsed_args:  # the verb needs no cluster
+    if "kubeconfig" not in parsed_args:  # the subcommand needs no cluster
         return []
     parsed_args.timeout = TIMEOUT
     given = parsed_args.namespace

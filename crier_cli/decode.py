@@ -1,4 +1,8 @@
-"""`crier decode`: runs `decode` of the gossip library."""
+"""`crier decode`: shows the content of captured gossip packets, which Crier's pods exchange to detect
+failures.
+
+This module only runs the subcommand `decode` of the gossip library `memberlist`.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +15,9 @@ from memberlist.cli.parser import Parser
 
 def main(argv: list[str]) -> int:
     parser: argparse.ArgumentParser = Parser(prog="crier")
-    verbs = parser.add_subparsers(required=True)
-    decode.add_parser(verbs)
-    complete(verbs.choices["decode"])
+    subparsers = parser.add_subparsers(required=True)
+    decode.add_parser(subparsers)
+    complete(subparsers.choices["decode"])
     options = parser.parse_args(["decode", *argv])
     options.program = "crier decode"
     return int(options.run(options))

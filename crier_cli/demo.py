@@ -1,4 +1,7 @@
-"""`crier demo`: runs the failover demo of the package `lab`."""
+"""`crier demo`: shows a failover on a simulated LAN of network namespaces.
+
+The package `lab` has the demo.
+"""
 
 from __future__ import annotations
 

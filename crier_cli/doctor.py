@@ -1,4 +1,8 @@
-"""`crier doctor`: checks the cluster for common mistakes, and says how to correct them."""
+"""`crier doctor`: checks the cluster for common mistakes, and says how to correct them.
+
+The checks themselves are in `crier.diagnosis`.  This module adds a check of the user's RBAC permissions, and
+prints the results.
+"""
 
 from __future__ import annotations
 
@@ -19,23 +23,24 @@ from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy
 from crier_cli.common import tables
-from crier_cli.common.cluster import is_partial, read_what_is_there
-from crier_cli.common.command import Command, Exit, run_verb, verb_parser
+from crier_cli.common.cluster import is_partial, read_cluster_best_effort
+from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
 EPILOG: Final = """\
 Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
 """
 ORDER: Final = ("fail", "warn", "skipped", "ok")
+"""The states of checks, in the order in which they are printed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """A permission that a verb of `crier` needs."""
+    """An RBAC permission that a subcommand of `crier` needs."""
 
     verb: str
     resource: resources.Resource
-    ours: bool
+    in_own_namespace: bool
     """True if it is needed only in Crier's namespace; False if it is needed in the whole cluster."""
     needed_by: str
     subresource: str = ""
@@ -47,7 +52,7 @@ class Permission:
 
 PERMISSIONS: Final = (
     *(
-        Permission("list", each.resource, each.ours, "every subcommand")
+        Permission("list", each.resource, each.in_own_namespace, "every subcommand")
         for each in SOURCES
         if not each.optional
     ),
@@ -65,7 +70,9 @@ PERMISSIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A `Finding` in the JSON of `crier doctor` and `crier verify`."""
+    """The result of a check (a `Finding`), in the form that the JSON of `crier doctor` and `crier verify`
+    has.
+    """
 
     name: str
     state: State
@@ -90,12 +97,13 @@ class Report:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("doctor", epilog=EPILOG)
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    flags = subcommand_parser("doctor", epilog=EPILOG)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
-    cluster = await read_what_is_there(command, ReadOptions(host=True, ask_lan=True))
+    """Read the cluster, run all checks, print the results, and return the exit status."""
+    cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
     report = await examine(command, cluster)
     command.report("Doctor", report, print_checks)
     if report.counts["fail"]:
@@ -156,8 +164,10 @@ async def check_permissions(command: Command) -> list[Finding]:
         return [Finding("skipped", f"the API server does not review them: {errors[0]}")]
     advice = Remedy("bind the roles crier-viewer or crier-operator (docs/cli.md)")
     return [
-        Finding("warning", f"you may not {right}, which {right.needed_by} needs", advice, grade="seen")
-        for right in missing
+        Finding(
+            "warning", f"you may not {permission}, which {permission.needed_by} needs", advice, grade="seen"
+        )
+        for permission in missing
     ] or [Finding("ok", "you have every permission that crier needs")]
 
 
@@ -173,10 +183,10 @@ async def _is_allowed(command: Command, permission: Permission) -> bool:
                 "group": permission.resource.group,
                 "resource": permission.resource.plural,
                 "subresource": permission.subresource,
-                "namespace": command.namespace if permission.ours else "",
+                "namespace": command.namespace if permission.in_own_namespace else "",
                 "name": permission.name,
             }
         },
     }
-    answer = msgspec.json.decode(await command.api.create(kind, body), type=dict[str, Any])
-    return bool((answer.get("status") or {}).get("allowed"))
+    response = msgspec.json.decode(await command.api.create(kind, body), type=dict[str, Any])
+    return bool((response.get("status") or {}).get("allowed"))

@@ -1,4 +1,6 @@
-"""`crier events`: shows the Kubernetes Events of the controller and the speakers, the newest last."""
+"""`crier events`: shows the Kubernetes Events of Crier's controller and speakers (its pods), the
+newest last.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ from crier.inspect.cluster import ReadOptions
 from crier.inspect.objects import Event
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
 OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)
@@ -24,19 +26,21 @@ On a narrower terminal, each message is on a line of its own.
 
 @dataclass(frozen=True, slots=True)
 class Events:
+    """The JSON document of `crier events`."""
+
     events: list[Event]
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("events")
+    flags = subcommand_parser("events")
     flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
     flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
-    if reason := cluster.gaps.get("events"):
+    if reason := cluster.read_errors.get("events"):
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
     about: str | None = command.options.service
     events = [event for event in cluster.events if _is_about(event, about, command.scope)]

@@ -21,7 +21,7 @@ from crier_cli.common.subcommands import GROUPS, SUMMARIES
 
 
 def verbs() -> list[str]:
-    """Return the names of all verbs, sorted."""
+    """Return the names of all subcommands, sorted."""
     return sorted(SUMMARIES)
 
 
@@ -30,7 +30,7 @@ def main(argv: list[str] | None = None) -> int:
     replace_closed_streams()
     try:
         status = _run(sys.argv[1:] if argv is None else argv)
-    except BrokenPipeError:  # from a verb that does not write with `Output`
+    except BrokenPipeError:  # from a subcommand that does not write with `Output`
         status = Exit.OK
     except KeyboardInterrupt:
         status = Exit.INTERRUPTED
@@ -58,35 +58,36 @@ def _flush(status: int) -> int:
     return status
 
 
-def split_verb(arguments: list[str]) -> tuple[str, list[str]]:
-    """Return the verb, or "", and the other arguments.  As for kubectl, flags may stand before the verb."""
-    for place, (before, word) in enumerate(pairwise(["", *arguments])):
+def split_subcommand(arguments: list[str]) -> tuple[str, list[str]]:
+    """Return the subcommand, or "", and the other arguments.  As with kubectl, flags may come before it."""
+    for index, (before, word) in enumerate(pairwise(["", *arguments])):
         if not word.startswith("-") and before not in FLAGS_WITH_VALUE:
-            return word, arguments[:place] + arguments[place + 1 :]
+            return word, arguments[:index] + arguments[index + 1 :]
     return "", arguments
 
 
 def _run(arguments: list[str]) -> int:
     if "_ARGCOMPLETE" in os.environ:
         module_of("completion").complete_line()
-    verb, rest = split_verb(restore_dashes(arguments))
+    subcommand, rest = split_subcommand(restore_dashes(arguments))
     if arguments[:1] == ["--version"]:
         Output(sys.stdout).say(__version__)
         return Exit.OK
-    if not verb and {"-h", "--help"} & set(rest):
+    if not subcommand and {"-h", "--help"} & set(rest):
         _usage(Output(sys.stdout))
         return Exit.OK
-    if verb not in verbs():
+    if subcommand not in verbs():
         errors = Output(sys.stderr)
-        if verb:
-            errors.say(f"crier: there is no subcommand {verb}")
+        if subcommand:
+            errors.say(f"crier: there is no subcommand {subcommand}")
         _usage(errors)
         return Exit.USAGE
-    return int(module_of(verb).main(rest))
+    return int(module_of(subcommand).main(rest))
 
 
-def module_of(verb: str) -> Any:
-    module = importlib.import_module(f"crier_cli.{verb.replace('-', '_')}")
+def module_of(subcommand: str) -> Any:
+    """Import and return the module that has the `main` of a subcommand."""
+    module = importlib.import_module(f"crier_cli.{subcommand.replace('-', '_')}")
     is_package = hasattr(module, "__path__")
     return importlib.import_module(".command", module.__name__) if is_package else module
 
@@ -99,8 +100,8 @@ def _usage(out: Output) -> None:
     for title, group in GROUPS.items():
         out.say()
         out.say(f"{title}:")
-        for verb, summary in group.items():
-            out.say(f"  {verb:<16}{summary}")
+        for subcommand, summary in group.items():
+            out.say(f"  {subcommand:<16}{summary}")
     out.say()
     out.say("crier SUBCOMMAND --help shows the options of a subcommand.")
 

@@ -1,4 +1,9 @@
-"""`crier manifest`: prints the manifest or unit that runs the speaker without Kubernetes."""
+"""`crier manifest`: prints a static pod or a systemd unit that runs Crier's speaker without the Kubernetes
+API.
+
+In this standalone mode, a few machines share a virtual IP address (VIP), as with keepalived: one machine
+whose health check passes has the address.  The usual case is an address for the Kubernetes API server itself.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +74,10 @@ def main(argv: list[str]) -> int:
 
 
 def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
-    """Return the flags that the user has left out.  Raises SettingsError."""
+    """Return default flags for the health check and the key file, if the user has omitted them.
+
+    Raises SettingsError.
+    """
     settings, vips = parse(flags)
     if why := explain_empty_check(vips):
         raise SettingsError(why)
@@ -82,6 +90,7 @@ def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
 
 
 def _find_mistakes(flags: Sequence[str], settings: Settings, vips: Sequence[VipSettings]) -> Iterator[str]:
+    """Yield a warning for each flag that is valid, but probably not what the user wants."""
     given = flag_names(flags)
     if "check" in given and settings.check is None:
         yield "--check is empty, so a machine keeps the address although its service fails"

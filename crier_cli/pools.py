@@ -1,4 +1,7 @@
-"""`crier pools`: shows how full the address pools are, and which Services use a pool."""
+"""`crier pools`: shows how full the IPAddressPools are, and which Services use a pool.
+
+It also lists the addresses that Crier avoids for a while, because an ARP probe has found another host there.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from crier.inspect.cluster import ClusterState, ReadOptions
 from crier.kube.model.taken_addresses import find_taken
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
 OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services", "leases"}), speakers=False)
@@ -21,7 +24,7 @@ OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services", "lea
 
 @dataclass(frozen=True, slots=True)
 class TakenLine:
-    """An address of a pool at which a probe has found another host."""
+    """An address of a pool for which another host has replied to an ARP probe."""
 
     address: str
     pool: str
@@ -33,6 +36,8 @@ class TakenLine:
 
 @dataclass(frozen=True, slots=True)
 class Address:
+    """An allocated address, with its pool and the Services that have it."""
+
     address: str
     pool: str
     services: tuple[str, ...]
@@ -40,6 +45,8 @@ class Address:
 
 @dataclass(frozen=True, slots=True)
 class Pools:
+    """The JSON document of `crier pools`."""
+
     pools: list[PoolLine]
     addresses: list[Address]
     taken: list[TakenLine]
@@ -48,9 +55,9 @@ class Pools:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("pools")
+    flags = subcommand_parser("pools")
     flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
@@ -61,7 +68,7 @@ async def show(command: Command) -> Exit:
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     if command.options.json:
         addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
-        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.gaps)))
+        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.read_errors)))
     else:
         command.table(tables.pools_table(pools))
         if name is not None:
@@ -69,9 +76,9 @@ async def show(command: Command) -> Exit:
             command.table(Table("ADDRESS", "SERVICE", rows=rows))
         if taken:
             command.table(_taken_table(taken, cluster.at))
-        for plural, reason in cluster.gaps.items():
+        for plural, reason in cluster.read_errors.items():
             command.say(f"cannot read {plural}: {reason}")
-    return Exit.PARTIAL if cluster.gaps else Exit.OK
+    return Exit.PARTIAL if cluster.read_errors else Exit.OK
 
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
@@ -94,7 +101,7 @@ def _find_pool(cluster: ClusterState, name: str) -> PoolLine:
     for pool in pool_lines(cluster):
         if pool.name == name:
             return pool
-    if reason := cluster.gaps.get("ipaddresspools"):
+    if reason := cluster.read_errors.get("ipaddresspools"):
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, reason)
     existing = ", ".join(sorted(cluster.pools)) or "none"
     raise CliError(Exit.NOT_FOUND, f"there is no IPAddressPool {name}; existing pools: {existing}")

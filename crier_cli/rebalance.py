@@ -14,7 +14,7 @@ from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier_cli.common.address_query import check_interface
 from crier_cli.common.cluster import FOR_ELECTION, check_speakers, read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import has_metallb_election
 from crier_cli.common.output import Table
 from crier_cli.drain import steps
@@ -48,10 +48,10 @@ class Rebalanced:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("rebalance", epilog=EPILOG)
+    flags = subcommand_parser("rebalance", epilog=EPILOG)
     steps.add_flags(flags)
     flags.add_argument("--dry-run", action="store_true", help="only show the moves")
-    return run_verb(flags.parse_args(argv), flags.prog, run)
+    return run_subcommand(flags.parse_args(argv), flags.prog, run)
 
 
 async def run(command: Command) -> Exit:
@@ -126,7 +126,7 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
         command.say(f"{group}: deleted meanwhile")
         return None
     check = partial(steps.check_owner, command, cluster.speakers, group, to=move.after)
-    result = await steps.wait(check, patience)
+    result = await steps.wait_for_check(check, patience)
     if result.fault:
         await steps.place(command, group.services, move.before)
         command.say(f"{group} stays on {move.before}, because within {patience:g} s {result.fault}")

@@ -11,8 +11,8 @@ from crier.election.candidates import ServiceDecision
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
 from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
-from crier_cli.common.election import Election, drained, elect, without
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
+from crier_cli.common.election import Election, elect, elect_after_drain, elect_after_failure
 from crier_cli.common.output import Styled, Table
 
 REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
@@ -54,7 +54,7 @@ class Simulation:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("simulate")
+    flags = subcommand_parser("simulate")
     flags.add_argument(
         "action",
         choices=("drain", "fail"),
@@ -62,7 +62,7 @@ def main(argv: list[str]) -> int:
     )
     flags.add_argument("node", metavar="NODE")
     flags.add_argument("--all", action="store_true", help="also show Services that do not move")
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
@@ -70,8 +70,8 @@ async def show(command: Command) -> Exit:
     node: str = command.options.node
     check_node(cluster, node)
     for plural in REQUIRED:
-        if plural in cluster.gaps:
-            raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.gaps[plural]}")
+        if plural in cluster.read_errors:
+            raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.read_errors[plural]}")
     simulation = simulate(cluster, command.options.action, node)
     command.report("Simulation", simulation, render)
     return Exit.WRONG if simulation.lost else Exit.OK
@@ -80,7 +80,7 @@ async def show(command: Command) -> Exit:
 def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     """Compare the election of VIP owners now and after the node was drained or failed.  Does no I/O."""
     before = elect(cluster)
-    after = without(before, node) if action == "fail" else drained(before, node)
+    after = elect_after_failure(before, node) if action == "fail" else elect_after_drain(before, node)
     announcing = planned_peers(cluster.bgp_statuses)
     shifts = tuple(
         _shift(decision, before, after, node, tuple(sorted(announcing.get(key, ()))))

@@ -1,4 +1,8 @@
-"""`crier status`: shows all problems with their remedies, then nodes, pools and VIPs."""
+"""`crier status`: shows all problems with their remedies, then nodes, pools and VIPs (addresses of Services).
+
+`crier.diagnosis.overview` computes the content.  This module prints it, and shortens the long lists of a
+large cluster unless `--all` is given.
+"""
 
 from __future__ import annotations
 
@@ -10,24 +14,25 @@ from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.cluster import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import is_partial, read_cluster
-from crier_cli.common.command import Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled
 
 MAX_PROBLEMS: Final = 6
 MAX_NODES: Final = 10
 MAX_VIPS: Final = 15
-"""If there are more VIPs, only their numbers are shown."""
+"""If there are more VIPs, only their counts by pool and health are shown."""
 MAX_MOVES: Final = 3
+"""Number of the latest moves of VIPs between nodes that are shown."""
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("status", watch=True)
+    flags = subcommand_parser("status", watch=True)
     flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
-    cluster = await read_cluster(command, ReadOptions(host=True, ask_lan=True))
+    cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
     summary = overview(cluster)
     command.report("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:

@@ -1,4 +1,8 @@
-"""`crier support-bundle`: writes one file with everything a support request needs, without secrets."""
+"""`crier support-bundle`: writes one archive with everything a support request needs, without secrets.
+
+The archive has the results of `crier status` and `crier doctor`, the relevant API objects, and the logs and
+status documents of Crier's pods.  What cannot be read is listed as a gap, and does not stop the command.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,8 @@ from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
 from crier.ops.logs import SECRET_TEXT
 from crier.ops.text import printable
-from crier_cli.common.cluster import read_what_is_there
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.cluster import read_cluster_best_effort
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.doctor import examine
 
 MAX_LOG: Final = 4 * 1024 * 1024
@@ -39,7 +43,11 @@ _ASSIGNMENT: Final = re.compile(
 )
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 RESOURCES: Final[Mapping[Resource, bool]] = {
-    **{source.resource: source.ours for source in SOURCES if source.resource is not resources.EVENTS},
+    **{
+        source.resource: source.in_own_namespace
+        for source in SOURCES
+        if source.resource is not resources.EVENTS
+    },
     **dict.fromkeys((resources.BFD_PROFILES, resources.COMMUNITIES, resources.PODS), True),
     **dict.fromkeys((resources.DAEMON_SETS, resources.DEPLOYMENTS), True),
 }
@@ -49,6 +57,8 @@ included.  Secrets and ConfigMaps are never read."""
 
 @dataclass(frozen=True, slots=True)
 class SupportBundle:
+    """The JSON document of `crier support-bundle`."""
+
     file: str
     files: list[str]
     """Names of the files in it."""
@@ -57,12 +67,12 @@ class SupportBundle:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("support-bundle")
+    flags = subcommand_parser("support-bundle")
     flags.add_argument(
         "--output", type=Path, metavar="FILE", help="default: crier-support-TIME.tar.gz in this directory"
     )
     options = flags.parse_args(argv)
-    return run_verb(options, flags.prog, show)
+    return run_subcommand(options, flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
@@ -96,8 +106,9 @@ class Bundle:
         """The data that is missing in the bundle, each with the reason."""
 
     async def collect(self) -> None:
+        """Read everything, and fill `files` and `gaps`."""
         command = self._command
-        cluster = await read_what_is_there(command, ReadOptions(why=True, host=True))
+        cluster = await read_cluster_best_effort(command, ReadOptions(why=True, host=True))
         self.files["status.json"] = _encode(overview(cluster))
         self.files["doctor.json"] = _encode(await examine(command, cluster))
         self.files["events.json"] = _encode(cluster.events)
@@ -109,15 +120,15 @@ class Bundle:
                 {"status": speaker.document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
             )
         async with trio.open_nursery() as nursery:
-            for resource, ours in RESOURCES.items():
-                nursery.start_soon(self._add_objects, resource, ours)
+            for resource, in_own_namespace in RESOURCES.items():
+                nursery.start_soon(self._add_objects, resource, in_own_namespace)
             for pod in (*(s.pod for s in cluster.speakers), *(c.pod for c in cluster.controllers)):
                 for log in logs_of(pod):
                     nursery.start_soon(self._add_log, log)
 
-    async def _add_objects(self, resource: Resource, ours: bool) -> None:
+    async def _add_objects(self, resource: Resource, in_own_namespace: bool) -> None:
         objects: list[Any] = []
-        namespace = self._command.namespace if ours else None
+        namespace = self._command.namespace if in_own_namespace else None
         try:
             for selector in POD_SELECTORS if resource is resources.PODS else ("",):
                 pages = self._command.api.list_pages(resource, namespace=namespace, label_selector=selector)
@@ -205,7 +216,8 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 
 
 def _encode(document: Any) -> bytes:
-    # longer lists of candidates follow from the rules of the VIPs
+    """Return a document as JSON, without secrets."""
+    # Each address has a list of candidate nodes.  Long lists are left out, because its rule gives them, too.
     plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
     return json.dumps(redact(plain), indent=1).encode() + b"\n"
 

@@ -1,7 +1,10 @@
-"""`crier undrain NODE`: lets a drained node have addresses again.
+"""`crier undrain NODE`: reverses `crier drain`, so that the node may announce Service addresses (VIPs) again.
 
-Most addresses stay on their new nodes.  Those that belong to the node, for example because of
-`preferredNodeSelectors`, move back one after the other.
+`crier drain` has marked the Node with an annotation that lists the drained VIPs, and with a label.  This
+command removes the label, and then takes the VIPs out of the annotation group by group.  After each group, it
+checks with the speakers (Crier's pods on the nodes) that the move has worked.  Most layer 2 VIPs stay on
+their new nodes.  Only those for which the node is the first choice, for example because of
+`preferredNodeSelectors`, move back.
 """
 
 from __future__ import annotations
@@ -15,12 +18,12 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 from crier_cli.common.address_query import check_interface
 from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import elect
 from crier_cli.drain import routes, steps
-from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
+from crier_cli.drain.steps import CheckResult, DrainMark, Moved, Stuck
 
-NONE: Final[frozenset[str]] = frozenset()
+NO_ADDRESSES: Final[frozenset[str]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +39,7 @@ class Undrained:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("undrain")
+    flags = subcommand_parser("undrain")
     flags.add_argument("node", metavar="NODE")
     steps.add_flags(flags)
     flags.add_argument(
@@ -45,7 +48,7 @@ def main(argv: list[str]) -> int:
         help="remove the excluding label even if `crier drain` did not set it, and let the node have "
         "addresses even if its speaker does not answer",
     )
-    return run_verb(flags.parse_args(argv), flags.prog, run)
+    return run_subcommand(flags.parse_args(argv), flags.prog, run)
 
 
 async def run(command: Command) -> Exit:
@@ -80,7 +83,7 @@ def _speaker_error(cluster: ClusterState, node: str) -> str:
         return f"there is no speaker pod on {node}"
     if any(speaker.document for speaker in speakers):
         return ""
-    return str(steps.no_answer(node, speakers[0].error))
+    return str(steps.speaker_unreachable(node, speakers[0].error))
 
 
 async def undrain(command: Command, cluster: ClusterState, node: str, *, verify: bool) -> Undrained:
@@ -91,9 +94,9 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
     groups = address_groups(cluster)
     vips = frozenset(address for group in groups for address in group.addresses)
     if len(vips) > MAX_DRAINED:
-        vips = NONE  # the annotation cannot name them, so all move at once
+        vips = NO_ADDRESSES  # the annotation cannot name them, so all move at once
 
-    def name_addresses(mark: DrainMark) -> DrainMark:
+    def expand_wildcard(mark: DrainMark) -> DrainMark:
         """Replace `*` (all addresses) in the drain annotation with the list of VIPs.
 
         The node can then get the VIPs back one by one.  If there are more than `MAX_DRAINED`, the annotation
@@ -104,18 +107,18 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
         drained = vips if mark.is_complete else mark.drained & vips
         return DrainMark(drained, None if removable else mark.label)
 
-    mark = await steps.change_mark(command, node, name_addresses)
+    mark = await steps.change_mark(command, node, expand_wildcard)
     moved: list[Moved] = []
     stuck: list[Stuck] = []
     if mark.label is None and verify:
         cluster = await read_cluster(command, FOR_ELECTION)
-        own = _find_own_services(cluster, node)
+        returning_services = _find_returning_services(cluster, node)
         remaining = set(mark.drained)
         for group in groups:
             if not set(group.addresses) & mark.drained:
                 continue
             remaining -= set(group.addresses)
-            becomes_owner = not own.isdisjoint(group.services)
+            becomes_owner = not returning_services.isdisjoint(group.services)
             outcome = await _restore(
                 command, cluster.speakers, node, group, remaining, becomes_owner=becomes_owner
             )
@@ -125,7 +128,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
                 stuck.append(outcome)
                 break
     if not stuck:
-        await steps.change_mark(command, node, lambda mark: replace(mark, drained=NONE))
+        await steps.change_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
     return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
 
 
@@ -138,28 +141,32 @@ async def _restore(
     *,
     becomes_owner: bool,
 ) -> Moved | Stuck | None:
-    """Make the node a candidate for the group again.  `remaining`: addresses that it gets back later.
+    """Take one group of VIPs out of the drain annotation, and wait until the node announces it.
 
-    Return None if nothing moves, because another node stays the owner.
+    Return None if nothing moves, because another node keeps the group and BGP does not announce it.
+
+    Args:
+        remaining: the VIPs that the node gets back later.
+        becomes_owner: True if the group moves to the node in layer 2.
     """
     owners_before = await steps.read_owners(command, speakers, group.addresses)
     routes_before = await routes.read_announcements(command, speakers, group.addresses)
     await steps.change_mark(command, node, lambda mark: mark.without(group))
 
-    async def check() -> Result:
+    async def check() -> CheckResult:
         if becomes_owner:
             owner = await steps.check_owner(command, speakers, group, to=node)
             if owner.fault:
                 return owner
         return await routes.check_announced(command, speakers, group, node, remaining)
 
-    peers, fault, seconds = result = await steps.wait(check, command.options.move_timeout)
+    peers, fault, seconds = result = await steps.wait_for_check(check, command.options.move_timeout)
     if result.failed:
         return Stuck(group.addresses, group.services, fault)
     if not becomes_owner and not peers:
         return None
     if becomes_owner:
-        before, after = ", ".join(owners_before.answering.get(group.addresses[0], ())) or "no node", node
+        before, after = ", ".join(owners_before.responders.get(group.addresses[0], ())) or "no node", node
         text = f"{before} -> {node}"
     else:
         others = routes_before.others(group, node)
@@ -170,10 +177,11 @@ async def _restore(
     return move
 
 
-def _find_own_services(cluster: ClusterState, node: str) -> set[str]:
-    """Return the Services whose addresses belong to the node when it is no longer drained."""
+def _find_returning_services(cluster: ClusterState, node: str) -> set[str]:
+    """Return the Services whose VIPs move to the node when it is no longer drained."""
     drained = cluster.nodes[node]
     labels = {name: value for name, value in drained.labels.items() if name != EXCLUDE_LABEL}
-    nodes = {**cluster.nodes, node: replace(drained, drained=NONE, labels=labels)}
-    election = replace(elect(replace(cluster, nodes=nodes)), owners={})  # a new first candidate gets its VIPs
+    nodes = {**cluster.nodes, node: replace(drained, drained=NO_ADDRESSES, labels=labels)}
+    # Ignore the present owners: a node that becomes the first candidate gets the VIP.
+    election = replace(elect(replace(cluster, nodes=nodes)), owners={})
     return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}

@@ -153,7 +153,7 @@ class StatusPage:
         async def count(speaker: Speaker) -> None:
             with suppress(Unreachable):
                 path = "/status?connections=now#view=own"
-                found = (await self._pods.ask(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
+                found = (await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
                 if found.connections is not None:
                     counts[speaker.node] = sum(found.connections.values())
 

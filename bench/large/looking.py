@@ -24,7 +24,7 @@ from bench.large.figure import Figure
 from bench.large.objects import FIRST_PORT, MEMORY_LIMIT, SYSTEM, Stage, address_node, name_node
 from crier.inspect.cluster import ClusterReader, ReadOptions
 from crier.inspect.pod_client import PodClient
-from crier.inspect.short_documents import WITNESSES
+from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.inspect.speaker_documents import (
     HostDocument,
     KernelRoute,
@@ -89,7 +89,7 @@ class _Speaker:
         statuses = (self._report(vip.address, vip.placed_on) for vip in plan.grouped.vips)
         dataplane.record(VipStatuses(1, tuple(statuses)))
         snapshot, head = Snapshot(dataplane, plan, lambda _: weights), SpeakerDocument(self._name, "1")
-        views = ("own", "all") if number < WITNESSES else ("own",)
+        views = ("own", "all") if number < FULL_VIEW_SPEAKERS else ("own",)
         self._documents = {view: b"".join(snapshot.status(head, view)) for view in views}
 
     def _report(self, address: str, owner: str) -> VipStatus:

@@ -161,7 +161,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
     gossiping = {node for node, each in cluster.documents.items() if each.members and not each.lacks_members}
-    reports = {name: states for name, states in cluster.opinions.items() if states}
+    reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
     timeouts: dict[str, float] = {}
     for document in cluster.documents.values():

@@ -38,7 +38,7 @@ _UNTIL_CORRECTED: Final = "until then, Crier uses its last valid version, if it 
 
 def find_refused(cluster: ClusterState) -> list[Mistake]:
     """Return one mistake for each object that could be decoded, but is invalid."""
-    undecoded = {(each.kind, each.name) for each in cluster.faults}
+    undecoded = {(each.kind, each.name) for each in cluster.invalid_objects}
     texts: dict[tuple[str, str, str], list[str]] = {}
     for each in dict.fromkeys(_find_mistakes(cluster)):
         if (each.kind, each.name) not in undecoded:
@@ -97,7 +97,9 @@ def find_refused_cause(
 
     `refused` is the result of `find_refused`, and `pool` the pool of the affected Service.
     """
-    undecoded = [Mistake(f"{each.name}: {why}", each.kind, each.name) for each, why in cluster.faults.items()]
+    undecoded = [
+        Mistake(f"{each.name}: {why}", each.kind, each.name) for each, why in cluster.invalid_objects.items()
+    ]
     for kind in _MISSING_KINDS.get(fix, ()):
         for mistake in (*refused, *undecoded):
             if mistake.kind == kind and may_concern(cluster, mistake, (pool,)):

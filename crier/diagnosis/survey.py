@@ -47,7 +47,7 @@ class Survey:
 
     def why_missing(self, need: str) -> str:
         """Return why an input of a check is missing; "" if it was read.  `check` lists the inputs."""
-        if why := self.cluster.unread.get(need) or self.cluster.gaps.get(need):
+        if why := self.cluster.unread.get(need) or self.cluster.read_errors.get(need):
             return f"{need} were not read: {why}"
         if need == "hosts" and not self.hosts:
             return "no speaker reported the settings of its node"

@@ -199,7 +199,7 @@ class _Observer:
     def _find_obstacle(self, services: Sequence[str], pool: str) -> Finding | None:
         """Return why no node may announce one of these Services; None if nodes may announce them all."""
         cluster = self._cluster
-        has_slices = "endpointslices" not in cluster.gaps and bool(cluster.slices)
+        has_slices = "endpointslices" not in cluster.read_errors and bool(cluster.slices)
         for key in services:
             if key in self._obstacles:
                 slices = self._slices.get(key, ()) if has_slices else None

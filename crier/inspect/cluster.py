@@ -1,7 +1,11 @@
-"""Reads the state of a cluster from the Kubernetes API and from Crier's pods.
+"""Reads the state of a cluster (`ClusterState`), for the command `crier` and the status page.
 
-If some data cannot be read, it is listed as a gap with a reason, and the rest is still returned.  So `crier`
-also helps when a part of the cluster is broken.
+The state has objects from the Kubernetes API, and JSON documents from Crier's pods: the controller, which
+allocates the VIPs (addresses of Services), and the speakers, one on each node, which announce them.  The
+speakers watch each other by gossip, in which each is a member.
+
+Data that cannot be read is listed in `read_errors`, and the rest is still returned.  So `crier` also helps
+when a part of the cluster is broken.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ import trio
 
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
-from crier.inspect.short_documents import MAX_LISTED, WITNESSES, Completer
+from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
 from crier.inspect.speaker_documents import (
     ControllerDocument,
     HostDocument,
@@ -49,10 +53,12 @@ POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controll
 """Label selectors that find the pods of the controller and the speakers, of Crier or MetalLB.  The first one
 fits an installation from the manifests, the second one an installation with Helm."""
 EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
-EVENTS_PATIENCE: Final = 1.5
-"""Seconds for the Events of each source, for the status page, which is useful without them."""
+EVENTS_TIMEOUT: Final = 1.5
+"""Seconds for which the status page waits for the Events of each source.  It is useful without them."""
 MAX_EVENTS: Final = 32 * 1024 * 1024
-"""Bytes of Events after which no more are read.  Users can create Events of a MiB under any name."""
+"""Bytes of Events after which no more are read.  Any user can create Events of a MiB that name Crier as
+source.
+"""
 
 T = TypeVar("T")
 
@@ -63,16 +69,19 @@ class Speaker:
 
     pod: ProgramPod
     document: SpeakerDocument | None = None
+    """Its `/status`: VIPs, gossip members and BGP sessions."""
     error: str = ""
     """The reason if `document` is None."""
     why: WhyDocument | None = None
+    """Its `/why`: which nodes may announce each Service."""
     host: HostDocument | None = None
+    """Its `/host`: the node's interfaces, routes and sysctls."""
     skew: float | None = None
     """Seconds by which the node's clock is ahead of this machine's.  See `clock_skew`."""
     host_error: str = ""
-    """The reason if `host` was requested and is None, although the speaker answered other requests."""
+    """The reason if `host` was requested and is None, although the speaker responded to other requests."""
     test_error: str = ""
-    """Why it has not tested the ports of a Service for `crier why`, although it was asked."""
+    """Why the speaker has not tested the ports of a Service, although `crier why` requested that."""
 
     @property
     def node(self) -> str:
@@ -108,27 +117,29 @@ class ClusterState:
     l2_statuses: tuple[ServiceL2Status, ...] = ()
     bgp_statuses: tuple[ServiceBgpStatus, ...] = ()
     states: tuple[ConfigurationState, ...] = ()
+    """The ConfigurationState objects, in which controller and speakers report invalid configuration."""
     leases: tuple[NodeFacts, ...] = ()
-    """The Leases of the speakers."""
+    """The speakers' node Leases, in which each publishes facts about its node."""
     events: tuple[Event, ...] = ()
     """The Events of controller and speakers, the newest last."""
     speakers: tuple[Speaker, ...] = ()
     controllers: tuple[Controller, ...] = ()
-    gaps: Mapping[str, str] = field(default_factory=dict)
-    """Resources that could not be read: plural name and reason."""
+    read_errors: Mapping[str, str] = field(default_factory=dict)
+    """The reason for each resource that could not be read, by its plural name."""
     unknown_kinds: tuple[str, ...] = ()
-    """The gaps for which the cluster has no CRD."""
+    """The resources in `read_errors` whose CRD is not installed."""
     unread: Mapping[str, str] = field(default_factory=dict)
-    """The inputs that were not read although nothing is wrong, each with the reason."""
-    faults: Mapping[ObjectName, str] = field(default_factory=dict)
-    """Invalid objects, each with the reason."""
+    """The inputs that were skipped although nothing is wrong, each with the reason."""
+    invalid_objects: Mapping[ObjectName, str] = field(default_factory=dict)
+    """The objects that could not be decoded, each with the reason."""
     surroundings: Surroundings = field(default_factory=Surroundings)
+    """Objects of other programs, such as NetworkPolicies."""
     forbidden: bool = False
-    """True if at least one gap is a missing permission."""
+    """True if at least one of the `read_errors` is a missing permission."""
 
     @property
     def documents(self) -> dict[str, SpeakerDocument]:
-        """The `/status` documents of the speakers that answered, by node."""
+        """The `/status` documents of the speakers that responded, by node."""
         return {speaker.node: speaker.document for speaker in self.speakers if speaker.document}
 
     @property
@@ -153,15 +164,15 @@ class ClusterState:
 
     @property
     def arp_proxies(self) -> set[str]:
-        """The MAC addresses of routers that answer ARP even for the nodes, as in a private VLAN (RFC 3069).
+        """The MAC addresses of routers that reply to ARP even for the nodes, as in a private VLAN (RFC 3069).
 
-        Such a router forwards the packets, so its answer for a VIP is no conflict.
+        Such a router forwards the packets, so its reply for a VIP is no address conflict.
         """
         hosts = self.hosts
-        of_nodes = {
+        node_macs_seen = {
             each.mac for host in hosts.values() for each in host.gossip if each.name in hosts and not each.tcp
         }
-        return (of_nodes & self.routers.keys()) - self.macs - {""}
+        return (node_macs_seen & self.routers.keys()) - self.macs - {""}
 
     @property
     def gateway_subnets(self) -> set[str]:
@@ -171,32 +182,40 @@ class ClusterState:
 
     @property
     def has_kube_proxy(self) -> bool:
-        """True if kube-proxy itself has answered a speaker.  Its replacements may use its health port."""
+        """True if kube-proxy itself has told a speaker its mode.  Its replacements may use its health port,
+        too.
+        """
         return any(host.kube_proxy for host in self.hosts.values())
 
     @property
     def members(self) -> list[tuple[str, SpeakerMember]]:
         """The members of the gossip cluster, each with the node whose speaker reports it.
 
-        Only witnesses report the members that they reach.  To count speakers, use `opinions`.
+        Speakers with a short view leave out the members that they reach.  To count speakers, use
+        `member_reports`.
         """
         return [(node, member) for node, document in self.documents.items() for member in document.members]
 
     @property
-    def opinions(self) -> dict[str, Counter[SpeakerMember]]:
-        """For each member, how many of the other speakers see it in which state."""
+    def member_reports(self) -> dict[str, Counter[SpeakerMember]]:
+        """For each gossip member, how many of the other speakers see it in which state.
+
+        A speaker with a short view lists only unusual members, and says that it reaches the rest.
+        """
         documents = {node: each for node, each in self.documents.items() if not each.lacks_members}
-        brief = {node for node, each in documents.items() if each.reaches_others}
+        with_short_view = {node for node, each in documents.items() if each.reaches_others}
         found: dict[str, Counter[SpeakerMember]] = {}
-        named = Counter[str]()
+        mentions = Counter[str]()
         for node, document in documents.items():
             for member in document.members:
                 found.setdefault(member.name, Counter()).update([member] if member.name != node else [])
-                named[member.name] += node in brief
+                mentions[member.name] += node in with_short_view
         for name in {speaker.node for speaker in self.speakers} & found.keys():
-            if others := len(brief) - named[name]:
-                usual = SpeakerMember(name, state="alive", reachable=True)
-                found[name][next((each for each in found[name] if each.reachable), usual)] += others
+            if other_count := len(with_short_view) - mentions[name]:
+                default_view = SpeakerMember(name, state="alive", reachable=True)
+                found[name][next((each for each in found[name] if each.reachable), default_view)] += (
+                    other_count
+                )
         return found
 
     def speaker_flag(self, name: str) -> str:
@@ -229,7 +248,7 @@ class ClusterState:
 
     @property
     def down_nodes(self) -> dict[str, str]:
-        """The nodes that most speakers report as down, and what the controllers do about each, sorted."""
+        """The nodes that most speakers report as down, each with the controller's reaction, sorted."""
         documents = [controller.document for controller in self.controllers if controller.document]
         return dict(sorted(pair for document in documents for pair in document.down_nodes.items()))
 
@@ -238,8 +257,8 @@ class ClusterState:
         """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):
-            is_ours = self.serves(service) or not self.speakers
-            if service.is_load_balancer and is_ours:
+            is_served = self.serves(service) or not self.speakers
+            if service.is_load_balancer and is_served:
                 for ip in filter(None, service.ingress_ips):
                     vips.setdefault(ip, []).append(key)
         return vips
@@ -256,12 +275,16 @@ class ReadOptions:
     why: bool = False
     """Fetch `/why` from the speakers, too."""
     why_only: str = ""
-    """The Services in `/why`: `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without it, only witnesses are
-    asked, and only in a small cluster."""
+    """Limits `/why` to `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without a limit, `/why` is large, so it is
+    fetched only from a few speakers, and only in a small cluster.
+    """
     host: bool = False
     """Fetch `/host` from the speakers, too, and read the `Surroundings`."""
-    ask_lan: bool = False
-    """Let the witnesses ask the LAN again before they answer.  All its hosts must process the queries."""
+    recheck_lan: bool = False
+    """Let a few speakers send new ARP or NDP requests for the VIPs first.
+
+    Every host on the LAN gets them.
+    """
     summary: bool = False
     """Read no more of Services and Events than `overview` needs."""
 
@@ -272,19 +295,19 @@ class Source:
 
     resource: Resource
     decode: Callable[[bytes], Any]
-    ours: bool = True
+    in_own_namespace: bool = True
     """True if only the objects in Crier's namespace are read."""
     labels: str = ""
     """Label selector of the objects."""
     optional: bool = False
-    """True if a missing permission is no gap, because roles for older versions do not contain it."""
+    """True if a missing permission is no error, because the roles of older versions do not grant it."""
 
 
 SOURCES: Final = (
-    Source(resources.SERVICES, Service.decode, ours=False),
-    Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, ours=False),
-    Source(resources.NODES, Node.decode, ours=False),
-    Source(resources.EVENTS, Event.decode, ours=False),
+    Source(resources.SERVICES, Service.decode, in_own_namespace=False),
+    Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, in_own_namespace=False),
+    Source(resources.NODES, Node.decode, in_own_namespace=False),
+    Source(resources.EVENTS, Event.decode, in_own_namespace=False),
     Source(resources.IP_ADDRESS_POOLS, PoolObject.decode),
     Source(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
     Source(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
@@ -297,25 +320,25 @@ SOURCES: Final = (
 
 
 class ClusterReader:
-    """Reads one `ClusterState`."""
+    """Reads one `ClusterState`, with all requests in parallel.  Use a new reader for each reading."""
 
     def __init__(self, api: Api, namespace: str, pods: PodClient) -> None:
         self._api = api
         self._namespace = namespace
         self._pods = pods
         self._objects: dict[str, tuple[Any, ...]] = {}
-        self._gaps: dict[str, str] = {}
-        self._unknown: list[str] = []
-        self._faults: dict[ObjectName, str] = {}
+        self._read_errors: dict[str, str] = {}
+        self._unknown_kinds: list[str] = []
+        self._invalid_objects: dict[ObjectName, str] = {}
         self._forbidden = False
         self._speakers: dict[str, Speaker] = {}
-        self._completer = Completer()
+        self._completer = DocumentCompleter()
         self._controllers: list[Controller] = []
 
     async def read(self, options: ReadOptions = ReadOptions()) -> ClusterState:
         """Read the cluster.
 
-        Raises Unavailable if the API server does not answer.  Other errors become gaps.
+        Raises Unavailable if the API server does not respond.  Other errors go into `read_errors`.
         """
         async with trio.open_nursery() as nursery:
             for source in SOURCES:
@@ -334,7 +357,7 @@ class ClusterReader:
 
     def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
         """Put together all that was read."""
-        # the page has the controller's copy of the Services
+        # The status page does not read the Services, but adds the controller's copy later.
         left_out = {each.resource.plural for each in SOURCES} - {*self._objects, "services"}
         if options.summary:
             left_out.add("annotations")
@@ -359,38 +382,38 @@ class ClusterReader:
             ),
             speakers=tuple(sorted(self._speakers.values(), key=lambda each: (each.node, each.pod.name))),
             controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
-            gaps=dict(sorted(self._gaps.items())),
-            unknown_kinds=tuple(sorted(self._unknown)),
+            read_errors=dict(sorted(self._read_errors.items())),
+            unknown_kinds=tuple(sorted(self._unknown_kinds)),
             unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
             surroundings=surroundings,
-            faults=dict(sorted(self._faults.items())),
+            invalid_objects=dict(sorted(self._invalid_objects.items())),
             forbidden=self._forbidden,
         ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:
         about = ",involvedObject.kind=Service" if options.summary else ""
-        patience = EVENTS_PATIENCE if options.summary else math.inf
+        timeout = EVENTS_TIMEOUT if options.summary else math.inf
         for name in EVENT_SOURCES:
-            await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, patience=patience)
+            await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, timeout=timeout)
 
     async def _list(
         self,
         source: Source,
         fields: str = "",
         max_size: float = math.inf,
-        patience: float = math.inf,
+        timeout: float = math.inf,
     ) -> None:
-        """Read the objects of one kind, but stop after `max_size` bytes or `patience` seconds."""
+        """Read the objects of one kind, but stop after `max_size` bytes or `timeout` seconds."""
         kind, size = source.resource, 0
         objects: list[Any] = []
         pages = self._api.list_pages(
             kind,
-            namespace=self._namespace if source.ours else None,
+            namespace=self._namespace if source.in_own_namespace else None,
             label_selector=source.labels,
             field_selector=fields,
         )
         try:
-            with trio.move_on_after(patience) as time_limit:
+            with trio.move_on_after(timeout) as time_limit:
                 async with aclosing(pages):
                     async for page in pages:
                         for item in map(bytes, page.items):
@@ -398,23 +421,27 @@ class ClusterReader:
                             try:
                                 objects.append(source.decode(item))
                             except DecodeError as problem:
-                                self._faults[ObjectName.read(kind, item)] = str(problem)
+                                self._invalid_objects[ObjectName.read(kind, item)] = str(problem)
                         if size > max_size:
-                            self._gaps[kind.plural] = (
+                            self._read_errors[kind.plural] = (
                                 f"only the first {len(objects)} were read, because they are large"
                             )
                             break
             if time_limit.cancelled_caught:
-                self._gaps[kind.plural] = f"only the first {len(objects)} were read within {patience:g} s"
+                self._read_errors[kind.plural] = (
+                    f"only the first {len(objects)} were read within {timeout:g} s"
+                )
         except Unavailable:
             raise
         except NotFound:
-            self._unknown.append(kind.plural)
-            self._gaps[kind.plural] = f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
+            self._unknown_kinds.append(kind.plural)
+            self._read_errors[kind.plural] = (
+                f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
+            )
         except ApiError as problem:
             if not (source.optional and isinstance(problem, Forbidden)):
                 self._forbidden |= isinstance(problem, Forbidden)
-                self._gaps[kind.plural] = problem.message
+                self._read_errors[kind.plural] = problem.message
         self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
 
     async def _read_pods(self, options: ReadOptions) -> None:
@@ -428,23 +455,27 @@ class ClusterReader:
             await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
 
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
-        """Ask all speakers.  If most witnesses are silent, others take their place."""
+        """Fetch the documents of all speakers: the view `all` from the first few, and the view `own` from the
+        rest.
+
+        If most of the first few do not respond, other speakers return the view `all` instead.
+        """
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
         waiting = enumerate(pods)
 
         async def read_next() -> None:  # one speaker after the other, so that its requests share a connection
             for number, pod in waiting:
-                await self._read_speaker(pod, options, "all" if number < WITNESSES else "own")
+                await self._read_speaker(pod, options, "all" if number < FULL_VIEW_SPEAKERS else "own")
 
         async with trio.open_nursery() as nursery:
             for _ in range(MAX_AT_ONCE):
                 nursery.start_soon(read_next)
-        answered = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
-        others = [pod for pod in answered if pod not in pods[:WITNESSES]]
-        full_reports = len(answered) - len(others)
-        missing = max(0, WITNESSES // 2 - full_reports)
+        responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
+        with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
+        full_reports = len(responding) - len(with_own_view)
+        missing = max(0, FULL_VIEW_SPEAKERS // 2 - full_reports)
         async with trio.open_nursery() as nursery:
-            for pod in others[:missing]:
+            for pod in with_own_view[:missing]:
                 nursery.start_soon(self._read_speaker, pod, options, "all")
         await self._mark_replaced()
         for name, speaker in self._speakers.items():
@@ -458,8 +489,8 @@ class ClusterReader:
 
     async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
         try:
-            document = await self._ask_status(pod, options, view)
-            why = await self._ask_why(pod, options, view, document)
+            document = await self._fetch_status(pod, options, view)
+            why = await self._fetch_why(pod, options, view, document)
         except Unreachable as problem:
             if (newest := await self._read_again(pod)) is not None:
                 newest = replace(newest, terminating=newest.terminating or newest != pod)  # it was replaced
@@ -472,12 +503,12 @@ class ClusterReader:
             )
         self._speakers[pod.name] = speaker
 
-    async def _ask_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
-        path = "/status?lan=now" if options.ask_lan and view == "all" else "/status"
-        document = await self._pods.ask(pod, f"{path}#view={view}", SpeakerDocument)
+    async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
+        path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
+        document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
         return document if document.view == "own" else self._completer.complete(document)
 
-    async def _ask_why(
+    async def _fetch_why(
         self, pod: ProgramPod, options: ReadOptions, view: str, status: SpeakerDocument
     ) -> WhyDocument | None:
         """Return the speaker's `/why`; None if it is not wanted.  See `ReadOptions.why_only`."""
@@ -486,36 +517,43 @@ class ClusterReader:
         if not options.why or not is_affordable:
             return None
         query = urlencode({"view": view, "only": options.why_only})
-        return self._completer.complete_why(await self._pods.ask(pod, f"/why#{query}", WhyDocument))
+        return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
 
     async def _add_host(self, speaker: Speaker, away: set[str]) -> Speaker:
-        """Return the speaker with its `/host`.  `away`: the nodes whose speakers it knows to be away."""
-        asked_at = time.time()
+        """Return the speaker with its `/host`.
+
+        `away` has the nodes that work, but whose speakers are down.
+        """
+        sent_at = time.time()
         try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
-            host = await self._pods.ask(speaker.pod, "/host", HostDocument)
+            host = await self._pods.fetch(speaker.pod, "/host", HostDocument)
         except Unreachable as problem:
             newest = await self._read_again(speaker.pod)  # an update may just have ended it
             should_answer = newest is not None and newest.ready and not newest.terminating
             return replace(speaker, host_error=str(problem)) if should_answer else speaker
-        skew = clock_skew(asked_at, host.time, time.time())
-        return replace(speaker, host=await self._confirm(speaker.pod, host, away), skew=skew)
+        skew = clock_skew(sent_at, host.time, time.time())
+        return replace(speaker, host=await self._retest_ports(speaker.pod, host, away), skew=skew)
 
     async def _mark_replaced(self) -> None:
-        """Find the speakers whose gossip port is closed because an update has just ended them."""
+        """Mark as terminating the speakers whose gossip port is closed because an update has just
+        ended them.
+        """
         ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
         closed = {port.name for port in ports if port.is_faulty}
         suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
-        for speaker in suspects[:WITNESSES]:
+        for speaker in suspects[:FULL_VIEW_SPEAKERS]:
             if await self._read_again(speaker.pod) != speaker.pod:
                 self._speakers[speaker.pod.name] = replace(
                     speaker, pod=replace(speaker.pod, terminating=True)
                 )
 
-    async def _confirm(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
-        """Test the gossip ports again that did not answer, because a busy node answers late."""
+    async def _retest_ports(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
+        """Let a speaker repeat its failed tests of other speakers' gossip ports, because a busy node replies
+        late.
+        """
         failed = {port.name for port in host.gossip if port.is_faulty} - away
         with suppress(Unreachable):
-            again = (await self._pods.ask(pod, "/host", HostDocument)).gossip if failed else ()
+            again = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()
             second = {port.name: port for port in again if port.name in failed}
             host = msgspec.structs.replace(
                 host, gossip=tuple(second.get(each.name, each) for each in host.gossip)
@@ -523,9 +561,9 @@ class ClusterReader:
         return host
 
     async def _read_again(self, pod: ProgramPod) -> ProgramPod | None:
-        """Return the present state of a pod that did not answer; None if it was deleted after it was listed.
+        """Return the present state of a pod that did not respond; None if it was deleted after it was listed.
 
-        Otherwise an update of the speakers would look like a fault.
+        Without this, a rolling update of the speakers would look like a fault.
         """
         pages = self._api.list_pages(
             resources.PODS, namespace=self._namespace, field_selector=f"metadata.name={pod.name}"
@@ -540,7 +578,7 @@ class ClusterReader:
 
     async def _read_controller(self, pod: ProgramPod) -> None:
         try:
-            document = await self._pods.ask(pod, "/status", ControllerDocument)
+            document = await self._pods.fetch(pod, "/status", ControllerDocument)
         except Unreachable as problem:
             self._controllers.append(Controller(pod, error=str(problem)))
         else:
@@ -548,15 +586,16 @@ class ClusterReader:
 
 
 def _summarize(data: bytes) -> Service:
+    """Decode a Service without most of its annotations and labels, which saves memory."""
     return Service.decode_for_speaker(data, frozenset())
 
 
-def clock_skew(asked_at: float, node_time: float, answered_at: float) -> float:
+def clock_skew(sent_at: float, node_time: float, received_at: float) -> float:
     """Return the least number of seconds by which the node's clock is ahead of this machine's clock.
 
     A negative number means that the node's clock is behind.  The node read its clock at an unknown moment
-    between `asked_at` and `answered_at`, so a time between them counts as no difference.
+    between `sent_at` and `received_at`, so a time between them counts as no difference.
     """
-    if node_time < asked_at:
-        return node_time - asked_at
-    return max(0.0, node_time - answered_at)
+    if node_time < sent_at:
+        return node_time - sent_at
+    return max(0.0, node_time - received_at)

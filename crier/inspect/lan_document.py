@@ -1,5 +1,9 @@
-"""The document of `/why?service=NAMESPACE/NAME&to=NODE,NODE`: a speaker's connections to other nodes, and
-the replies that its own node has sent to clients."""
+"""Defines a speaker's response to `/why?service=NAMESPACE/NAME&to=NODE,NODE`, which `crier why` requests.
+
+For this request, the speaker (Crier's pod on a node) acts as a client: it sends TCP SYNs for the Service's
+address over the LAN to the named nodes.  It also reports from conntrack whether its own node has replied to
+real clients.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ import msgspec
 MAX_TARGETS: Final = 12
 """Largest number of combinations of node, address and port that one request tests."""
 SYNS: Final = 3
-"""Number of SYNs for each of them.  One can get lost, and each can go to another pod."""
+"""Number of SYNs for each combination.  One can get lost, and each can go to another pod."""
 RECENT_REPLY: Final = 60
 """Seconds for which a client's flow counts after its last packet."""
 
@@ -22,9 +26,13 @@ class LanConnection(msgspec.Struct, frozen=True):
     address: str
     port: int
     sent: int = 0
-    """0 if the sender has no way to this node's MAC address, for example because a router is between them."""
+    """Number of SYNs; 0 if the sender cannot reach the node's MAC address, for example because of a
+    router.
+    """
     accepted: int = 0
+    """Number of SYN-ACKs."""
     refused: int = 0
+    """Number of resets."""
 
 
 class ClientFlows(msgspec.Struct, frozen=True):
@@ -38,12 +46,14 @@ class ClientFlows(msgspec.Struct, frozen=True):
     replied: int = 0
     """The number of flows with a reply; for TCP, with a complete handshake."""
     unreplied: int = 0
-    """The number of UDP flows without one."""
+    """The number of UDP flows without a reply."""
     age: int = 0
     """Seconds since the last packet of a flow with a reply."""
 
 
 class LanDocument(msgspec.Struct, frozen=True):
+    """The whole response.  `node` is the node of the speaker."""
+
     node: str
     over_lan: tuple[LanConnection, ...] = ()
     """Empty if the speaker is older, or the Service has no TCP port."""

@@ -1,4 +1,9 @@
-"""Decodes Events and Crier's pods, for `crier` and the status page."""
+"""Decodes Kubernetes Events, and the pods of Crier or MetalLB, for the command `crier` and the status page.
+
+The private `...Wire` structs mirror the API's JSON, with only the fields that are needed.  `Event` and
+`ProgramPod` are the results.  Both load balancers have the same two components: a controller, and a speaker
+on each node.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +18,7 @@ from crier.kube.model.announcement import pick_facts
 from crier.kube.model.wire import MetaWire
 
 MAX_MESSAGE: Final = 2048
+"""Number of characters to which the message of an Event is cut."""
 VARIABLE_PREFIX: Final = "METALLB_"
 """Prefix of environment variables that only pods of Crier and MetalLB have."""
 
@@ -230,11 +236,16 @@ class ProgramPod:
 
 
 def find_component(labels: Mapping[str, str], variables: Iterable[str]) -> str:
+    """Return a pod's component, such as `speaker`, from its labels and the names of its environment
+    variables.
+
+    Return "" for a pod that is neither Crier's nor MetalLB's.
+    """
     if labels.get("app") == "metallb":
         return labels.get("component", "")
     # the chart's labels depend on the release name, and other charts also have controllers
-    ours = any(name.startswith(VARIABLE_PREFIX) for name in variables)
-    return labels.get("app.kubernetes.io/component", "") if ours else ""
+    is_load_balancer = any(name.startswith(VARIABLE_PREFIX) for name in variables)
+    return labels.get("app.kubernetes.io/component", "") if is_load_balancer else ""
 
 
 def flag_of(arguments: Sequence[str], name: str) -> str:

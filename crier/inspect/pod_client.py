@@ -1,8 +1,8 @@
-"""Fetches the JSON documents of Crier's pods.
+"""Fetches the JSON documents of Crier's pods, such as `/status`, for the command `crier` and the status page.
 
-The pods serve them over HTTPS on the metrics port, to clients whose token may `get` them.  `PodClient` asks
-the API server for a token of the service account `crier-viewer`, which is valid for ten minutes and allows
-nothing else, so the user's own credentials never reach a pod.
+The pods serve them over HTTPS on the metrics port, to clients whose token may `get` them.  `PodClient`
+requests from the API server a token of the service account `crier-viewer`, which is valid for ten minutes and
+allows nothing else, so the user's own credentials never reach a pod.
 
 By default the requests go through the API server's pod proxy, which needs no route to the nodes.  The proxy
 does not forward the `Authorization` header, so the token has a header of its own.
@@ -23,7 +23,7 @@ import urllib3
 
 from crier.inspect import speaker_documents
 from crier.inspect.objects import ProgramPod
-from crier.inspect.speaker_documents import MAX_DOCUMENT, BadAnswer
+from crier.inspect.speaker_documents import MAX_DOCUMENT, BadResponse
 from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
@@ -40,6 +40,7 @@ TOKEN_RETRY: Final = 5.0
 DEFAULT_PORT: Final = 9120
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
+"""Largest number of requests in flight."""
 
 T = TypeVar("T")
 
@@ -66,17 +67,20 @@ class _TokenWire(msgspec.Struct, frozen=True):
 
 
 class PodClient:
-    """Fetches documents from Crier's pods.  `patience`: seconds to wait for a pod's answer."""
+    """Fetches documents from Crier's pods.
+
+    `timeout` is the time to wait for a pod's response, in seconds.
+    """
 
     def __init__(
-        self, api: Api, namespace: str, via: Via = Via.PROXY, patience: float = REQUEST_TIMEOUT
+        self, api: Api, namespace: str, via: Via = Via.PROXY, timeout: float = REQUEST_TIMEOUT
     ) -> None:
         # the certificates are self-signed, and urllib3 would log a warning for each request
         urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._api = api
         self._namespace = namespace
         self._via = via
-        self.patience = patience
+        self.timeout = timeout
         self.on_progress: Callable[[], None] = lambda: None
         """Called at the end of each request."""
         self._token = ""
@@ -85,86 +89,91 @@ class PodClient:
         """Time at which a new token must be requested, on trio's clock."""
         self._token_lock = trio.Lock()
         self._limiter = trio.CapacityLimiter(MAX_AT_ONCE)
-        self._awaited: dict[object, tuple[str, float]] = {}
+        self._pending: dict[object, tuple[str, float]] = {}
+        """The name of the pod and the start time of each request in flight."""
         self._pool = urllib3.PoolManager(
-            4 * MAX_AT_ONCE, cert_reqs="CERT_NONE", assert_hostname=False, ssl_context=_unverified()
+            4 * MAX_AT_ONCE,
+            cert_reqs="CERT_NONE",
+            assert_hostname=False,
+            ssl_context=_make_unverified_context(),
         )
 
     def close(self) -> None:
         self._pool.clear()
 
-    def awaited(self, since: float) -> set[str]:
-        """Return the pods that have not answered a request sent before `since` (trio's clock)."""
-        return {name for name, asked_at in self._awaited.values() if asked_at <= since}
+    def pending_since(self, since: float) -> set[str]:
+        """Return the pods that have not responded to a request sent before `since` (trio's clock)."""
+        return {name for name, sent_at in self._pending.values() if sent_at <= since}
 
-    async def ask(self, pod: ProgramPod, path: str, form: type[T], patience: float = math.inf) -> T:
+    async def fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float = math.inf) -> T:
         """Fetch the document `path` from a pod and decode it.  Raises Unreachable.
 
-        After a `#`, `path` can have a query that older pods ignore.  `patience` can shorten the usual
-        timeout.  It begins when the request is sent, and not while it waits for others.
+        After a `#`, `path` can have an optional query.  It is sent in a header, which older pods ignore.
+        `timeout` can shorten the client's timeout.  It starts when the request is sent, not while the request
+        is queued.
         """
         async with self._limiter:
-            return await self._ask(pod, path, form, patience)
+            return await self._fetch(pod, path, document_type, timeout)
 
-    async def _ask(self, pod: ProgramPod, path: str, form: type[T], patience: float) -> T:
+    async def _fetch(self, pod: ProgramPod, path: str, document_type: type[T], timeout: float) -> T:
         path, _, optional = path.partition("#")
         headers = {OPTIONAL_QUERY: optional} if optional else {}
-        patience = min(patience, self.patience)
+        timeout = min(timeout, self.timeout)
         port = port_of(pod)
         token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
         headers[token_header] = f"Bearer {await self._get_token()}"
-        fetch = self._through_proxy if self._via is Via.PROXY else self._directly
-        question = object()
-        self._awaited[question] = pod.name, trio.current_time()
+        get = self._through_proxy if self._via is Via.PROXY else self._directly
+        request_id = object()
+        self._pending[request_id] = pod.name, trio.current_time()
         try:
-            with trio.fail_after(patience):
-                data = await fetch(pod, port, path, headers, patience)
-            return speaker_documents.decode(data, form)
+            with trio.fail_after(timeout):
+                data = await get(pod, port, path, headers, timeout)
+            return speaker_documents.decode(data, document_type)
         except trio.TooSlowError:
-            raise Unreachable(f"no answer within {patience:g} s") from None
+            raise Unreachable(f"no answer within {timeout:g} s") from None
         except ApiError as problem:
             reason = f"through the API server's proxy: {problem.message}"
             if isinstance(problem, NotFound):
                 reason = f"pod {pod.name} does not serve {path}: it is gone, or it is not Crier's"
             raise Unreachable(reason) from None
-        except BadAnswer as problem:
+        except BadResponse as problem:
             raise Unreachable(str(problem)) from None
         finally:
-            del self._awaited[question]
+            del self._pending[request_id]
             self.on_progress()
 
     async def _through_proxy(
-        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], patience: float
+        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], timeout: float
     ) -> bytes:
         address = PODS.path(self._namespace, f"https:{pod.name}:{port}", f"proxy{path}")
-        return await self._api.fetch(address, headers=headers, timeout=patience)
+        return await self._api.fetch(address, headers=headers, timeout=timeout)
 
     async def _directly(
-        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], patience: float
+        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], timeout: float
     ) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
         host = f"[{pod.ip}]" if ":" in pod.ip else pod.ip
 
         def get() -> tuple[int, bytes]:
-            answer = self._pool.request(
+            response = self._pool.request(
                 "GET",
                 f"https://{host}:{port}{path}",
                 headers=headers,
                 retries=False,
                 redirect=False,
-                timeout=patience,
+                timeout=timeout,
                 preload_content=False,
             )
             try:
-                return answer.status, answer.read(MAX_DOCUMENT + 1)
+                return response.status, response.read(MAX_DOCUMENT + 1)
             finally:
-                answer.close()
+                response.close()
 
         try:
             status, data = await trio.to_thread.run_sync(get, abandon_on_cancel=True)
         except urllib3.exceptions.HTTPError as problem:
-            raise Unreachable(f"{host}:{port}: {_plain(problem)}") from None
+            raise Unreachable(f"{host}:{port}: {_describe_error(problem)}") from None
         if status != 200:
             text = data[:200].decode("utf-8", "replace").strip()
             raise Unreachable(f"{host}:{port} answers {status}{f': {text}' if text else ''}")
@@ -192,10 +201,10 @@ class PodClient:
             "spec": {"expirationSeconds": TOKEN_SECONDS},
         }
         try:
-            answer = await self._api.create(
+            response = await self._api.create(
                 SERVICE_ACCOUNTS, body, namespace=self._namespace, name=VIEWER, subresource="token"
             )
-            token = msgspec.json.decode(answer, type=_TokenWire).status.token
+            token = msgspec.json.decode(response, type=_TokenWire).status.token
             if is_header_value(token):
                 return token
             reason = "the API server has returned an invalid token"
@@ -213,7 +222,7 @@ def port_of(pod: ProgramPod) -> int:
     return int(given) if given.isdecimal() and 0 < int(given) < 65536 else DEFAULT_PORT
 
 
-def _unverified() -> ssl.SSLContext:
+def _make_unverified_context() -> ssl.SSLContext:
     """Return a TLS context that accepts every certificate, because the pods' certificates are self-signed."""
     context = ssl.create_default_context()
     context.check_hostname = False
@@ -221,6 +230,6 @@ def _unverified() -> ssl.SSLContext:
     return context
 
 
-def _plain(problem: urllib3.exceptions.HTTPError) -> str:
+def _describe_error(problem: urllib3.exceptions.HTTPError) -> str:
     text = str(problem)
     return re.sub(r"^\[Errno \d+\] ", "", text.rpartition(": ")[2] or text)

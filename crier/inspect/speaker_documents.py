@@ -1,6 +1,13 @@
-"""Defines the JSON documents that speakers and controllers serve: `/status`, `/why`, `/routes` and `/host`.
+"""Defines the JSON documents that Crier's pods serve: `/status`, `/why`, `/routes` and `/host`.
 
-Unknown fields are ignored and missing fields have defaults, so that `crier` also reads older and newer pods.
+The controller allocates the VIPs, the addresses of Services.  The speakers, one on each node, announce them,
+and watch each other as members of a gossip cluster.  In layer 2, one of a VIP's candidate nodes is its owner,
+and that node's speaker responds to ARP and NDP.  The other speakers send ARP requests or neighbor
+solicitations for the VIP to see who replies (self-checks).  In a large cluster, `/status` has the short views
+`all` and `own`; see `short_documents.py`.
+
+The command `crier` and the status page read the documents, and so do users' scripts: field names never
+change. Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be read.
 """
 
 from __future__ import annotations
@@ -16,10 +23,11 @@ import msgspec
 from bgp_lite.errors import Explanation
 
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
+"""Largest size of a document, in bytes."""
 
 
-class BadAnswer(ValueError):
-    """The answer is not the requested document."""
+class BadResponse(ValueError):
+    """The response is not the requested document."""
 
 
 class SpeakerMember(msgspec.Struct, frozen=True):
@@ -29,10 +37,12 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     address: str = ""
     port: int = 0
     state: str = ""
+    """State of SWIM: alive, suspect, dead or left."""
     reachable: bool = False
     unable: tuple[int, ...] = ()
-    """Numbers of interface lists (`Vip.network_id`).  The member cannot announce VIPs that are limited to
-    one of these lists, because it has no working interface in it."""
+    """The networks in which the member has no working interface.  A network ID is a hash of the rules that
+    select a VIP's interfaces.
+    """
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     yields: bool = False
@@ -40,26 +50,34 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     metallb_election: bool = False
     """True if all speakers elect owners as MetalLB does, because of this member."""
     balances: bool = False
+    """True if the node takes part in `--balance`."""
     keeps: bool = False
+    """True if the node has connection persistence."""
     needs_annotations: bool = False
+    """True for an older speaker, which reads facts about nodes from annotations instead of Leases."""
     lacks_kube_proxy: bool = False
+    """True if its kube-proxy is not known to work, although that of another node is."""
     unheard: tuple[int, ...] = ()
+    """The network IDs in which the member's ARP replies do not reach other nodes."""
     kube_proxy_failed: bool = False
+    """True if its kube-proxy has been down for so long that the node hands its VIPs over."""
     cut_off: tuple[int, ...] = ()
+    """The network IDs in which the member neither hears nor is heard."""
     missing: tuple[int, ...] = ()
-    """For these eight, see `MemberStatus` in speaker/ipc/messages.py."""
+    """The network IDs for which the member has never had an interface."""
 
 
 class CandidateGroup(msgspec.Struct, frozen=True):
-    """Nodes that may answer for many VIPs."""
+    """The candidate nodes that many VIPs have in common.  A document lists them only once."""
 
     tiers: tuple[frozenset[str], ...]
+    """The nodes in groups of equal preference, the most preferred first."""
     unable: frozenset[str] = frozenset()
     """The nodes that are not known to be able to serve these VIPs."""
 
 
 class CandidateRule(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """Gives the candidates for a VIP; see `crier.election.candidate_list.Candidates`."""
+    """Derives a VIP's ordered candidates from a `CandidateGroup`; see `crier.election.candidate_list`."""
 
     group: int
     """Index in `SpeakerDocument.groups`."""
@@ -79,6 +97,7 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """Sizes of the groups of equally preferred candidates.  Empty while a hash decides, as in MetalLB."""
     owner: str | None = None
     answering: bool = False
+    """True if this speaker responds to ARP or NDP for the VIP."""
     interfaces: tuple[str, ...] | None = None
     missing_interfaces: bool = False
     """True if the node owns the VIP, but has none of the interfaces that the L2Advertisements name."""
@@ -92,27 +111,29 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     claimed_by: str = ""
     """MAC address of another host that announced the VIP."""
     answered_by: tuple[str, ...] = ()
-    """The hosts that answered the last ARP or NDP query: names of nodes, MAC addresses of other hosts."""
+    """The hosts that replied to the last self-check: names of nodes, MAC addresses of other hosts."""
     answered_at: float | None = None
-    """Unix time of this query; 0 if there was none, and None if the speaker is older and does not say it."""
+    """Unix time of the last self-check; 0 if there was none, and None if the speaker is too old to
+    report it.
+    """
     anomaly: str = ""
-    """Result of the last ARP or NDP queries if they show an error, for example `unanswered`; otherwise ""."""
+    """The fault that the last self-checks show, for example `unanswered`; otherwise ""."""
     is_isolated: bool = False
-    """True if the last query got no answer, but no node answers on that LAN at all.  That is no fault."""
+    """True if the last self-check got no reply, but no node on that LAN replies at all.  That is no fault."""
     stand_in_for: str = ""
-    """The owner whose speaker has ended, if this speaker answers with the owner's MAC address."""
+    """The owner whose speaker is down, if this speaker responds with the owner's MAC address (proxy ARP)."""
     shares: dict[str, float] = {}
     """See `ServicePlacement.shares`."""
     announces: tuple[str, ...] = ()
     """The Services that this node announces with the VIP."""
     why: str = ""
-    """Why this node has begun to answer for the VIP."""
+    """Why this speaker has begun to respond for the VIP."""
     rule: CandidateRule | None = None
     """In the view `all`, instead of `candidates`."""
     unable: frozenset[str] = frozenset()
-    """See `CandidateGroup`.  Only the reader sets it."""
+    """See `CandidateGroup`.  Speakers do not send it; `DocumentCompleter` sets it."""
     shares_without: tuple[str, ...] | None = None
-    """In a view, instead of `shares`: all candidates except these have equal shares."""
+    """In a short view, instead of `shares`: all candidates except these have equal shares."""
 
 
 class SpeakerBgpSession(msgspec.Struct, frozen=True):
@@ -152,9 +173,12 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
 
 
 class DataPlaneStatus(msgspec.Struct, frozen=True):
+    """The speaker's first process, which runs ARP, NDP and gossip.  Times are in seconds."""
+
     pid: int = 0
     uptime: float = 0.0
     loop_late_max: float = 0.0
+    """The longest stall of its event loop."""
     loop_late_p99: float = 0.0
     health: int = 0
     controlplane_starts: int = 0
@@ -163,14 +187,18 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     gossip_problem: str = ""
     """Why gossip does not run; "" if it runs or is disabled."""
     times_for_pauses: dict[str, float] = {}
-    """The part of `failure_timeouts` that a node gets because it has paused before, if there is one."""
+    """For each watched node that has paused recently, the seconds that this adds to its failure timeout."""
     failover_time: float = 0.0
     """`--failover-time` in seconds; 0 if the speaker has no such flag."""
     failover_time_in_use: float = 0.0
-    """The default, if `failover_time` is shorter and a speaker does not keep connections."""
+    """The time that applies: the default, if `failover_time` is shorter and a node lacks connection
+    persistence.
+    """
 
 
 class ControlPlaneStatus(msgspec.Struct, frozen=True):
+    """The speaker's second process, which watches the Kubernetes API and runs BGP."""
+
     pid: int = 0
     uptime: float = 0.0
     synced: bool = False
@@ -183,17 +211,17 @@ class BalancingStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     """The reason why the node takes no part; "" if it does."""
     silent: tuple[str, ...] = ()
-    """The nodes that do not answer its tests, if that is the problem."""
+    """The nodes that do not return its test frames, if that is the problem."""
 
 
 class KeepingStatus(msgspec.Struct, frozen=True):
-    """Says whether a node keeps open connections when an address moves (`--keep-connections`)."""
+    """The state of connection persistence (`--keep-connections`): connections stay open when a VIP moves."""
 
     enabled: bool = False
     problem: str = ""
-    """The reason why it does not; "" if it does."""
+    """The reason why it does not work on this node; "" if it works."""
     connections: dict[str, int] | None = None
-    """With `?connections=now`, if keeping works: for each VIP, the open connections that the node serves."""
+    """With `?connections=now`, if it works: for each VIP, the open connections that the node serves."""
     silent: tuple[str, ...] = ()
     """See `BalancingStatus`."""
 
@@ -217,6 +245,7 @@ _GATEWAY_PROBLEMS: Final = {
         "see docs/return-path.md#marks-tables-and-priorities",
     ),
 }
+"""The problem and its fix for each faulty state of a `GatewayStatus`."""
 
 
 class GatewayStatus(msgspec.Struct, frozen=True):
@@ -240,7 +269,7 @@ class GatewayStatus(msgspec.Struct, frozen=True):
 
 
 EGRESS_DOUBTS: Final = frozenset({"doubtful_network", "doubtful_route"})
-"""The kinds of `EgressProblem` that only the routes suggest.  Egress may work."""
+"""The kinds of `EgressProblem` that are only inferred from the routes.  Egress may work nevertheless."""
 
 
 class EgressProblem(msgspec.Struct, frozen=True):
@@ -255,8 +284,8 @@ class EgressProblem(msgspec.Struct, frozen=True):
     - `no_ports`: this node has got no source ports; the address.
     - `no_rules`: the kernel refuses the nftables table; nothing.
     - `bypassed`: the packets of pods do not pass netfilter; these pods.
-    - `no_path`: no test frame returns from nodes that get the answers; these nodes.
-    - `not_passed_on`: nodes that get the answers lack `--egress` or the BPF program; these nodes.
+    - `no_path`: no test frame returns from nodes that get the replies; these nodes.
+    - `not_passed_on`: nodes that get the replies lack `--egress` or the BPF program; these nodes.
     - `replies_dropped`: replies reach the node's interface, but not conntrack; the servers.
     - `replies_not_forwarded`: replies reach conntrack, but not the pod; the servers' networks.
     - `no_replies`: TCP flows stay unreplied; the servers' networks, or nothing if it concerns all.
@@ -272,6 +301,8 @@ class EgressProblem(msgspec.Struct, frozen=True):
 
 
 class EgressAddress(msgspec.Struct, frozen=True):
+    """One VIP to which a node SNATs its pods, and what conntrack shows about these flows."""
+
     address: str
     ports: int = 0
     """The number of source ports that this node has for new flows."""
@@ -309,13 +340,14 @@ class EgressStatus(msgspec.Struct, frozen=True):
 
 
 class KubeProxyStatus(msgspec.Struct, frozen=True):
-    """The answer of a node's kube-proxy to its speaker's question whether it works."""
+    """The result of a speaker's last request to the health port of its node's kube-proxy."""
 
     state: Literal["", "works", "unhealthy", "silent", "absent"] = ""
-    """`unhealthy`: it says that it does not work.  `silent`: it accepts a connection, but does not answer.
-    `absent`: nothing listens on its port.  "": it was not asked yet."""
+    """`unhealthy`: it says that it does not work.  `silent`: it accepts a connection, but does not respond.
+    `absent`: nothing listens on its port.  "": there was no request yet.
+    """
     at: float = 0.0
-    """Unix time of the question."""
+    """Unix time of the request."""
     has_worked: bool = False
     """True if it has worked since the speaker started."""
 
@@ -344,7 +376,7 @@ class Mistake(msgspec.Struct, frozen=True):
 
 
 class LanAnswer(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The only answer to a speaker's last query for a VIP; see `SpeakerVip`."""
+    """The result of a self-check that got exactly one reply: a short form of `SpeakerVip`."""
 
     address: str
     owner: str | None
@@ -365,6 +397,8 @@ class CannotServe(msgspec.Struct, frozen=True):
 
 
 class DesiredStateStatus(msgspec.Struct, frozen=True):
+    """The version of the plan that the speaker's control plane has sent to its data plane."""
+
     generation: int = 0
 
 
@@ -387,8 +421,9 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     unannounced: tuple[HinderedServices, ...] = ()
     """The Services that no node may announce in layer 2."""
     unrouted: tuple[HinderedServices, ...] | None = None
-    """Those of them that this node announces to no BGP peer; None if the speaker is older.  The view `own`
-    has only those with the policy Local whose pods are here."""
+    """The `unannounced` Services that this node announces to no BGP peer; None if the speaker is older.  The
+    view `own` has only those with externalTrafficPolicy Local whose pods are on this node.
+    """
     mistakes: tuple[Mistake, ...] | None = None
     """The first mistakes, except those in pools and L2Advertisements; None if the speaker is older."""
     keeping: KeepingStatus = KeepingStatus()
@@ -399,16 +434,16 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """Why this node cannot serve some addresses, once for each network."""
     view: str = ""
     answers: tuple[LanAnswer, ...] = ()
-    """In the view `own`: the newest answers for the VIPs of other nodes."""
+    """In the view `own`: the newest results of self-checks for the VIPs of other nodes."""
     groups: tuple[CandidateGroup, ...] = ()
     """Only in the view `all`."""
     reaches_others: bool = False
     """In the view `own`: True if the speaker reaches all speakers that `members` leaves out."""
     lacks_members: bool = False
-    """In the view `own`: True if it does not reach so many that `members` has only some of them."""
+    """In the view `own`: True if the speaker misses too many members for `members` to list them all."""
 
     def find_unreached(self, nodes: Iterable[str]) -> set[str]:
-        """Return those of the other nodes that the speaker does not reach by gossip, as far as it says."""
+        """Return those of `nodes` that the speaker does not reach by gossip, as far as the document shows."""
         if self.reaches_others or self.lacks_members or not self.members:
             return {each.name for each in self.members if not each.reachable}.intersection(nodes)
         return {*nodes} - {each.name for each in self.members if each.reachable} - {self.node}
@@ -445,7 +480,7 @@ class ServicePlacement(msgspec.Struct, frozen=True):
 
     addresses: tuple[str, ...] = ()
     candidates: tuple[str, ...] = ()
-    """Names of the nodes that may answer for the Service, best first."""
+    """Names of the nodes that may own the Service's addresses, best first."""
     objection: str | None = None
     """The reason if there are no candidates."""
     nodes: dict[str, str] = {}
@@ -475,7 +510,7 @@ class Connection(msgspec.Struct, frozen=True):
     error: str = ""
     """Why it failed; "" if the port accepted it."""
     protocol: str = "TCP"
-    """`TCP` or `UDP`.  Over UDP, only an error shows that something is wrong: a server need not answer."""
+    """`TCP` or `UDP`.  Over UDP, only an error shows that something is wrong: a server need not reply."""
 
 
 class WhyDocument(msgspec.Struct, frozen=True):
@@ -487,7 +522,7 @@ class WhyDocument(msgspec.Struct, frozen=True):
     time: float = 0.0
     """See `SpeakerDocument`."""
     vips: tuple[SpeakerVip, ...] = ()
-    """With `?service=NAMESPACE/NAME`: the addresses of this Service, after new ARP and NDP queries."""
+    """With `?service=NAMESPACE/NAME`: the addresses of this Service, after new self-checks."""
     connections: tuple[Connection, ...] = ()
     """With `?service=NAMESPACE/NAME`, if the node gets its packets: connections to its ports and its pods."""
 
@@ -500,21 +535,26 @@ class SpeakerInterface(msgspec.Struct, frozen=True):
 
 
 class PortCheck(msgspec.Struct, frozen=True):
-    """The gossip port of another speaker.  `tcp` and `udp`: the error if it did not answer, otherwise ""."""
+    """A speaker's test of another speaker's gossip port.  `name` is the tested node."""
 
     name: str
     address: str = ""
     port: int = 0
     tcp: str = ""
+    """The error if the port did not accept a connection; otherwise ""."""
     udp: str = ""
+    """The error if the port did not reply to a ping; otherwise ""."""
     other_key: bool = False
-    """True if the other speaker answers, but has another gossip key."""
+    """True if the tested speaker replies, but has another gossip key."""
     node_answers: bool | None = None
-    """True if the other node answers on this port or on another one; None if the speaker is older."""
+    """True if the tested node replies on this port or on another one; None if the speaker is older."""
     is_heard: bool = False
-    """True if a connection of the other speaker arrives here, but this node's answer does not get back."""
+    """True if SYNs of the tested speaker arrive at this node, but this node's SYN-ACKs do not get back."""
     is_neighbour: bool = False
-    """True if the kernel knows the MAC address of the other node.  Only set if `tcp` is."""
+    """True if the kernel knows the MAC address of the tested node.
+
+    Only set if the test over TCP has failed.
+    """
     lost_size: int = 0
     """Size in bytes of packets that get lost on the way although small ones arrive; 0 if all arrive."""
     pings: int = 0
@@ -553,6 +593,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     exclude_l2_problem: str = ""
     """Why `excludel2.yaml` is invalid.  The speaker reads it when it starts."""
     kube_proxy: str = ""
+    """The mode that the node's kube-proxy reports, such as `ipvs`; "" if none responds."""
     gossip: tuple[PortCheck, ...] = ()
     routes: tuple[KernelRoute, ...] = ()
     """Empty if the speaker is older, or the node has too many routes to report."""
@@ -603,17 +644,17 @@ class ControllerDocument(msgspec.Struct, frozen=True):
     pod_failover_inactive: str = ""
     """The reason why the cluster is too small or too old for `--pod-failover`."""
     waiting_for: tuple[str, ...] = ()
-    """The pods of controllers that share no Lease with this one, such as MetalLB's.  It pauses for them."""
+    """The pods of controllers outside its leader election, such as MetalLB's.  It pauses while they run."""
 
 
 T = TypeVar("T")
 
 
-def decode(data: bytes, form: type[T]) -> T:
-    """Decode a JSON document as the type `form`.  Raises BadAnswer."""
+def decode(data: bytes, document_type: type[T]) -> T:
+    """Decode a JSON document.  Raises BadResponse."""
     if len(data) > MAX_DOCUMENT:
-        raise BadAnswer(f"the document has {len(data)} bytes; the limit is {MAX_DOCUMENT}")
+        raise BadResponse(f"the document has {len(data)} bytes; the limit is {MAX_DOCUMENT}")
     try:
-        return msgspec.json.decode(data, type=form)
+        return msgspec.json.decode(data, type=document_type)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
-        raise BadAnswer(f"the answer is not the requested document: {problem}") from None
+        raise BadResponse(f"the answer is not the requested document: {problem}") from None

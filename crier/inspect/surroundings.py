@@ -1,4 +1,9 @@
-"""Reads objects that are not Crier's, but can keep it from working."""
+"""Reads objects that Crier does not use, but that can keep it from working, for `crier doctor` and `crier
+check`.
+
+These are NetworkPolicies, kube-proxy's ConfigMap, the ConfigMap of an old MetalLB, and pools or
+advertisements in the wrong namespace.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,9 @@ CONFIGURATION: Final = (
     resources.BFD_PROFILES,
     resources.COMMUNITIES,
 )
+"""The kinds that configure Crier.  They count only in Crier's own namespace."""
 NOT_NEEDED: Final = "`crier doctor` reads them"
+"""The reason that is shown for an input which a subcommand has not read."""
 
 
 class ObjectName(NamedTuple):
@@ -49,23 +56,26 @@ class ObjectName(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
+    """What `read_surroundings` has found."""
+
     misplaced: tuple[ObjectName, ...] = ()
     """Pools, advertisements and peers outside Crier's namespace."""
     policies: tuple[NetworkPolicy, ...] = ()
     proxy_mode: str = ""
     """The mode in kube-proxy's ConfigMap; "" if it is unknown."""
     strict_arp: bool = False
+    """True if kube-proxy's ConfigMap has `strictARP: true`."""
     has_old_configuration: bool = False
     """True if Crier's namespace has the ConfigMap of MetalLB 0.12."""
     unread: Mapping[str, str] = field(default_factory=dict)
-    """See `ClusterState.unread`."""
+    """The inputs that were not read, each with the reason."""
 
 
 NOT_READ: Final = Surroundings(unread=dict.fromkeys(("other namespaces", "networkpolicies"), NOT_NEEDED))
 
 
 async def read_surroundings(api: Api, namespace: str) -> Surroundings:
-    """Raises Unavailable."""
+    """Read these objects, as far as the user may.  Raises Unavailable if the API server does not respond."""
     unread: dict[str, str] = {}
 
     async def list_all(resource: resources.Resource, name: str) -> list[bytes]:
@@ -84,7 +94,7 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
     ]
     policies = []
     for item in await list_all(resources.NETWORK_POLICIES, "networkpolicies"):
-        with suppress(DecodeError):  # no problem of Crier's
+        with suppress(DecodeError):  # Crier does not validate policies
             policies.append(NetworkPolicy.decode(item))
     text = await _read_config_map(api, "kube-system", "kube-proxy", "config.conf")  # only kubeadm has it
     is_old = is_old_configuration(await _read_config_map(api, namespace, "config", "config"))

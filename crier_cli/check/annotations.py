@@ -1,4 +1,10 @@
-"""Finds annotations without effect on any kind of object, by the table in `crier.kube.model.annotations`."""
+"""Finds annotations for the load balancer that would have no effect, in the manifests that `crier check`
+reads.
+
+An annotation may be misspelled, be on the wrong kind of object or in a pod template, be written as a label,
+or have an unusable value.  `crier.kube.model.annotations` (here `names`) declares the valid ones.  Mistakes
+of which Crier's controller warns are left out, because `crier check` also runs the controller's own code.
+"""
 
 from __future__ import annotations
 
@@ -18,17 +24,19 @@ from crier.ops.text import find_variable, printable
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, part
 
-_OWN: Final = "metadata.annotations"
+_ANNOTATIONS: Final = "metadata.annotations"
 _PLACES: Final = (
-    _OWN,
+    _ANNOTATIONS,
     "metadata.labels",
     "spec.template.metadata.annotations",
     "spec.jobTemplate.spec.template.metadata.annotations",
 )
+"""The fields in which users put annotations, rightly or by mistake."""
 _PREFIX: Final = "crier.dev"
-_SIMILAR: Final = 0.8
+_MIN_SIMILARITY: Final = 0.8
+"""How similar a wrong name must be to a right one (difflib's ratio) to count as its misspelling."""
 _NODE_NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?")
-_IS_USABLE: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
+_VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     names.NODE_ANNOTATION: (_NODE_NAME.fullmatch, "the name of one node"),
     names.GATEWAYS_ANNOTATION: (
         lambda text: text.replace(",", " ").split(),
@@ -37,11 +45,13 @@ _IS_USABLE: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),
     names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),
 }
-"""For the values that the controller ignores without a warning: a test, and what to write."""
+"""For each annotation whose bad values are silently ignored: a test of the value, and what to write."""
 
 
 def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark]:
-    """Find wrong spellings, prefixes, objects and values, except those of which the controller warns."""
+    """Yield a remark for each annotation without effect on one object.  Services of another class are
+    skipped.
+    """
     kind, spec = str(document.get("kind")), part(document, "spec")
     if kind == "Service" and (spec.get("loadBalancerClass") or "") != lb_class:
         return
@@ -49,7 +59,7 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
     for path in _PLACES:
         fields = part(document, *path.split("."))
         for key in fields:
-            if is_served and path == _OWN and names.is_misspelled(key):
+            if is_served and path == _ANNOTATIONS and names.is_misspelled(key):
                 continue
             if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
                 cause, fix = mistake
@@ -62,48 +72,51 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
 def _check_name(kind: str, path: str, key: str) -> tuple[str, str] | None:
     """Return what is wrong with a key in this place, and the fix; None if nothing is."""
     declared = names.ON_ANY_KIND.get(key)
-    if path == "metadata.labels":  # those of a Service need the pools, which may select by them
+    if path == "metadata.labels":  # A Service's labels are checked later, because a pool may select by them.
         is_misplaced = declared and declared.kind == kind != "Service"
-        return ("has no effect as a label", f"move it to {_OWN}") if is_misplaced else None
+        return ("has no effect as a label", f"move it to {_ANNOTATIONS}") if is_misplaced else None
     if declared is None:
         return _check_spelling(kind, key)
-    is_copied = (kind, declared.kind) == ("Gateway", "Service")  # by its controller, such as Istio
-    if not declared.set_by_users or is_copied or (kind, path) == (declared.kind, _OWN):
+    is_copied = (kind, declared.kind) == ("Gateway", "Service")  # the Gateway's controller copies it
+    if not declared.set_by_users or is_copied or (kind, path) == (declared.kind, _ANNOTATIONS):
         return None
     if kind in names.BOOKKEEPING_KINDS and key == names.NODE_ANNOTATION:
         return None
-    return "has no effect on this object", f"move it to {_OWN} of the {declared.kind}"
+    return "has no effect on this object", f"move it to {_ANNOTATIONS} of the {declared.kind}"
 
 
 def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
+    """Return the cause and the fix if an unknown key is probably meant for Crier; else None."""
     prefix, _, name = key.lower().rpartition("/")
     if prefix == _PREFIX and kind in names.BOOKKEEPING_KINDS:
         return None
-    is_crier = prefix.startswith("crier.") or difflib.get_close_matches(prefix, [_PREFIX], cutoff=_SIMILAR)
+    is_crier = prefix.startswith("crier.") or difflib.get_close_matches(
+        prefix, [_PREFIX], cutoff=_MIN_SIMILARITY
+    )
     meant = ""
     if is_crier:
         meant = find_meant(key)
     elif names.is_for_us(key):
-        meant = find_meant(key, _SIMILAR)
+        meant = find_meant(key, _MIN_SIMILARITY)
     if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
         meant = bare
     if not meant:
         return ("is unknown and has no effect", "correct or remove it") if prefix == _PREFIX else None
     right_kind = names.ON_ANY_KIND[meant].kind
-    place = "" if kind == right_kind else f" in {_OWN} of the {right_kind}"
+    place = "" if kind == right_kind else f" in {_ANNOTATIONS} of the {right_kind}"
     return "is unknown and has no effect", f"write {meant}{place}"
 
 
 def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
     texts = {key: "" if value is None else str(value) for key, value in annotations.items()}
-    for key, (is_usable, wanted) in _IS_USABLE.items():
+    for key, (is_usable, wanted) in _VALUE_TESTS.items():
         is_read = key in texts and names.ON_ANY_KIND[key].kind == kind
         if is_read and not is_usable(texts[key]) and not find_variable(texts[key]):
-            cause = f"{_OWN}: {key} has no effect with this value"
+            cause = f"{_ANNOTATIONS}: {key} has no effect with this value"
             yield Remark(annotations.lines[key], cause, f"write {wanted}, or remove the annotation")
     if kind == "Service" and texts.get(names.EGRESS_ANNOTATION, "").strip().lower() == "false":
         for key in sorted(texts.keys() & {names.EGRESS_TO_ANNOTATION, names.EGRESS_EXCEPT_ANNOTATION}):
-            cause = f'{_OWN}: {key} has no effect while {names.EGRESS_ANNOTATION} is "false"'
+            cause = f'{_ANNOTATIONS}: {key} has no effect while {names.EGRESS_ANNOTATION} is "false"'
             yield Remark(annotations.lines[key], cause, 'write "true" there, or remove both')
 
 
@@ -113,7 +126,6 @@ def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
     with suppress(InvalidGateways):  # that has an error of its own
         for gateway in parse_gateways(str(annotations.get(key) or "")):
             if all(network.version != gateway.version for network in pool.networks):
-                cause = (
-                    f"{_OWN}: {gateway} in {key} has no effect: the pool has no IPv{gateway.version} address"
-                )
+                why = f"the pool has no IPv{gateway.version} address"
+                cause = f"{_ANNOTATIONS}: {gateway} in {key} has no effect: {why}"
                 yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")

@@ -1,4 +1,9 @@
-"""`crier check`: finds mistakes in manifests, with the rules of the controller and the speakers."""
+"""`crier check FILE...`: finds mistakes in manifests before they are applied, without a cluster.
+
+It decodes the pools, advertisements, BGP peers and Services with the code of Crier's controller, validates
+them together, and allocates the addresses that Services request.  Each mistake is printed with its file and
+line. With --cluster, the subcommand runs `preflight/` instead.
+"""
 
 from __future__ import annotations
 
@@ -57,32 +62,40 @@ from crier_cli.common.command import (
     Parser,
     complete,
     print_document,
-    run_verb,
-    verb_parser,
+    run_subcommand,
+    subcommand_parser,
 )
 from crier_cli.common.output import MAX_TEXT, Output
 
 _DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
-_OURS: Final = {resource.kind: resource for resource in DECODERS if resource.group == api.METALLB}
-_CORE: Final = {resource.kind: resource for resource in (api.SERVICES, api.NAMESPACES, api.NODES)}
-_NO_CONFIGURATION: Final = ("MetalLB", "ServiceL2Status", "ServiceBGPStatus", "ConfigurationState")
-_ENVELOPE: Final = {
+_CONFIGURATION_KINDS: Final = {
+    resource.kind: resource for resource in DECODERS if resource.group == api.METALLB
+}
+"""The custom resources that configure Crier, by kind.  They are those of MetalLB."""
+_CORE_KINDS: Final = {resource.kind: resource for resource in (api.SERVICES, api.NAMESPACES, api.NODES)}
+_IGNORED_KINDS: Final = ("MetalLB", "ServiceL2Status", "ServiceBGPStatus", "ConfigurationState")
+"""Kinds in MetalLB's API group that are no configuration of Crier."""
+_COMMON_FIELDS: Final = {
     "": ("apiVersion", "kind", "metadata", "spec", "status", "sops"),
     "metadata.": (
         *ConfigMetaWire.__struct_encode_fields__,
         *("finalizers", "generateName", "selfLink", "deletionGracePeriodSeconds"),
     ),
 }
+"""The fields that every object may have, by the path of their parent."""
 _WITHOUT_EFFECT: Final = ("spec.disableMP", "spec.passwordSecret.namespace")
 """Fields that the CRDs have and the decoders skip."""
 _NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
 _EVERY_ADDRESS: Final = Pool(name="any", networks=(ip_network("0.0.0.0/0"), ip_network("::/0")))
-_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
-_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
+"""Stands in for the pools if the input has none, so that conflicts between Services are still found."""
+_FIX_FIELD: Final = "correct the field; docs/reference.md lists the valid values"
+_FIX_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Finding:
+    """One mistake in the input, with its place and its fix."""
+
     file: str
     line: int
     severity: str
@@ -108,7 +121,7 @@ class _Source:
 
 
 class Checker:
-    """Collects findings.  Call `read` for each file, then `finish`.  Does no I/O."""
+    """Checks a set of manifests.  Call `read` for each file, then `finish` for the findings.  Does no I/O."""
 
     def __init__(self, namespace: str = DEFAULT_NAMESPACE, lb_class: str = "") -> None:
         self.checked = self.seen = 0
@@ -117,17 +130,18 @@ class Checker:
         self._findings: list[Finding] = []
         self._sources: dict[api.Resource, dict[str, _Source]] = defaultdict(dict)
         self._secrets: dict[str, Secret] = {}
-        self._unread: set[str] = set()
+        self._incomplete_kinds: set[str] = set()
         """The kinds of which an object may be missing because of an error."""
         self._old_configurations: list[tuple[_Source, Remark]] = []
         self._workloads: list[tuple[_Source, Workload]] = []
 
     def read(self, file: str, data: bytes) -> None:
+        """Parse one file, and check each of its objects alone."""
         try:
             for document in read_documents(data):
                 self._add(file, document)
         except Unreadable as problem:
-            self._unread.update(_OURS)
+            self._incomplete_kinds.update(_CONFIGURATION_KINDS)
             self._findings.append(Finding(file, problem.line, "error", "", str(problem), problem.fix))
 
     def finish(self) -> list[Finding]:
@@ -137,7 +151,8 @@ class Checker:
         self._check_services(pools)
         self._check_labels(pools)
         self._check_egress()
-        for source, (line, cause, fix) in self._old_configurations:  # beside pools, it is only a leftover
+        # If pools exist, the ConfigMap of an old MetalLB is only a leftover.
+        for source, (line, cause, fix) in self._old_configurations:
             self._report(source, cause, fix, error=not self._sources[api.IP_ADDRESS_POOLS], line=line)
         return sorted(set(self._findings))
 
@@ -153,10 +168,15 @@ class Checker:
         return tuple(source.decoded for source in self._sources[resource].values())
 
     def _has_all(self, resource: api.Resource) -> bool:
-        """Return whether the input defines this kind.  If it has no such object, they are elsewhere."""
-        return bool(self._sources[resource]) and resource.kind not in self._unread
+        """Return whether the input seems to have all objects of a kind: at least one, and none was
+        unreadable.
+
+        Only then is a reference to a missing object an error.  Otherwise another file may define it.
+        """
+        return bool(self._sources[resource]) and resource.kind not in self._incomplete_kinds
 
     def _add(self, file: str, document: Any) -> None:
+        """Check one YAML document, which may be an object, a list of objects, or a kind such as `List`."""
         if isinstance(document, list):
             for item in document:
                 self._add(file, item)
@@ -167,7 +187,7 @@ class Checker:
         source = _Source(file, document, printable(f"{kind} {name}".strip()))
         self.seen += bool(kind or version)
         if line := _find_second_object(document):
-            self._unread.update(_OURS)
+            self._incomplete_kinds.update(_CONFIGURATION_KINDS)
             self._report(source, "a second object starts here", "put a line with --- before it", line=line)
         elif kind.endswith("List") and "items" in document:
             self._add(file, document["items"])
@@ -177,19 +197,24 @@ class Checker:
     def _add_object(self, source: _Source, kind: str, version: str) -> None:
         self._warn(source, find_useless_annotations(source.document, self._lb_class))
         self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
-        if re.match("metal+i?b", version.lower()) or (kind in _OURS and "." not in version):
+        if re.match("metal+i?b", version.lower()) or (kind in _CONFIGURATION_KINDS and "." not in version):
             self._warn(source, find_variables(source.document))
-            self._add_ours(source, kind, version)
+            self._add_configuration(source, kind, version)
         elif (version, kind) == ("v1", "Secret"):
             self._add_secret(source.document)
         elif (version, kind) == ("v1", "Service"):
             self._add_service(source)
-        elif version == "v1" and kind in _CORE:
-            self._decode(source, _CORE[kind], "default")
+        elif version == "v1" and kind in _CORE_KINDS:
+            self._decode(source, _CORE_KINDS[kind], "default")
         elif workload := read_workload(kind, source.document):
             self._workloads.append((source, workload))
         else:
-            self._warn(source, find_misspelled_type(source.document, (*_CORE.values(), *_OURS.values())))
+            self._warn(
+                source,
+                find_misspelled_type(
+                    source.document, (*_CORE_KINDS.values(), *_CONFIGURATION_KINDS.values())
+                ),
+            )
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
@@ -208,12 +233,15 @@ class Checker:
             self._warn(source, find_variables(source.document))
             self._decode(source, api.SERVICES, "default")
 
-    def _add_ours(self, source: _Source, kind: str, version: str) -> None:
-        if kind not in _OURS:
-            if kind not in _NO_CONFIGURATION:
-                self._report(source, "kind: Crier has no such kind", f"write one of {', '.join(_OURS)}")
+    def _add_configuration(self, source: _Source, kind: str, version: str) -> None:
+        """Check the kind, version, namespace and fields of a custom resource that is meant for Crier."""
+        if kind not in _CONFIGURATION_KINDS:
+            if kind not in _IGNORED_KINDS:
+                self._report(
+                    source, "kind: Crier has no such kind", f"write one of {', '.join(_CONFIGURATION_KINDS)}"
+                )
             return
-        resource = _OURS[kind]
+        resource = _CONFIGURATION_KINDS[kind]
         if version not in (resource.api_version, conversion.OLD):
             fix = f"write {resource.api_version}"
             self._report(source, f"apiVersion: {version or 'nothing'} is no version of {kind}", fix)
@@ -232,19 +260,21 @@ class Checker:
                 self._report(source, f"spec.{key}: {version} has no such field", f"use {conversion.NEW}")
 
     def _decode(self, source: _Source, resource: api.Resource, namespace: str) -> bool:
-        """Decode and keep an object, and return whether that worked.  `namespace`: the default."""
+        """Decode and keep an object, and return whether that worked.  `namespace` applies if the object has
+        none.
+        """
         self.checked += 1
         source.has_namespace = bool(part(source.document, "metadata").get("namespace"))
         document = self._complete(source.document, resource, namespace)
         try:
             source.decoded = _DECODERS[resource](msgspec.json.encode(document))
         except DecodeError as problem:
-            self._unread.add(resource.kind)
+            self._incomplete_kinds.add(resource.kind)
             self._report(source, *_explain_decode_error(str(problem)))
             return False
         name = source.decoded.name
         if not _NAME.fullmatch(name):
-            self._unread.add(resource.kind)
+            self._incomplete_kinds.add(resource.kind)
             self._report(source, "metadata.name: the name is invalid", "use only a-z, 0-9, - and .")
             return False
         key = source.decoded.key if resource is api.SERVICES else name
@@ -258,7 +288,7 @@ class Checker:
     def _complete(self, given: Fields, resource: api.Resource, namespace: str) -> dict[str, Any]:
         """Return an object as the API server would store it."""
         meta = dict(part(given, "metadata"))
-        # In a conflict, the older object is right.  Here, it is the earlier one.
+        # In a conflict, the controller prefers the older object.  Here, that is the earlier one in the input.
         meta.update(creationTimestamp=f"{self.checked:09}", managedFields=None)
         meta["namespace"] = meta.get("namespace") or namespace
         for field in meta.keys() & {"labels", "annotations"}:
@@ -278,37 +308,41 @@ class Checker:
         if not isinstance(value, Fields):
             return
         for key, line in value.repeated:
-            self._report(source, f"{path}{_shown(key)}: the key is there twice", "remove one", line=line)
+            self._report(
+                source, f"{path}{_printable_key(key)}: the key is there twice", "remove one", line=line
+            )
         if isinstance(decoded, dict):
             return
-        known = _ENVELOPE.get(path) or decoded.__struct_encode_fields__
+        known = _COMMON_FIELDS.get(path) or decoded.__struct_encode_fields__
         for key, entry in value.items():
             if key not in known and path + key not in _WITHOUT_EFFECT:
                 similar = difflib.get_close_matches(key[:100], known, n=1)
                 fix = f"write {similar[0]}" if similar else "correct its indentation, or remove it"
                 self._report(
-                    source, f"{path}{_shown(key)}: there is no such field", fix, line=value.lines[key]
+                    source, f"{path}{_printable_key(key)}: there is no such field", fix, line=value.lines[key]
                 )
             elif key in known and decoded is not None:
                 inner = getattr(decoded, decoded.__struct_fields__[known.index(key)])
                 self._check_fields(source, entry, f"{path}{key}.", inner)
 
     def _check_pools(self) -> tuple[Pool, ...]:
+        """Report invalid and overlapping pools, and return the valid ones."""
         sources = self._sources[api.IP_ADDRESS_POOLS]
         pools, problems = read_pools(self._decoded(api.IP_ADDRESS_POOLS))
         for problem in problems:
             name, _, cause = problem.partition(": ")
-            fix = _CORRECT
+            fix = _FIX_FIELD
             if (other := OTHER_POOL.search(cause)) and other[1] in sources:
                 fix = f"remove these addresses here or at {sources[other[1]].place}"
             else:
-                self._unread.add(api.IP_ADDRESS_POOLS.kind)
+                self._incomplete_kinds.add(api.IP_ADDRESS_POOLS.kind)
             self._report(sources[name], cause, fix)
         for pool in pools:
             self._warn(sources[pool.name], find_useless_gateways(sources[pool.name].document, pool))
         return pools
 
     def _check_configuration(self, pools: tuple[Pool, ...]) -> None:
+        """Report mistakes between pools, advertisements, BGP peers and their Secrets."""
         objects = ConfigObjects(
             pools=self._decoded(api.IP_ADDRESS_POOLS),
             l2_advertisements=self._decoded(api.L2_ADVERTISEMENTS),
@@ -322,11 +356,11 @@ class Checker:
         for found in validate(objects, PoolIndex(pools)):
             source = self._sources[found.resource][found.name]
             if kind := found.missing:
-                error = self._has_all(_OURS[kind])
-                fix = f"correct the name, or add the {kind}" if error else _ELSEWHERE
+                error = self._has_all(_CONFIGURATION_KINDS[kind])
+                fix = f"correct the name, or add the {kind}" if error else _FIX_ELSEWHERE
                 self._report(source, found.text, fix, error=error)
             else:
-                self._report(source, found.text, _CORRECT, error=found.reason != LIKELY_MISTAKE)
+                self._report(source, found.text, _FIX_FIELD, error=found.reason != LIKELY_MISTAKE)
         for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
@@ -334,7 +368,7 @@ class Checker:
                 self._report(self._sources[api.BGP_PEERS][peer.name], cause, fix)
 
     def _check_services(self, pools: tuple[Pool, ...]) -> None:
-        """Give addresses to the Services that ask for an address or a pool, as the controller does."""
+        """Allocate addresses to the Services that request an address or a pool, and report each refusal."""
         table = AllocationTable()
         table.configure(pools or (_EVERY_ADDRESS,))
         sources = self._sources[api.SERVICES].values()
@@ -376,6 +410,7 @@ class Checker:
         self._report(source, cause, refusal.hint or refusal.reason.value, error=error, line=line)
 
     def _check_labels(self, pools: tuple[Pool, ...]) -> None:
+        """Report annotations of Services that were written as labels."""
         for source in self._sources[api.SERVICES].values():
             for label in annotations_as_labels(source.decoded, pools):
                 cause = f"metadata.labels[{label}]: it has no effect as a label"
@@ -383,6 +418,9 @@ class Checker:
                 self._report(source, cause, "move it to metadata.annotations", error=is_error)
 
     def _check_egress(self) -> None:
+        """Report mistakes with `crier.dev/egress`, which makes a Service's pods connect out from
+        its address.
+        """
         senders = Senders()
         for source in self._sources[api.SERVICES].values():
             try:
@@ -431,7 +469,7 @@ def _explain_decode_error(cause: str) -> tuple[str, str]:
         return cause, "write the list as one text, with commas between its entries"
     if re.search(r"expected `(int|bool)`, got `str`", cause):
         return cause, "write a number, true or false without quotes"
-    return cause, _CORRECT
+    return cause, _FIX_FIELD
 
 
 def _find_second_object(document: Fields) -> int:
@@ -442,8 +480,8 @@ def _find_second_object(document: Fields) -> int:
     return again[0] if again else 0
 
 
-def _shown(key: str) -> str:
-    """Return a key without what follows a colon: `{password:secret}` is one key."""
+def _printable_key(key: str) -> str:
+    """Return a key for a message, without what follows a colon: YAML reads `{password:secret}` as one key."""
     return printable(re.split("[:= ]", key, maxsplit=1)[0], 100)
 
 
@@ -468,7 +506,7 @@ def _find_files(path: Path) -> Iterator[Path]:
 
 
 def _read_all(checker: Checker, names: list[str]) -> None:
-    """Raises OSError."""
+    """Pass the named files, directories and standard input to the checker.  Raises OSError."""
     files = {file.resolve(): file for name in names if name != "-" for file in _find_files(Path(name))}
     for file in files.values():
         with file.open("rb") as stream:
@@ -479,6 +517,8 @@ def _read_all(checker: Checker, names: list[str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
+    """The JSON document of `crier check`."""
+
     objects: int
     """Number of objects that were checked."""
     errors: int
@@ -487,7 +527,7 @@ class Checked:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("check")
+    flags = subcommand_parser("check")
     flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
     flags.add_argument(
         "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"
@@ -500,7 +540,7 @@ def main(argv: list[str]) -> int:
     if options.cluster == bool(options.files):
         flags.error("give either FILE|DIR|- or --cluster")
     if options.cluster:
-        return run_verb(options, flags.prog, check_cluster)
+        return run_subcommand(options, flags.prog, check_cluster)
     if options.kubeconfig or options.context:
         flags.error("--kubeconfig and --context have no effect without --cluster")
     return _check_files(flags, options)
@@ -508,7 +548,7 @@ def main(argv: list[str]) -> int:
 
 def _check_files(flags: Parser, options: argparse.Namespace) -> int:
     checker = Checker(options.namespace, options.lb_class or "")
-    gc.disable()  # it would search the objects again and again, and find nothing to free
+    gc.disable()  # the garbage collector would scan the objects again and again, and free nothing
     try:
         _read_all(checker, options.files)
         findings = checker.finish()

@@ -1,4 +1,4 @@
-"""Reads YAML and JSON as kubectl does, and remembers the line of each value.
+"""Reads the manifests for `crier check`: YAML and JSON as kubectl does, with the line of each value.
 
 PyYAML parses the text.  Its loaders are not used: they lose the lines, accept a key twice, have no limits,
 and read the community 64512:10 as a number.
@@ -26,6 +26,7 @@ _WORDS: Final[dict[str, bool | None]] = {
     for word in words.split(" ")
     for spelling in (word, word.title(), word.upper())
 }
+"""The unquoted words that YAML 1.1 reads as booleans or null."""
 _NUMBER: Final = re.compile(
     r"[-+]?(0[xob][0-9a-fA-F]{1,16}|[0-9_]{0,30}\.?[0-9]{1,30}([eE][-+]?[0-9]{1,2})?)"
 )
@@ -53,7 +54,7 @@ class Fields(dict[str, Any]):
     __slots__ = ("lines", "repeated")
     lines: dict[str, int]
     repeated: list[tuple[str, int]]
-    """Each key that the mapping has again, with that line."""
+    """Each repetition of a key in the mapping, with its line."""
 
 
 class Entries(list[Any]):
@@ -133,6 +134,9 @@ class _Reader:
         self._anchors: dict[str, tuple[Any, int, int]] = {}
         """The value, the size and the depth of each anchor."""
         self._size = self._repeated = self._deepest = 0
+        """The size of all values so far, the part of it that aliases have repeated, and the deepest
+        nesting.
+        """
 
     def read(self) -> Iterator[Any]:
         while (event := self._next()) is not None:
@@ -170,6 +174,9 @@ class _Reader:
         return value
 
     def _alias(self, event: Any, depth: int) -> Any:
+        """Return the value of an alias, and count its size again, so that a "billion laughs" file
+        is refused.
+        """
         if event.anchor not in self._anchors:
             raise self._fault(event, "an alias has no anchor", "put a text that starts with * in quotes")
         value, size, height = self._anchors[event.anchor]
@@ -181,6 +188,7 @@ class _Reader:
         return value
 
     def _fields(self, depth: int) -> Fields:
+        """Read a mapping, and apply its merge keys (`<<`)."""
         fields = Fields()
         fields.lines, fields.repeated = {}, []
         own: set[str] = set()

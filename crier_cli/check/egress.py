@@ -1,4 +1,8 @@
-"""Finds pods in manifests that cannot send from the address of their Service.  For `crier check`."""
+"""Finds pods in manifests for which egress would not work, for `crier check`.
+
+With the annotation `crier.dev/egress`, a Service's pods connect out from the Service's address (SNAT).  That
+fails for pods with hostNetwork, and for pods that two such Services select.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,8 @@ _TEMPLATES: Final = {
 
 
 class Workload(NamedTuple):
+    """An object that creates pods, such as a Deployment, with the lines that a message can point to."""
+
     namespace: str
     labels: Mapping[str, str]
     """The labels of its pods."""
@@ -31,7 +37,7 @@ class Workload(NamedTuple):
 
 
 def read_workload(kind: str, document: Fields) -> Workload | None:
-    """Return None if the object makes no pods with labels."""
+    """Return what matters about an object's pods; None if it creates no pods with labels."""
     if kind not in _TEMPLATES:
         return None
     template = part(document, *_TEMPLATES[kind])
@@ -45,7 +51,7 @@ def read_workload(kind: str, document: Fields) -> Workload | None:
 
 
 class Senders:
-    """The Services whose pods send from their addresses."""
+    """The Services with egress in the input, indexed by their selectors."""
 
     def __init__(self) -> None:
         self._services: SelectorIndex[Service] = SelectorIndex()
@@ -56,6 +62,7 @@ class Senders:
             self._services.add(service.namespace, request.selector, service)
 
     def find_mistakes(self, workload: Workload) -> Iterator[Remark]:
+        """Yield why a workload's pods cannot send from the address of a Service that selects them."""
         selecting = self._services.find(workload.namespace, workload.labels)
         names = sorted(each.name for each in selecting)
         sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}

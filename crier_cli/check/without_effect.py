@@ -1,4 +1,9 @@
-"""Finds what is valid in a manifest, but has no effect on Crier.  For `crier check`; does no I/O."""
+"""Finds what Kubernetes would accept in a manifest, but what has no effect on Crier.  For `crier check`; no
+I/O.
+
+Examples are a misspelled kind or field, an annotation in the wrong place, and a variable that was not
+substituted.  `Fields` is a YAML mapping that knows the line of each key.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +25,13 @@ _FIELDS: Final = (
     "loadBalancerSourceRanges",
 )
 """The fields of a Service's spec that concern a load balancer."""
-_SIMILAR: Final = 0.8
+_MIN_SIMILARITY: Final = 0.8
+"""How similar a wrong name must be to a right one (difflib's ratio) to count as its misspelling."""
 
 
 class Remark(NamedTuple):
+    """A warning about one line of a manifest."""
+
     line: int
     cause: str
     fix: str
@@ -37,6 +45,7 @@ def part(document: Any, *keys: str) -> Fields:
 
 
 def find_old_configuration(document: Fields) -> Iterator[Remark]:
+    """Find the ConfigMap that configured MetalLB up to 0.12.  Crier reads only custom resources."""
     data = part(document, "data")
     if document.get("kind") == "ConfigMap" and is_old_configuration(str(data.get("config"))):
         yield Remark(data.lines["config"], f"data.config: {OLD_CONFIG_MAP}", OLD_CONFIG_MAP_FIX)
@@ -52,9 +61,9 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
     (kind, line), (version, _) = given.get("kind", ("", 0)), given.get("apiversion", ("", 0))
     kinds = {resource.kind.lower(): resource for resource in checked}
     group = version.partition("/")[0].lower()
-    for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=_SIMILAR):
+    for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=_MIN_SIMILARITY):
         meant = kinds[similar]
-        if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_SIMILAR):
+        if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_MIN_SIMILARITY):
             cause = (
                 f"{printable(f'{version} {kind}'.strip())} is not checked: its kind or apiVersion is wrong"
             )
@@ -90,7 +99,9 @@ def _correct_key(path: str, key: str) -> str:
 
 
 def find_variables(document: Fields) -> Iterator[Remark]:
-    """Find variables such as ${POOL} in the fields that Crier reads.  The value may be a password."""
+    """Find variables such as ${POOL} in the fields that Crier reads.  No value is printed: it may be a
+    password.
+    """
     annotations = part(document, "metadata", "annotations")
     # the controller has a warning of its own for a sharing key
     keys = (key for key in SET_BY_USERS & annotations.keys() if not key.endswith(ALLOW_SHARED_IP))
@@ -102,6 +113,7 @@ def find_variables(document: Fields) -> Iterator[Remark]:
 
 
 def _walk(path: str, value: Any, line: int) -> Iterator[tuple[str, Any, int]]:
+    """Yield the path, value and line of each scalar below a value."""
     if isinstance(value, Fields):
         for key, inner in value.items():
             yield from _walk(f"{path}.{key}", inner, value.lines.get(key, line))

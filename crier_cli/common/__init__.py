@@ -1,1 +1,1 @@
-"""What the subcommands share: flags, access to the cluster, and output."""
+"""What the subcommands of `crier` share: their list, common flags, access to the cluster, and output."""

@@ -1,4 +1,8 @@
-"""Asks the LAN which hosts have an address, by ARP and neighbor discovery from this machine's interface."""
+"""Finds out which hosts on the LAN have an address, with ARP requests or neighbor solicitations from this
+machine.
+
+`crier why`, `drain`, `undrain` and `rebalance` use this to see what a client sees.  It needs raw sockets.
+"""
 
 from __future__ import annotations
 
@@ -14,25 +18,28 @@ import trio
 from crier.net.lan_client import hardware_address, own_address
 from crier_cli.common.command import CliError, Exit
 
-QUERIES: Final = 2
+REQUESTS: Final = 2
 TIMEOUT: Final = 0.3
-"""Seconds to wait for answers after each query."""
+"""Seconds to wait for replies after each request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The hosts that answered for one address."""
+    """The hosts that replied to the ARP requests or neighbor solicitations for one address."""
 
     address: str
     macs: tuple[str, ...]
     problem: str = ""
-    """Why the query could not be sent; "" if it was."""
+    """Why the request could not be sent; "" if it was."""
     nodes: tuple[str, ...] = ()
     """The node of each MAC address; "" for another host."""
 
 
 def check_interface(interface: str | None) -> None:
-    """Check that `interface` can send queries, unless it is None.  Raises CliError if it cannot."""
+    """Check that this process can send frames on the interface of `--lan`, if one is given.
+
+    Raises CliError.
+    """
     if interface:
         try:
             hardware_address(interface)
@@ -50,16 +57,16 @@ def may_send_frames(interface: str) -> bool:
         return False
 
 
-async def query_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
-    """Ask the LAN for each address in turn.  Raises CliError if the interface cannot send queries."""
+async def resolve_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
+    """Resolve each address in turn.  Raises CliError if the interface cannot send frames."""
     check_interface(interface)
-    return tuple([await query(interface, address) for address in addresses])
+    return tuple([await resolve(interface, address) for address in addresses])
 
 
-async def query(interface: str, address: str) -> Answer:
-    """Return all hosts that answer.  The kernel's own query would report only the first."""
+async def resolve(interface: str, address: str) -> Answer:
+    """Return all hosts that reply for an address.  The kernel's neighbor table would show only one."""
     try:
-        macs = await trio.to_thread.run_sync(_ask, interface, ip_address(address))
+        macs = await trio.to_thread.run_sync(_resolve, interface, ip_address(address))
     except ImportError:
         return Answer(address, (), "no query was sent, because scapy is not installed")
     except OSError as error:
@@ -67,21 +74,28 @@ async def query(interface: str, address: str) -> Answer:
     return Answer(address, tuple(sorted(macs)))
 
 
-def _ask(interface: str, address: IPv4Address | IPv6Address) -> set[str]:
-    """Raises OSError, and ImportError in Crier's image, which has no scapy."""
+def _resolve(interface: str, address: IPv4Address | IPv6Address) -> set[str]:
+    """Send the requests, and return the MAC addresses in all replies.
+
+    Raises OSError, and ImportError in Crier's image, which has no scapy.
+    """
     logging.getLogger("scapy").setLevel(logging.ERROR)
     from scapy.sendrecv import srp  # slow to import
 
-    frame = _build_query(hardware_address(interface).hex(":"), str(own_address(interface, address)), address)
+    frame = _build_request(
+        hardware_address(interface).hex(":"), str(own_address(interface, address)), address
+    )
     macs: set[str] = set()
-    for _ in range(QUERIES):
-        answered, _ = srp(frame, iface=interface, timeout=TIMEOUT, multi=True, promisc=False, verbose=False)
-        macs.update(_read_mac(reply) for _, reply in answered)
+    for _ in range(REQUESTS):
+        replies, _ = srp(frame, iface=interface, timeout=TIMEOUT, multi=True, promisc=False, verbose=False)
+        macs.update(_read_mac(reply) for _, reply in replies)
     return macs
 
 
-def _build_query(mac: str, source: str, address: IPv4Address | IPv6Address) -> Any:
-    """Name all addresses, because scapy would ask the LAN for those that are missing."""
+def _build_request(mac: str, source: str, address: IPv4Address | IPv6Address) -> Any:
+    """Return the frame of a request.  It sets every address, because scapy would resolve a missing one
+    itself.
+    """
     from scapy.layers.inet6 import ICMPv6ND_NS, ICMPv6NDOptSrcLLAddr, IPv6
     from scapy.layers.l2 import ARP, Ether
 
@@ -93,7 +107,7 @@ def _build_query(mac: str, source: str, address: IPv4Address | IPv6Address) -> A
 
 
 def _read_mac(reply: Any) -> str:
-    """Return the MAC address that a client learns.  A stand-in sends the answer from another one."""
+    """Return the MAC address that a client learns.  With proxy ARP, it differs from the frame's source."""
     if reply.haslayer("ARP"):
         return str(reply["ARP"].hwsrc)
     option = reply.getlayer("ICMPv6NDOptDstLLAddr")

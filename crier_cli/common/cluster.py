@@ -1,4 +1,8 @@
-"""Reads the state of the cluster for the verbs."""
+"""Reads the state of the cluster for the subcommands of `crier`, and ends them if something essential is
+missing.
+
+The state comes from the Kubernetes API and from the speakers, Crier's pods on the nodes.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ import trio
 
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.short_documents import WITNESSES
+from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier_cli.common.command import CliError, Command, Exit
 
 FOR_ELECTION: Final = ReadOptions(
@@ -29,69 +33,71 @@ FOR_ELECTION: Final = ReadOptions(
         }
     )
 )
-"""The data that the election of VIP owners needs."""
+"""The data that is needed to compute which node gets each Service's addresses."""
 SHORT_TIMEOUT: Final = 1.0
-"""Timeout in seconds for a speaker that did not answer an earlier request."""
+"""Timeout in seconds for a speaker that did not respond to an earlier request."""
 
 T = TypeVar("T")
 
 
-async def read_what_is_there(command: Command, options: ReadOptions) -> ClusterState:
-    """Read the state of the cluster.  A missing permission is a gap."""
+async def read_cluster_best_effort(command: Command, options: ReadOptions) -> ClusterState:
+    """Read the state of the cluster.  A missing permission is only noted in its `read_errors`."""
     return await ClusterReader(command.api, command.namespace, command.pods).read(options)
 
 
 async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
     """Read the state of the cluster.  Raises CliError if the user may read neither Services nor pools."""
-    cluster = await read_what_is_there(command, options)
+    cluster = await read_cluster_best_effort(command, options)
     if cluster.forbidden and not cluster.services and not cluster.pools:
-        raise CliError(Exit.FORBIDDEN, f"no permission: {next(iter(cluster.gaps.values()))}")
+        raise CliError(Exit.FORBIDDEN, f"no permission: {next(iter(cluster.read_errors.values()))}")
     return cluster
 
 
 def is_partial(cluster: ClusterState) -> bool:
-    """Return True if a speaker did not answer or a resource could not be read."""
-    silent = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
-    return bool(cluster.gaps) or not cluster.speakers or silent
+    """Return True if a speaker did not respond or a resource could not be read."""
+    has_silent_speaker = any(speaker.error or speaker.host_error for speaker in cluster.speakers)
+    return bool(cluster.read_errors) or not cluster.speakers or has_silent_speaker
 
 
 def check_node(cluster: ClusterState, node: str) -> None:
     """Check that the node exists.  Raises CliError if it does not, or if the nodes cannot be read."""
-    if "nodes" in cluster.gaps:
-        raise CliError(Exit.FORBIDDEN, f"cannot read nodes: {cluster.gaps['nodes']}")
+    if "nodes" in cluster.read_errors:
+        raise CliError(Exit.FORBIDDEN, f"cannot read nodes: {cluster.read_errors['nodes']}")
     if node not in cluster.nodes:
         names = ", ".join(sorted(cluster.nodes)) or "none"
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")
 
 
 def check_speakers(cluster: ClusterState) -> None:
-    """Check that a speaker can confirm moves.  Raises CliError if none answers."""
+    """Check that a speaker responds, and so can confirm that addresses have moved.  Raises CliError."""
     if not cluster.documents:
         error = next((speaker.error for speaker in cluster.speakers), "there is no speaker pod")
         raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
 
 
-async def ask_all(
-    command: Command, speakers: Iterable[Speaker], path: str, form: type[T], only: Iterable[str] = ()
+async def fetch_from_speakers(
+    command: Command, speakers: Iterable[Speaker], path: str, document_type: type[T], only: Iterable[str] = ()
 ) -> tuple[dict[str, T], dict[str, str]]:
-    """Fetch a document from all these speakers at the same time.
+    """Fetch a document from all these speakers in parallel.  Return the documents and the errors, by node.
 
-    Return the documents and the errors, by node.  Only the first speakers report more than their own part;
-    see `crier.inspect.short_documents`.  `only`: the Services in `/why`.
+    The first few speakers report the whole cluster, and the rest only their own part; see
+    `crier.inspect.short_documents`.  `only` limits `/why` to these Services.
     """
     documents: dict[str, T] = {}
     errors: dict[str, str] = {}
 
-    async def ask(speaker: Speaker, view: str) -> None:
+    async def fetch(speaker: Speaker, view: str) -> None:
         query = urlencode({"view": view, "only": ",".join(only)})
-        # some callers ask again and again, so this must not wait long for a node that is down
+        # Some callers poll, so they must not wait long for a node that is down.
         timeout = SHORT_TIMEOUT if speaker.error else math.inf
         try:
-            documents[speaker.node] = await command.pods.ask(speaker.pod, f"{path}#{query}", form, timeout)
+            documents[speaker.node] = await command.pods.fetch(
+                speaker.pod, f"{path}#{query}", document_type, timeout
+            )
         except Unreachable as problem:
             errors[speaker.node] = str(problem)
 
     async with trio.open_nursery() as nursery:
         for number, speaker in enumerate(speakers):
-            nursery.start_soon(ask, speaker, "all" if number < WITNESSES else "own")
+            nursery.start_soon(fetch, speaker, "all" if number < FULL_VIEW_SPEAKERS else "own")
     return documents, errors

@@ -1,4 +1,9 @@
-"""Runs the verbs of `crier` that need a cluster: common flags, connections, error messages, exit status."""
+"""Runs a subcommand of `crier` that needs a cluster: common flags, connections, error messages and exit
+status.
+
+A subcommand builds its parser with `subcommand_parser`, and passes an async function to `run_subcommand`.
+That function gets a `Command`, with clients for the Kubernetes API and for Crier's pods.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +30,13 @@ from crier_cli.common.subcommands import SUMMARIES
 
 DEFAULT_NAMESPACE: Final = "metallb-system"
 SLOW_AFTER: Final = 2.0
-"""Seconds after which `crier`, on a terminal, names the pods that have not answered yet."""
+"""Seconds after which `crier`, on a terminal, names the pods that have not responded yet."""
 WATCH_INTERVAL: Final = 5.0
 """Seconds between the end of one round of --watch and the start of the next."""
 FLAGS_WITH_VALUE: Final = frozenset(
     {"-o", "--output", "--kubeconfig", "--context", "-n", "--namespace", "--via", "--timeout"}
 )
-"""The flags of `verb_parser` that take the next word, which therefore is not the verb."""
+"""The common flags that take a value.  The word after one of them is not the name of the subcommand."""
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
 
@@ -43,20 +48,20 @@ class Exit(IntEnum):
 
     OK = 0
     WRONG = 1
-    """The verb found a problem in the cluster."""
+    """The subcommand found a problem in the cluster."""
     USAGE = 2
     NOT_FOUND = 3
     """The Service, node, pool or interface does not exist."""
     NO_CLUSTER = 4
-    """There is no configuration, or the API server does not answer."""
+    """There is no kubeconfig, or the API server does not respond."""
     FORBIDDEN = 5
     PARTIAL = 6
-    """No problem was found, but a speaker did not answer or a resource could not be read."""
+    """No problem was found, but a pod of Crier did not respond or a resource could not be read."""
     INTERRUPTED = 130
 
 
 class CliError(Exception):
-    """Ends a verb with a one-line message and an exit status."""
+    """Ends a subcommand with a one-line message and an exit status."""
 
     def __init__(self, status: Exit, text: str) -> None:
         super().__init__(text)
@@ -81,7 +86,9 @@ class Parser(argparse.ArgumentParser):
 
 
 class Completing(BaseException):
-    """Ends a verb as soon as it has its parser, and gives this parser to `crier_cli.completion`."""
+    """Stops a subcommand as soon as it has built its parser, and passes the parser to the shell
+    completion.
+    """
 
     def __init__(self, flags: argparse.ArgumentParser) -> None:
         self.flags = flags
@@ -90,14 +97,14 @@ class Completing(BaseException):
 def complete(flags: argparse.ArgumentParser) -> None:
     """Raise Completing if a shell has started this process to complete a word.
 
-    A verb that does not use `Parser.parse_args` must call this before it does anything.
+    A subcommand that does not use `Parser.parse_args` must call this before it does anything.
     """
     if "_ARGCOMPLETE" in os.environ:
         raise Completing(flags)
 
 
 class _Format(argparse.Action):
-    """Reads -o.  `json` then says whether a document is printed, and `yaml` in which form."""
+    """Handles -o.  It sets `options.json` if any document is printed, and `options.yaml` if that is YAML."""
 
     def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
         options.json, options.yaml = value != "wide", value == "yaml"
@@ -106,7 +113,7 @@ class _Format(argparse.Action):
 
 
 def usual_namespace() -> str:
-    """Return where Crier runs, unless -n says otherwise."""
+    """Return the namespace in which Crier runs, unless -n says otherwise."""
     return os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE
 
 
@@ -132,11 +139,13 @@ def add_basic_flags(flags: Parser) -> None:
     )
 
 
-def verb_parser(verb: str, *, epilog: str = "", watch: bool = False) -> Parser:
-    """Return a parser with the flags that all verbs share.  `watch`: the verb only reads, and may repeat."""
+def subcommand_parser(subcommand: str, *, epilog: str = "", watch: bool = False) -> Parser:
+    """Return a parser with the flags that all subcommands share.  `watch` adds --watch, for those that only
+    read.
+    """
     flags = Parser(
-        prog=f"crier {verb}",
-        description=SUMMARIES.get(verb),
+        prog=f"crier {subcommand}",
+        description=SUMMARIES.get(subcommand),
         epilog=epilog,
         allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -175,7 +184,7 @@ def parse_seconds(text: str) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A running verb: its options, its connections and its output."""
+    """A running subcommand: its options, its connections and its output."""
 
     options: argparse.Namespace
     api: Api
@@ -190,11 +199,11 @@ class Command:
         return str(self.options.namespace)
 
     def document(self, kind: str, document: Any) -> None:
-        """Print the verb's document."""
+        """Print the subcommand's result as JSON or YAML."""
         print_document(kind, document, as_yaml=self.options.yaml)
 
     def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
-        """Print the result of the verb: with `show`, or as the document that -o asks for."""
+        """Print the subcommand's result: as text with `show`, or as the document that -o selects."""
         if self.options.json:
             self.document(kind, result)
         else:
@@ -213,7 +222,7 @@ def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
     Output(sys.stdout).document({"apiVersion": VERSION, "kind": kind, **fields}, as_yaml=as_yaml)
 
 
-def run_verb(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
+def run_subcommand(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
     """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
     try:
         return trio.run(_run, options, work)
@@ -244,26 +253,27 @@ async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[
 
 
 async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
-    """Decide what -n means to a verb with the argument `service`, and return `Command.scope`.
+    """Decide what -n means to a subcommand that takes a Service, and return `Command.scope`.
 
-    As for kubectl, it is the Service's namespace, unless Crier runs there.
+    If Crier runs in that namespace, -n names Crier's namespace.  Otherwise it names the Service's, as with
+    kubectl, and this function corrects `options`.
     """
     given = str(options.namespace)
     if "service" not in options or given == usual_namespace():
         return ""
-    home = await find_crier(api, (given, usual_namespace()))
-    if not home:
+    crier_namespace = await find_crier(api, (given, usual_namespace()))
+    if not crier_namespace:
         Output(sys.stderr).say(f"Crier has no speakers in namespace {given}; set METALLB_NAMESPACE.")
-    if home in ("", given):
+    if crier_namespace in ("", given):
         return ""
-    options.namespace = home
+    options.namespace = crier_namespace
     if options.service and "/" not in options.service:
         options.service = f"{given}/{options.service}"
     return given
 
 
 async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -> Exit:
-    """Run `work` again and again, also while the API server is away, until the output has no reader."""
+    """Repeat `work` for --watch, also during an outage of the API server, until the output has no reader."""
     while has_reader(sys.stdout):
         if not command.options.json:
             command.out.turn_page()
@@ -276,13 +286,13 @@ async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -
 
 
 async def report_slow_pods(pods: PodClient, out: Output) -> None:
-    """Print the name of each pod that has not answered after `SLOW_AFTER` seconds.  Runs until cancelled."""
+    """Print the name of each pod that has not responded after `SLOW_AFTER` seconds.  Runs until cancelled."""
     reported: set[str] = set()
     while True:
         await trio.sleep(SLOW_AFTER / 4)
-        slow = pods.awaited(trio.current_time() - SLOW_AFTER) - reported
+        slow = pods.pending_since(trio.current_time() - SLOW_AFTER) - reported
         if slow:
-            out.say(f"waiting for {', '.join(sorted(slow))}, at most {pods.patience:g} s")
+            out.say(f"waiting for {', '.join(sorted(slow))}, at most {pods.timeout:g} s")
             reported |= slow
 
 
@@ -301,7 +311,7 @@ def connect(options: argparse.Namespace) -> Api:
 
 
 def _explain_outage(host: str, reason: str) -> str:
-    """Return the text for an API server that does not answer.  `reason`: that of the HTTP library."""
+    """Return the text for an API server that does not respond.  `reason` is the HTTP library's error."""
     if found := re.search(r"\[Errno -?\d+\] ([^)]+)", reason):
         reason = found[1]
     elif "timed out" in reason:
@@ -313,6 +323,7 @@ def _explain_outage(host: str, reason: str) -> str:
 
 
 def _describe(problem: BaseException) -> tuple[str, Exit]:
+    """Return the message and the exit status for the exception that has ended a subcommand."""
     match problem:
         case KeyboardInterrupt():
             return "", Exit.INTERRUPTED
@@ -332,6 +343,7 @@ def _describe(problem: BaseException) -> tuple[str, Exit]:
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first exception in a nested group."""
     problem: BaseException = group
     while isinstance(problem, BaseExceptionGroup):
         problem = problem.exceptions[0]

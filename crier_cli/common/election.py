@@ -1,4 +1,9 @@
-"""Runs the speakers' election of VIP owners for the cluster as it is, or as it would be after a change."""
+"""Computes which node gets each Service's addresses (VIPs) in layer 2, with the same code as the speakers.
+
+The speakers, Crier's pods on the nodes, each run this election: it lists a Service's candidate nodes in
+order, and picks one that works as the owner.  `crier why` repeats it to explain the result.  `crier simulate`
+and `drain` run it for a changed cluster, to predict what would move.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +42,7 @@ class Election:
     options: ServiceOptions
     plan: L2Plan
     speakers: Availability
+    """Which nodes can serve VIPs at the moment, as the speakers report it."""
     faults: tuple[str, ...]
     """Errors in pools and advertisements.  The election runs without what is invalid."""
     owners: Mapping[str, str]
@@ -49,10 +55,11 @@ class Election:
         return replace(self, view=view, plan=_plan(view, self.options, has_egress=self.has_egress))
 
     def owner(self, decision: ServiceDecision) -> str:
-        """Return the node that should answer for a Service, or "" if there is none."""
-        present = next(filter(None, map(self.owners.get, decision.addresses)), None)
+        """Return the node that should have a Service's VIPs, or "" if there is none."""
+        present_owner = next(filter(None, map(self.owners.get, decision.addresses)), None)
         return (
-            find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present) or ""
+            find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present_owner)
+            or ""
         )
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:
@@ -65,9 +72,9 @@ class Election:
         return "; ".join(f"{name}: {obstacle}" for name, obstacle in obstacles if obstacle)
 
     def why_no_owner(self, decision: ServiceDecision, to_drain: str = "") -> str:
-        """Return why no node answers for a Service in layer 2; "" if one does.
+        """Return why no node has a Service's VIPs in layer 2; "" if a node has them.
 
-        `to_drain`: a node that is drained only in this election, and has no such label or annotation yet.
+        `to_drain` is a node that is drained only in this election, and has no such label or annotation yet.
         """
         if self.owner(decision):
             return ""
@@ -87,14 +94,14 @@ def elect(cluster: ClusterState) -> Election:
     pools = configuration.pools
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
     hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
-    own = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
+    node_addresses = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
     speakers = read_availability(cluster)
     view = ClusterView(
         services,
         group_by_service(cluster.slices),
         _mark_nodes_without_speaker(cluster, speakers),
         configuration,
-        without_own_api_servers(hosts | own, services.values()),
+        without_own_api_servers(hosts | node_addresses, services.values()),
         has_metallb_election(cluster),
         find_node_subnets(cluster.nodes, cluster.node_leases),
     )
@@ -108,6 +115,7 @@ def elect(cluster: ClusterState) -> Election:
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
+    """Compute the candidates of all Services.  With egress, some unready pods count as endpoints."""
     unready = UnreadySenders()
     unready.update(view.services if has_egress else (), view.services, view.slices)
     return plan(replace(view, slices={**view.slices, **unready.slices}), ANY_NODE, options)
@@ -125,11 +133,13 @@ def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -
     }
 
 
-def without(election: Election, node: str) -> Election:
+def elect_after_failure(election: Election, node: str) -> Election:
     """Run the election again as if the node had failed, together with its speaker and its endpoints."""
     slices = {
         service: tuple(
-            replace(group, endpoints=tuple(end for end in group.endpoints if end.node_name != node))
+            replace(
+                group, endpoints=tuple(endpoint for endpoint in group.endpoints if endpoint.node_name != node)
+            )
             for group in groups
         )
         for service, groups in election.view.slices.items()
@@ -140,7 +150,7 @@ def without(election: Election, node: str) -> Election:
     return replace(election.repeat(view), speakers=speakers)
 
 
-def drained(election: Election, node: str) -> Election:
+def elect_after_drain(election: Election, node: str) -> Election:
     """Run the election again as if `crier drain` had drained the node.  Its endpoints stay."""
     before = election.view.nodes[node]
     after = replace(before, drained=frozenset({ALL_ADDRESSES}), labels={**before.labels, EXCLUDE_LABEL: ""})
@@ -149,41 +159,41 @@ def drained(election: Election, node: str) -> Election:
 
 
 def read_availability(cluster: ClusterState) -> Availability:
-    """Return which members are reachable, as more than half of the speakers report.
+    """Return which nodes are reachable and can serve VIPs, as more than half of the speakers report.
 
-    If no speaker answered `crier`, the speakers whose pods are ready count as reachable.
+    If no speaker responded to `crier`, the speakers whose pods are ready count as reachable.
     """
-    opinions = cluster.opinions
+    member_reports = cluster.member_reports
     for node, member in cluster.members:
         if member.name == node:
-            opinions.setdefault(node, Counter())[member] += 1
-    if not any(opinions.values()):
+            member_reports.setdefault(node, Counter())[member] += 1
+    if not any(member_reports.values()):
         return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
-    return Availability.of(_find_majority(name, seen) for name, seen in opinions.items())
+    return Availability.of(_find_majority(name, reports) for name, reports in member_reports.items())
 
 
-def _find_majority(name: str, seen: Counter[SpeakerMember]) -> MemberStatus:
-    """Return what more than half of the speakers say about a member."""
+def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
+    """Return the state of one speaker, in which each field is what more than half of the speakers report."""
 
-    def agreed(ask: Callable[[SpeakerMember], Iterable[T]]) -> tuple[T, ...]:
+    def majority(read_field: Callable[[SpeakerMember], Iterable[T]]) -> tuple[T, ...]:
         votes = Counter[T]()
-        for member, count in seen.items():
-            votes.update(dict.fromkeys(ask(member), count))
-        return tuple(value for value, count in votes.items() if 2 * count > seen.total())
+        for member, count in reports.items():
+            votes.update(dict.fromkeys(read_field(member), count))
+        return tuple(value for value, count in votes.items() if 2 * count > reports.total())
 
     return MemberStatus(
         name,
         "",
         0,
         "",
-        reachable=any(agreed(lambda each: [each.reachable])),
-        unable=agreed(lambda each: each.unable),
-        away=any(agreed(lambda each: [each.away])),
-        lacks_kube_proxy=any(agreed(lambda each: [each.lacks_kube_proxy])),
-        unheard=agreed(lambda each: each.unheard),
-        kube_proxy_failed=any(agreed(lambda each: [each.kube_proxy_failed])),
-        cut_off=agreed(lambda each: each.cut_off),
-        missing=agreed(lambda each: each.missing),
+        reachable=any(majority(lambda each: [each.reachable])),
+        unable=majority(lambda each: each.unable),
+        away=any(majority(lambda each: [each.away])),
+        lacks_kube_proxy=any(majority(lambda each: [each.lacks_kube_proxy])),
+        unheard=majority(lambda each: each.unheard),
+        kube_proxy_failed=any(majority(lambda each: [each.kube_proxy_failed])),
+        cut_off=majority(lambda each: each.cut_off),
+        missing=majority(lambda each: each.missing),
     )
 
 

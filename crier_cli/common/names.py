@@ -1,4 +1,6 @@
-"""Looks up names in the cluster, before a verb runs: Crier's namespace, and what a shell can complete."""
+"""Looks up names in the cluster before a subcommand runs: Crier's namespace, and names for shell
+completion.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,10 @@ from crier.kube.errors import Forbidden
 from crier.kube.resources import PODS, Resource
 
 SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
-"""Unlike the component "controller", which many programs have, these labels show where Crier runs."""
+"""Label selectors for the speakers, Crier's pods on the nodes.
+
+Many other programs have a "controller", too.
+"""
 
 
 class Name(msgspec.Struct, frozen=True):
@@ -37,11 +42,14 @@ async def list_names(
     return names
 
 
-async def find_crier(api: Api, likely: Iterable[str]) -> str:
-    """Return the first likely namespace with speakers, or else the only one that has some, or else ""."""
-    for namespace in (*likely, None):
+async def find_crier(api: Api, likely_namespaces: Iterable[str]) -> str:
+    """Return the namespace in which Crier runs, or "".
+
+    It is the first likely namespace with speakers, or else the only namespace of the cluster that has some.
+    """
+    for namespace in (*likely_namespaces, None):
         for labels in SPEAKER_SELECTORS:
-            homes = {pod.namespace for pod in await list_names(api, PODS, namespace, labels)}
-            if len(homes) == 1:
-                return homes.pop()
+            namespaces = {pod.namespace for pod in await list_names(api, PODS, namespace, labels)}
+            if len(namespaces) == 1:
+                return namespaces.pop()
     return ""

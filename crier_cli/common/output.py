@@ -1,6 +1,6 @@
 """Writes lines, tables and documents to standard output or standard error.
 
-Only this module of `crier_cli` writes to a terminal.  Most of what a verb prints comes from the cluster, so
+Only this module of `crier_cli` writes to a terminal.  Most of what it prints comes from the cluster, so
 every text passes `printable`, and rich never reads a text as markup.
 """
 
@@ -84,8 +84,8 @@ class Table:
 class Output:
     """Writes to one stream.
 
-    When the reader closes the pipe (`crier status | head`), the rest is discarded without an error.  A verb
-    that changes the cluster, such as `drain`, must not stop halfway because of that.
+    When the reader closes the pipe (`crier status | head`), the rest is discarded without an error.  A
+    subcommand that changes the cluster, such as `drain`, must not stop halfway because of that.
     """
 
     def __init__(self, stream: TextIO, *, color: bool = True) -> None:
@@ -164,7 +164,9 @@ class Output:
         )
 
     def turn_page(self) -> None:
-        """Begin the next text with the time, on an empty screen.  The old text stays until then."""
+        """Clear the screen and print the time before the next text, for --watch.  The old text stays until
+        then.
+        """
         self._is_new_page = True
 
     def write(self, text: str) -> None:

@@ -1,4 +1,7 @@
-"""Builds the tables that several verbs print."""
+"""Builds the tables of nodes, pools, VIPs (addresses of Services) and controllers that `crier` prints.
+
+The rows come from `crier.diagnosis`.  `Output.table` fits a table to the terminal.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from crier_cli.common.output import Styled, Table
 
 # colour only repeats the meaning of the word, because some readers cannot see it
 STYLES: Final = {"good": "green", "warn": "yellow", "bad": "bold red", "info": "cyan", "plain": "dim"}
-BAR: Final = 10
+BAR_WIDTH: Final = 10
 
 
 def mark(word: str) -> Styled:
@@ -23,17 +26,21 @@ def mark(word: str) -> Styled:
 
 
 def listed(items: Iterable[str], nothing: str = "-") -> str:
+    """Join texts with commas.  Return `nothing` if there are none."""
     return ", ".join(items) or nothing
 
 
 def bar(percent: float) -> Styled:
-    full = round(BAR * percent / 100)
+    """Return a bar that shows how full a pool is."""
+    full = round(BAR_WIDTH * percent / 100)
     colour = "bold red" if percent >= 100 else "yellow" if percent >= 80 else "green"
-    return Styled("█" * full + "░" * (BAR - full), colour)
+    return Styled("█" * full + "░" * (BAR_WIDTH - full), colour)
 
 
 def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
-    """`details`: also show the speakers, and how soon a failure of the node is noticed."""
+    """Return the table of nodes.  `details` adds each node's failure timeout, and columns about Crier's pod
+    there.
+    """
     more = ("TIMEOUT", "SPEAKER", "VERSION", "DELAY") if details else ()
     table = Table("NODE", "GOSSIP", "REACHED BY", "VIPS", *more, "NOTE", title="Nodes")
     for node in nodes:
@@ -86,7 +93,7 @@ def vips_table(vips: Iterable[VipLine]) -> Table:
 
 
 def vip_groups_table(vips: Iterable[VipLine]) -> Table:
-    """Return the numbers of VIPs by pool, protocol and health."""
+    """Return a short table for many VIPs, which counts them by pool, protocol and health."""
     groups: dict[tuple[str, str, str], list[VipLine]] = {}
     for vip in vips:
         groups.setdefault((vip.pool or "-", listed(vip.protocols), vip.health), []).append(vip)
@@ -120,6 +127,7 @@ def versions_table(versions: Iterable[VersionLine]) -> Table:
 
 
 def moves_table(moves: Iterable[Move]) -> Table:
+    """Return the table of the times at which a Service moved to another node."""
     rows = ((m.at, m.service, m.node, m.before or "-", m.protocol, m.why or "-") for m in moves)
     return Table("WHEN", "SERVICE", "TO", "FROM", "PROTOCOL", "WHY", title="Moves", rows=rows)
 

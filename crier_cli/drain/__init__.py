@@ -1,1 +1,5 @@
-"""`crier drain`.  `undrain` and `rebalance` move VIPs with the same `steps.py`."""
+"""`crier drain`: moves all Service addresses off a node before its maintenance.
+
+`command.py` has the subcommand.  `steps.py` and `routes.py` move addresses and check each move, in layer 2
+and in BGP; `crier undrain` and `crier rebalance` use them, too.
+"""

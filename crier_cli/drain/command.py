@@ -1,4 +1,11 @@
-"""`crier drain NODE`: moves all addresses off a node, and checks each move before the next one."""
+"""`crier drain NODE`: moves all Service addresses (VIPs) off a node, and checks each move before the next
+one.
+
+VIPs move in groups, because the addresses of one Service must stay together.  For each group, the command
+adds the VIPs to the Node's annotation `crier.dev/drain`.  The speakers (Crier's pods on the nodes) then hand
+them over, and the command waits until they confirm that.  At the end, it labels the Node, which then also
+withdraws its BGP routes.  Pods are not touched.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +23,14 @@ from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
 from crier_cli.common.address_query import check_interface
 from crier_cli.common.cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
-from crier_cli.common.command import Command, Exit, parse_seconds, run_verb, verb_parser
+from crier_cli.common.command import Command, Exit, parse_seconds, run_subcommand, subcommand_parser
 from crier_cli.common.output import Output
 from crier_cli.drain import routes, steps
-from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
+from crier_cli.drain.steps import CheckResult, DrainMark, Moved, Stuck
 from crier_cli.simulate import Shift, simulate
 
 CONNECTIONS_TIMEOUT: Final = 300.0
+"""Default for --connections-timeout, in seconds."""
 EPILOG: Final = f"""\
 When all addresses have moved, the node gets the label
 {EXCLUDE_LABEL},
@@ -42,14 +50,15 @@ class Drained:
     stuck: tuple[Stuck, ...]
     """Addresses that are still on the node, and why."""
     connections: int | None = None
-    """Number of open connections that still need the node.  None if the drain is not complete, the node keeps
-    no connections, or its speaker does not answer."""
+    """Number of open connections that still need the node.  None if the drain is not complete, the node has
+    no connection persistence, or its speaker does not respond.
+    """
     outgoing_connections: int = 0
     """Number of connections that the node's pods have open from the address of their Service."""
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("drain", epilog=EPILOG)
+    flags = subcommand_parser("drain", epilog=EPILOG)
     flags.add_argument("node", metavar="NODE")
     steps.add_flags(flags)
     flags.add_argument(
@@ -72,7 +81,7 @@ def main(argv: list[str]) -> int:
     elif not options.wait_for_connections:
         warning = "--connections-timeout has no effect without --wait-for-connections"
         Output(sys.stderr).say(f"{flags.prog}: warning: {warning}")
-    return run_verb(options, flags.prog, run)
+    return run_subcommand(options, flags.prog, run)
 
 
 async def run(command: Command) -> Exit:
@@ -100,22 +109,23 @@ async def run(command: Command) -> Exit:
 
 
 async def report_connections(command: Command, cluster: ClusterState, node: str) -> tuple[int | None, Exit]:
-    """Say how many connections still need a drained node, and wait for them if the user wants that.
+    """Print how many connections still need a drained node, and wait for them if the user wants that.
 
-    Return `Drained.connections` and the exit status.
+    With connection persistence, a node goes on serving the connections that it had before the move.  Return
+    `Drained.connections` and the exit status.
     """
     waits: bool = command.options.wait_for_connections
     speaker = next((each for each in cluster.speakers if each.node == node), None)
-    patience = command.options.connections_timeout if waits else 0.0
+    timeout = command.options.connections_timeout if waits else 0.0
     if outgoing := count_outgoing(cluster, node):
         command.say(f"outgoing connections of pods on {node}: {outgoing}; they end when these pods stop")
     try:
-        count = await steps.count_connections(command, speaker, patience) if speaker else None
+        count = await steps.count_connections(command, speaker, timeout) if speaker else None
     except Unreachable as problem:
         command.say(f"connections were not counted: {problem}")
         return None, Exit.PARTIAL if waits else Exit.OK
     if count:
-        more = f" after {patience:g} s" if waits else "; --wait-for-connections waits for them"
+        more = f" after {timeout:g} s" if waits else "; --wait-for-connections waits for them"
         command.say(f"open connections that still need {node}: {count}{more}")
     elif count == 0:
         command.say(f"no {'incoming' if outgoing else 'open'} connection needs {node}")
@@ -135,12 +145,15 @@ def count_outgoing(cluster: ClusterState, node: str) -> int:
 
 
 class _Drain:
+    """One run of the drain."""
+
     def __init__(self, command: Command, cluster: ClusterState, node: str) -> None:
         self._command, self._cluster, self._node = command, cluster, node
         self._speakers = cluster.speakers
         self._plan = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
+        """For each Service, the predicted effect of the drain: its nodes before and after."""
         self._force = bool(command.options.force)
-        self._patience: float = command.options.move_timeout
+        self._timeout: float = command.options.move_timeout
 
     async def run(self) -> Drained:
         """Move the addresses off the node, one group after the other.  Raises ApiError and CliError."""
@@ -171,17 +184,24 @@ class _Drain:
         return Drained(self._node, not stuck or self._force, tuple(moved), tuple(stuck))
 
     async def _move(self, group: AddressGroup) -> Moved | Stuck:
+        """Move one group and wait for the confirmation.
+
+        Without one, move it back, unless --force is given.
+        """
         if self._is_routed(group) and not self._force:
             state = await routes.read_announcements(self._command, self._speakers, group.addresses)
             if not state.errors and not state.others(group, self._node):
                 reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
                 return self._stuck(group, f"stays: {reason}", reason)
         await self._hand_over(group)
-        after, fault, seconds = result = await steps.wait(partial(self._check, group), self._patience)
+        after, fault, seconds = result = await steps.wait_for_check(
+            partial(self._check, group), self._timeout
+        )
         if not result.failed:
             move = Moved(group.addresses, group.services, self._node, after, round(seconds, 2), fault)
             if self._is_in_layer2(group):
-                # The controller does this, too, after a few seconds.  `crier undrain` may run before.
+                # Write the new node into the Services.  The controller does that, too, but only after a few
+                # seconds, and an earlier `crier undrain` would move the VIPs back.
                 with suppress(Forbidden):
                     await steps.place(self._command, group.services, after)
                 self._command.say(f"{group}: {self._node} -> {after} {move.how}")
@@ -191,19 +211,21 @@ class _Drain:
         if self._force:
             return self._stuck(group, f"not verified: {fault}", fault)
         await steps.change_mark(self._command, self._node, lambda mark: mark.without(group))
-        return self._stuck(group, f"moved back, because within {self._patience:g} s {fault}", fault)
+        return self._stuck(group, f"moved back, because within {self._timeout:g} s {fault}", fault)
 
-    async def _check(self, group: AddressGroup) -> Result:
-        """Check that one other node answers for the group, and that BGP peers prefer other nodes."""
-        owner = Result()
+    async def _check(self, group: AddressGroup) -> CheckResult:
+        """Check that one other node has the group in layer 2, and that BGP peers prefer other nodes."""
+        owner = CheckResult()
         if self._is_in_layer2(group):
             owner = await steps.check_owner(self._command, self._speakers, group, off=self._node)
         if owner.fault or not self._is_routed(group):
             return owner
-        result = await routes.check_last_resort(self._command, self._speakers, group, self._node)
+        result = await routes.check_other_nodes_preferred(self._command, self._speakers, group, self._node)
         return result._replace(names=owner.names or result.names)
 
     async def _hand_over(self, group: AddressGroup) -> None:
+        """Add the group to the Node's drain annotation, which makes the speakers move it."""
+
         def add(mark: DrainMark) -> DrainMark:
             return mark if mark.is_complete else replace(mark, drained=mark.drained | {*group.addresses})
 
@@ -215,7 +237,7 @@ class _Drain:
         if not addresses:
             return []
         check = partial(routes.check_withdrawn, self._command, self._speakers, addresses, self._node)
-        result = await steps.wait(check, self._patience)
+        result = await steps.wait_for_check(check, self._timeout)
         if not result.fault:
             self._command.say(f"{self._node} has withdrawn its BGP routes")
             return []
@@ -224,13 +246,14 @@ class _Drain:
         return [Stuck(addresses, services, result.fault)] if result.failed else []
 
     def _stuck(self, group: AddressGroup, text: str, reason: str) -> Stuck:
+        """Print why a group has not moved, and return that as a result."""
         self._command.say(f"{group} {text}")
         return Stuck(group.addresses, group.services, reason)
 
     def _is_here(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
-        """Return True if the node answers for the group, should answer for it, or announces it by BGP."""
+        """Return True if the node has the group in layer 2, should have it, or announces it by BGP."""
         is_reported = any(
-            self._node in owners.answering.get(address, ()) or self._node in owners.owners.get(address, ())
+            self._node in owners.responders.get(address, ()) or self._node in owners.owners.get(address, ())
             for address in group.addresses
         )
         is_elected = any(self._node == shift.before for shift in self._shifts(group))
@@ -245,6 +268,7 @@ class _Drain:
         )
 
     def _is_routed(self, group: AddressGroup) -> bool:
+        """Return True if the node announces the group by BGP."""
         return any(self._node in shift.bgp_before for shift in self._shifts(group))
 
     def _is_in_layer2(self, group: AddressGroup) -> bool:
@@ -255,4 +279,5 @@ class _Drain:
 
 
 def _drain_all(mark: DrainMark) -> DrainMark:
+    """Return the annotation and the label of a fully drained Node.  An existing label keeps its value."""
     return DrainMark(frozenset({ALL_ADDRESSES}), steps.OUR_LABEL_VALUE if mark.label is None else mark.label)

@@ -1,4 +1,10 @@
-"""Finds out to which BGP peers the nodes announce addresses, and whether those have noticed a drain."""
+"""Checks the BGP side of `crier drain` and `undrain`: to which peers the nodes announce a Service's
+addresses.
+
+A drain has two stages.  First the node re-announces the routes with the community GRACEFUL_SHUTDOWN (RFC
+8326), so that routers prefer other nodes.  At the end it withdraws them.  The checks read the `/routes`
+document of each speaker, Crier's pod on a node.  A group is a set of addresses that move together.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +17,9 @@ from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.bgp_routes import ESTABLISHED
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import RoutesDocument, SpeakerDocument, SpeakerRoute, WhyDocument
-from crier_cli.common.cluster import ask_all
+from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
-from crier_cli.drain.steps import INVISIBLE, Result, no_answer
+from crier_cli.drain.steps import ROUTES_UNKNOWN, CheckResult, speaker_unreachable
 from speaker.controlplane.bgp.routes import NotRouted
 
 T = TypeVar("T")
@@ -25,12 +31,11 @@ class Announcement:
 
     peers: frozenset[str] = frozenset()
     graceful_shutdown: frozenset[str] = frozenset()
-    """Those of `peers` that received the route with GRACEFUL_SHUTDOWN (RFC 8326), so that they prefer other
-    nodes."""
+    """The peers that received the route with GRACEFUL_SHUTDOWN."""
 
     @property
     def normal(self) -> frozenset[str]:
-        """Those of `peers` that received the route without GRACEFUL_SHUTDOWN."""
+        """The peers that received the route without GRACEFUL_SHUTDOWN."""
         return self.peers - self.graceful_shutdown
 
 
@@ -52,14 +57,16 @@ class Announcements:
         return tuple(sorted(set.intersection(*announcing) - {node}))
 
     def at(self, address: str, node: str) -> Announcement:
+        """Return the announcement of an address by one node; an empty one if there is none."""
         return self.nodes.get(address, {}).get(node, Announcement())
 
 
 async def read_announcements(
     command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]
 ) -> Announcements:
-    documents, errors = await ask_all(command, speakers, "/routes", RoutesDocument)
-    errors |= {node: INVISIBLE for node, document in documents.items() if not document.visible}
+    """Fetch from the speakers to which peers they announce these addresses now."""
+    documents, errors = await fetch_from_speakers(command, speakers, "/routes", RoutesDocument)
+    errors |= {node: ROUTES_UNKNOWN for node, document in documents.items() if not document.visible}
     routes = {
         node: {route.prefix: route for route in document.routes} for node, document in documents.items()
     }
@@ -72,68 +79,74 @@ async def read_announcements(
     return Announcements(nodes, errors)
 
 
-async def check_last_resort(
+async def check_other_nodes_preferred(
     command: Command, speakers: Iterable[Speaker], group: AddressGroup, node: str
-) -> Result:
-    """Check that another node announces the group, and that all BGP peers prefer other nodes to this one."""
+) -> CheckResult:
+    """Check that another node announces the group, and that `node` has sent GRACEFUL_SHUTDOWN to all its
+    peers.
+    """
     state = await read_announcements(command, speakers, group.addresses)
     others = ", ".join(state.others(group, node))
     if error := state.errors.get(node):
-        return Result(others, error if error == INVISIBLE else f"{node}: {error}")
+        return CheckResult(others, error if error == ROUTES_UNKNOWN else f"{node}: {error}")
     for address in group.addresses:
         if normal := state.at(address, node).normal:
-            return Result(others, f"{_join(normal)} was not yet asked to prefer other nodes for {address}")
+            return CheckResult(
+                others, f"{_join(normal)} was not yet asked to prefer other nodes for {address}"
+            )
     if others:
-        return Result(others)
+        return CheckResult(others)
     unknown = f"; no answer from {_join(state.errors)}" if state.errors else ""
-    return Result(fault=f"no other node announces {', '.join(group.addresses)}{unknown}")
+    return CheckResult(fault=f"no other node announces {', '.join(group.addresses)}{unknown}")
 
 
 async def check_withdrawn(
     command: Command, speakers: Iterable[Speaker], addresses: Iterable[str], node: str
-) -> Result:
+) -> CheckResult:
     """Check that the node announces none of these addresses."""
-    here = [speaker for speaker in speakers if speaker.node == node]
-    state = await read_announcements(command, here, addresses)
+    own_speakers = [speaker for speaker in speakers if speaker.node == node]
+    state = await read_announcements(command, own_speakers, addresses)
     announced = [
         f"{address} to {_join(peers)}" for address in state.nodes if (peers := state.at(address, node).peers)
     ]
     fault = f"{node} still announces {'; '.join(announced[:3])}" if announced else ""
-    return Result(fault=state.errors.get(node, fault))
+    return CheckResult(fault=state.errors.get(node, fault))
 
 
 async def check_announced(
     command: Command, speakers: Iterable[Speaker], group: AddressGroup, node: str, drained: Iterable[str]
-) -> Result:
+) -> CheckResult:
     """Check that the node announces the group in all established BGP sessions, without GRACEFUL_SHUTDOWN.
 
     The result names the peers that should have the routes.  There are none if the group has no BGP routes.
 
-    `drained`: addresses that the node gets back later.  An aggregate route that contains one of them keeps
-    GRACEFUL_SHUTDOWN until then, which is no error.  Raises Unreachable.
+    `drained` are the addresses that the node gets back later.  An aggregate route that contains one of them
+    keeps GRACEFUL_SHUTDOWN until then, which is no error.  Raises Unreachable.
     """
-    here = [speaker for speaker in speakers if speaker.node == node]
+    own_speakers = [speaker for speaker in speakers if speaker.node == node]
 
-    async def ask(path: str, form: type[T]) -> T:
-        documents, errors = await ask_all(command, here, path, form, group.services)
+    async def fetch(path: str, document_type: type[T]) -> T:
+        documents, errors = await fetch_from_speakers(
+            command, own_speakers, path, document_type, group.services
+        )
         if node not in documents:
-            raise no_answer(node, errors.get(node, "there is none"))
+            raise speaker_unreachable(node, errors.get(node, "there is none"))
         return documents[node]
 
-    services = (await ask("/why", WhyDocument)).services
+    services = (await fetch("/why", WhyDocument)).services
     placements = [services[key].bgp for key in group.services if key in services]
     peers = {peer for placement in placements for peer in placement.peers}
     if any(placement.objection == NotRouted.EXCLUDED.text for placement in placements):
-        return Result(fault=f"{node} does not know yet that it may announce the address")
+        return CheckResult(fault=f"{node} does not know yet that it may announce the address")
     if not peers:
-        return Result()
-    routes = await ask("/routes", RoutesDocument)
+        return CheckResult()
+    routes = await fetch("/routes", RoutesDocument)
     if not routes.visible:
-        return Result(_join(peers), INVISIBLE)
-    sessions = (await ask("/status", SpeakerDocument)).bgp
+        return CheckResult(_join(peers), ROUTES_UNKNOWN)
+    sessions = (await fetch("/status", SpeakerDocument)).bgp
     established = peers & {session.peer for session in sessions if session.state == ESTABLISHED}
     if not established:
-        return Result(fault=f"{node} has no established session with {_join(peers)}")
+        return CheckResult(fault=f"{node} has no established session with {_join(peers)}")
     return _judge_routes(routes, group, drained, planned=peers, established=established)
 
 
@@ -144,17 +157,17 @@ def _judge_routes(
     *,
     planned: set[str],
     established: set[str],
-) -> Result:
+) -> CheckResult:
     """Judge whether the established peers have the group's routes, without GRACEFUL_SHUTDOWN."""
     known = {route.prefix: route for route in routes.routes}
     missing = set(established)
     for address in group.addresses:
         found = _announcement(address, known, drained)
-        if asked := found.graceful_shutdown:
-            return Result(fault=f"{_join(asked)} is still asked to prefer other nodes for {address}")
+        if shut_down := found.graceful_shutdown:
+            return CheckResult(fault=f"{_join(shut_down)} is still asked to prefer other nodes for {address}")
         missing -= found.peers
     fault = f"{', '.join(group.addresses)} is not yet announced to {_join(missing)}" if missing else ""
-    return Result(_join(planned), fault)
+    return CheckResult(_join(planned), fault)
 
 
 def _announcement(

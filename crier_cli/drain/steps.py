@@ -1,7 +1,12 @@
-"""Moves VIPs between nodes one after the other, and checks each move before the next one.
+"""Has the steps with which `crier drain`, `undrain` and `rebalance` move VIPs (addresses of Services) between
+nodes.
 
-The node's annotation `crier.dev/drain` lists the addresses that it has handed over.  So `crier` can be
-interrupted at any time: the cluster stays in a valid state, and the next run continues.
+The command moves nothing itself.  It changes an annotation of the Node or the Service, the speakers (Crier's
+pods on the nodes) react, and the command polls them until exactly one node responds to ARP or NDP for the
+VIP.  That node is the owner.  Only then does the next move begin.
+
+The Node's annotation `crier.dev/drain` lists the VIPs that it has handed over.  So `crier` can be interrupted
+at any time: the cluster stays in a valid state, and the next run continues.
 """
 
 from __future__ import annotations
@@ -22,20 +27,21 @@ from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NODES, SERVICES
 from crier_cli.common import address_query
-from crier_cli.common.cluster import ask_all
+from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import CliError, Command, Exit, Parser, parse_seconds
 
 OUR_LABEL_VALUE: Final = "crier-drain"
-"""Value that `crier drain` gives the label `EXCLUDE_LABEL`.  Labels with another value were set by others."""
+"""The value that `crier drain` gives the label `EXCLUDE_LABEL`.  Another value was set by someone else."""
 POLL_INTERVAL: Final = 0.2
 """Seconds between two requests to the speakers."""
 COUNT_INTERVAL: Final = 2.0
 """Seconds between two counts of a node's connections.  Each one reads a table of its kernel."""
 MAX_CONFLICTS: Final = 8
 """Number of attempts to change a Node while other programs change it."""
-MAX_MISSED_ANSWERS: Final = 2
-"""A wait ends early after this many requests in a row to which the required speaker did not answer."""
-INVISIBLE: Final = "FRR runs its BGP sessions, and Crier cannot see their routes"
+MAX_FAILED_REQUESTS: Final = 2
+"""A wait ends early after this number of requests in a row to which the required speaker did not respond."""
+ROUTES_UNKNOWN: Final = "FRR runs its BGP sessions, and Crier cannot see their routes"
+"""The result of a check that cannot be done.  It does not count as a failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +52,9 @@ class Moved:
     services: tuple[str, ...]
     before: str
     after: str
-    """The node that answers after the move.  If the addresses are announced only by BGP: all nodes that
-    announce them."""
+    """The node that has the addresses after the move.  If only BGP announces them: all nodes that announce
+    them.
+    """
     seconds: float
     unverified: str = ""
     """Why the move could not be checked; "" if it was checked."""
@@ -74,6 +81,7 @@ class DrainMark:
     """The annotation and the label of a Node that make it hand over its addresses."""
 
     drained: frozenset[str]
+    """The VIPs in the annotation; `ALL_ADDRESSES` stands for all."""
     label: str | None
     """Value of the label `EXCLUDE_LABEL`, or None if the node does not have it."""
 
@@ -115,10 +123,9 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
 
 
 async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
-    """Write the node on which these Services belong into their annotation.  Raises ApiError.
+    """Assign Services to a node, with their annotation.  Return False if all were deleted.  Raises ApiError.
 
-    Return False if all of them were deleted.
-    The subresource `status` is enough for annotations.  So users need no permission to change Services.
+    The subresource `status` is enough to change annotations.  So users need no permission to change Services.
     """
     patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
     exists = False
@@ -135,71 +142,77 @@ async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
 # ------------------------------------------------------------------------------------------- the checks
 
 
-class Result(NamedTuple):
+class CheckResult(NamedTuple):
     """The result of one check whether addresses have moved, or of the last check in a wait."""
 
     names: str = ""
     """The nodes that have the addresses, or the BGP peers that should have their routes."""
     fault: str = ""
-    """Why the addresses have not moved yet; "" if they have, and `INVISIBLE` if nothing can show it."""
+    """Why the addresses have not moved yet; "" if they have, and `ROUTES_UNKNOWN` if nothing can show it."""
     seconds: float = 0.0
     """Duration of the wait."""
 
     @property
     def failed(self) -> bool:
-        return self.fault not in ("", INVISIBLE)
+        return self.fault not in ("", ROUTES_UNKNOWN)
 
 
-async def wait(check: Callable[[], Awaitable[Result]], patience: float) -> Result:
-    """Repeat a check until it finds no fault, or until `patience` seconds have passed.
+async def wait_for_check(check: Callable[[], Awaitable[CheckResult]], timeout: float) -> CheckResult:
+    """Repeat a check until it finds no fault, or until `timeout` seconds have passed.  Return its last
+    result.
 
-    A check raises Unreachable if it needs a speaker that does not answer.  Then the wait ends early.
+    A check raises Unreachable if it needs a speaker that does not respond.  Then the wait ends early.
     """
     began, missed = trio.current_time(), 0
     while True:
         try:
             result, missed = await check(), 0
         except Unreachable as problem:
-            result, missed = Result(fault=str(problem)), missed + 1
+            result, missed = CheckResult(fault=str(problem)), missed + 1
         seconds = trio.current_time() - began
-        if not result.failed or missed >= MAX_MISSED_ANSWERS or seconds >= patience:
+        if not result.failed or missed >= MAX_FAILED_REQUESTS or seconds >= timeout:
             return result._replace(seconds=seconds)
         await trio.sleep(POLL_INTERVAL)
 
 
 async def check_owner(
     command: Command, speakers: Iterable[Speaker], group: AddressGroup, *, to: str = "", off: str = ""
-) -> Result:
-    """Check that exactly one node answers for the group: `to` if it is given, and not `off`.
+) -> CheckResult:
+    """Check that exactly one node responds for the group's VIPs: `to` if it is given, and not `off`.
 
-    Raises Unreachable if the speaker on the node `to` does not answer.
+    Raises Unreachable if the speaker on the node `to` does not return its status.
     """
     owners = await read_owners(command, speakers, group.addresses)
     if to and to in owners.errors:
-        raise no_answer(to, owners.errors[to])
+        raise speaker_unreachable(to, owners.errors[to])
     node = owners.only_owner(group)
     if not node or node == off or to not in ("", node):
-        return Result(fault=owners.describe(group))
-    return Result(node, await _query_lan(command, group))
+        return CheckResult(fault=owners.describe(group))
+    return CheckResult(node, await _check_on_lan(command, group))
 
 
-def no_answer(node: str, error: str) -> Unreachable:
+def speaker_unreachable(node: str, error: str) -> Unreachable:
     return Unreachable(f"the speaker on {node} does not answer: {error}")
 
 
 @dataclass(frozen=True, slots=True)
 class VipOwners:
-    """The nodes that answer for some addresses at one moment, as the speakers report it."""
+    """The nodes that have some VIPs at one moment, as the speakers report it."""
 
-    answering: Mapping[str, tuple[str, ...]]
+    responders: Mapping[str, tuple[str, ...]]
+    """For each VIP, the nodes whose speakers respond to ARP or NDP for it."""
     owners: Mapping[str, frozenset[str]]
-    """The nodes that should answer.  There are several while the speakers disagree."""
+    """For each VIP, the nodes that speakers name as its owner.  There are several while the speakers
+    disagree.
+    """
     errors: Mapping[str, str]
-    """Nodes whose speaker did not answer `crier`, and the reason."""
+    """The nodes whose speakers did not return their status, each with the reason."""
 
     def only_owner(self, group: AddressGroup) -> str:
-        """Return the owner of all addresses of the group; "" if other nodes answer for them, too."""
-        states = {(self.answering.get(address, ()), self.owners.get(address)) for address in group.addresses}
+        """Return the one node that owns and responds for all VIPs of the group; "" if there is no
+        such node.
+        """
+        states = {(self.responders.get(address, ()), self.owners.get(address)) for address in group.addresses}
         if len(states) > 1:  # the addresses are not on the same node yet
             return ""
         responders, owners = states.pop()
@@ -207,7 +220,7 @@ class VipOwners:
 
     def describe(self, group: AddressGroup) -> str:
         parts = [
-            f"{', '.join(self.answering.get(address, ())) or 'no node'} answers for {address}"
+            f"{', '.join(self.responders.get(address, ())) or 'no node'} answers for {address}"
             for address in group.addresses
         ]
         if self.errors:
@@ -216,52 +229,58 @@ class VipOwners:
 
 
 async def read_owners(command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]) -> VipOwners:
-    answering: dict[str, list[str]] = {address: [] for address in addresses}
-    owners: dict[str, set[str]] = {address: set() for address in answering}
-    documents, errors = await ask_all(command, speakers, "/status", SpeakerDocument)
+    """Fetch from the speakers which nodes have these VIPs now."""
+    responders: dict[str, list[str]] = {address: [] for address in addresses}
+    owners: dict[str, set[str]] = {address: set() for address in responders}
+    documents, errors = await fetch_from_speakers(command, speakers, "/status", SpeakerDocument)
     for node, document in documents.items():
         for vip in document.vips:
-            if vip.address in answering:
+            if vip.address in responders:
                 owners[vip.address].update([vip.owner] if vip.owner else [])
                 if vip.answering:
-                    answering[vip.address].append(node)
+                    responders[vip.address].append(node)
     return VipOwners(
-        {address: tuple(sorted(nodes)) for address, nodes in answering.items()},
+        {address: tuple(sorted(nodes)) for address, nodes in responders.items()},
         {address: frozenset(nodes) for address, nodes in owners.items()},
         errors,
     )
 
 
-async def count_connections(command: Command, speaker: Speaker, patience: float) -> int | None:
-    """Return the number of open connections that a node serves; None if it does not keep connections.
+async def count_connections(command: Command, speaker: Speaker, timeout: float) -> int | None:
+    """Return the number of open connections that a node serves; None if it has no connection persistence.
 
-    Wait up to `patience` seconds until there are none.  Raises Unreachable if the last request fails.
+    Wait up to `timeout` seconds until there are none.  Raises Unreachable if the last request fails.
     """
-    deadline, said = trio.current_time() + patience, None
+    deadline, last_printed = trio.current_time() + timeout, None
     while True:
-        documents, errors = await ask_all(command, [speaker], "/status?connections=now", SpeakerDocument)
+        documents, errors = await fetch_from_speakers(
+            command, [speaker], "/status?connections=now", SpeakerDocument
+        )
         is_late = trio.current_time() >= deadline
         if errors and is_late:
-            raise no_answer(speaker.node, errors[speaker.node])
+            raise speaker_unreachable(speaker.node, errors[speaker.node])
         if not errors:
             by_vip = documents[speaker.node].keeping.connections
             count = sum(by_vip.values()) if by_vip is not None else None
             if not count or is_late:
                 return count
-            if count != said:
+            if count != last_printed:
                 command.say(f"waiting for open connections on {speaker.node}: {count}")
-                said = count
+                last_printed = count
         await trio.sleep(min(COUNT_INTERVAL, max(0.0, deadline - trio.current_time())))
 
 
-async def _query_lan(command: Command, group: AddressGroup) -> str:
-    """Check that exactly one host answers for each address, if --lan is given.  Return "" or the error."""
+async def _check_on_lan(command: Command, group: AddressGroup) -> str:
+    """Check with ARP or NDP that exactly one host has each VIP, if --lan is given.
+
+    Return the error, or "".
+    """
     interface: str | None = command.options.lan
     if not interface:
         return ""
-    for answer in await address_query.query_all(interface, group.addresses):
-        if not answer.problem and len(answer.macs) != 1:
-            return f"on the LAN, {', '.join(answer.macs) or 'no host'} answers for {answer.address}"
+    for resolution in await address_query.resolve_all(interface, group.addresses):
+        if not resolution.problem and len(resolution.macs) != 1:
+            return f"on the LAN, {', '.join(resolution.macs) or 'no host'} answers for {resolution.address}"
     return ""
 
 

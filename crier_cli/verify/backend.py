@@ -1,4 +1,4 @@
-"""The server behind the Services of `crier verify`.
+"""The TCP echo server behind the test Services that `crier verify` creates.
 
 It runs in a pod: `python -m crier.cli._verify.backend PORT`.
 """

@@ -1,8 +1,10 @@
-"""The client of `crier verify`.  It runs in a pod on each node, and connects to the VIPs until it is deleted.
+"""The test client of `crier verify`, which runs in a pod on each node until it is deleted.
 
     python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...
 
-Each second it writes a `Report` to its log.
+It connects to each test Service's address (VIP) again and again: through the node's kernel and, with --lan,
+with raw frames as another host on the LAN would.  Each second it writes a `Report` to its log, where `crier
+verify` reads it.
 """
 
 from __future__ import annotations
@@ -30,28 +32,32 @@ class Measurement:
 
     def __init__(self) -> None:
         self.error = "no connection was tried yet"
-        self._answers: list[LanAnswer] = []
-        self._last = trio.current_time()
+        """The error of the last connection through the kernel; "" if it worked."""
+        self._attempts: list[LanAnswer] = []
+        self._last_success = trio.current_time()
         self._gap = 0.0
+        """The longest time without a successful connection over the LAN, in seconds."""
 
-    def record(self, answer: LanAnswer, now: float) -> None:
-        """Record the result of one query on the LAN."""
-        self._answers.append(answer)
-        self._gap = max(self._gap, now - self._last)
-        if answer.connected:
-            self._last = now
+    def record(self, attempt: LanAnswer, now: float) -> None:
+        """Record the result of one attempt over the LAN: an ARP or NDP request, and a SYN to the host that
+        replied.
+        """
+        self._attempts.append(attempt)
+        self._gap = max(self._gap, now - self._last_success)
+        if attempt.connected:
+            self._last_success = now
 
     def take(self) -> VipReport:
         """Return the results since the last call."""
-        answers, gap = self._answers, self._gap
-        self._answers, self._gap = [], 0.0
+        attempts, gap = self._attempts, self._gap
+        self._attempts, self._gap = [], 0.0
         return VipReport(
             error=self.error,
-            macs=tuple(dict.fromkeys(mac for answer in answers for mac in answer.macs)),
-            queries=len(answers),
-            connected=sum(answer.connected for answer in answers),
+            macs=tuple(dict.fromkeys(mac for attempt in attempts for mac in attempt.macs)),
+            queries=len(attempts),
+            connected=sum(attempt.connected for attempt in attempts),
             gap=round(gap, 3),
-            served_by=tuple(sorted({answer.served_by for answer in answers} - {""})),
+            served_by=tuple(sorted({attempt.served_by for attempt in attempts} - {""})),
         )
 
 
@@ -80,13 +86,13 @@ async def connect_through_lan(client: LanClient, measurement: Measurement, inter
     """Connect to the VIP as another host on the LAN does.  Never returns."""
     while True:
         started_at = trio.current_time()
-        answer = await client.ask()
-        measurement.record(answer, trio.current_time())
+        attempt = await client.ask()
+        measurement.record(attempt, trio.current_time())
         await trio.sleep_until(started_at + interval)
 
 
 def open_lan_client(address: str) -> LanClient:
-    """Raises OSError if this node cannot send queries for the address."""
+    """Open a packet socket on the interface that leads to the address.  Raises OSError."""
     route = find_route(ip_address(address), parse_routes(read_routes()))
     if route is None:
         raise OSError(f"the node has no route to {address}")

@@ -1,4 +1,9 @@
-"""`crier verify`: creates Services in a namespace of its own, and checks from every node that they work."""
+"""`crier verify`: creates Services in a namespace of its own, and checks from every node that they work.
+
+Each pool and address family gets one test Service.  One pod is their backend, and a client pod on each node
+connects to their addresses (VIPs).  The command repeats its checks until all pass or time runs out, and then
+deletes the namespace.  The pods use the image of the speakers, Crier's pods on the nodes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from crier.inspect.cluster import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.doctor import Check, Report, count_states, print_checks
 from crier_cli.drain.routes import read_announcements
 from crier_cli.verify import failover, findings, objects
@@ -27,6 +32,7 @@ Everything that it creates is in a namespace of its own, which it deletes at the
 If it was killed, a run after five minutes deletes what is left.  It changes no other Service.
 """
 ADDRESS_TIMEOUT: Final = 5.0
+"""Seconds within which each test Service must get its address."""
 CHECK_TIMEOUT: Final = 20.0
 """Seconds from the start of the pods until all checks must have succeeded."""
 CHECK_INTERVAL: Final = 0.5
@@ -41,7 +47,7 @@ class Verification(Report):
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("verify", epilog=EPILOG)
+    flags = subcommand_parser("verify", epilog=EPILOG)
     flags.add_argument(
         "--pool", action="append", default=[], metavar="POOL", help="test only this pool; can be repeated"
     )
@@ -53,7 +59,7 @@ def main(argv: list[str]) -> int:
     flags.add_argument(
         "--bgp", action="store_true", help="also compare the routes that BGP peers received with the plan"
     )
-    return run_verb(flags.parse_args(argv), flags.prog, run)
+    return run_subcommand(flags.parse_args(argv), flags.prog, run)
 
 
 async def run(command: Command) -> Exit:
@@ -74,7 +80,7 @@ async def run(command: Command) -> Exit:
 
 @dataclass(slots=True)
 class Verifier:
-    """One run.  `checks` has the results."""
+    """Runs the test once.  Afterwards, `checks` has the results."""
 
     command: Command
     checks: list[Finding] = field(default_factory=list)
@@ -82,7 +88,7 @@ class Verifier:
     """Cancel it to end the test early.  The test's objects are deleted in any case."""
 
     async def run(self) -> None:
-        """Raises ApiError and CliError."""
+        """Run the test, and delete its namespace in any case.  Raises ApiError and CliError."""
         stage = Stage(self.command.api, self.command.say)
         with self.scope:
             try:
@@ -135,6 +141,7 @@ class Verifier:
             await trio.sleep(CHECK_INTERVAL)
 
     async def _check(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
+        """Read the clients' reports and the cluster once, and return the results of all checks."""
         if reason := await stage.explain_backend():
             return [findings.check_backend(reason)]  # without it, all other checks fail, too
         clients = await stage.read_clients()

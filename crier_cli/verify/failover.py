@@ -1,4 +1,9 @@
-"""Restarts the speaker on the node that answers for a VIP, and measures what clients notice."""
+"""`crier verify --failover`: restarts a speaker, and measures what the clients of a test Service notice.
+
+The speaker is Crier's pod on the node that has the Service's address (VIP) in layer 2.  During its restart,
+the test's client pods measure the longest time without a connection, and this machine keeps connections open
+to see whether any is reset.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ReadOptions, Speaker
 from crier.kube.resources import PODS
 from crier.ops.remedies import Remedy, kubectl, shell
-from crier_cli.common.cluster import read_what_is_there
+from crier_cli.common.cluster import read_cluster_best_effort
 from crier_cli.common.command import Command
 from crier_cli.drain.steps import read_owners
 from crier_cli.verify.backend import GREETING
@@ -23,19 +28,21 @@ from crier_cli.why.steps import StepName
 RESTART_TIMEOUT: Final = 30.0
 POLL_INTERVAL: Final = 0.5
 MEASURED_AFTER: Final = 2.0
-"""Seconds for which the clients measure after the new speaker answers."""
+"""Seconds for which the clients go on measuring after the new speaker is ready."""
 LONG_GAP: Final = 1.0
-"""Seconds without connections that need an explanation."""
-COUNT: Final = 20
-"""Number of connections that this machine keeps open meanwhile."""
+"""Seconds without a successful connection above which the result is a warning."""
+CONNECTION_COUNT: Final = 20
+"""Number of connections that this machine keeps open during the restart."""
 OPEN_TIMEOUT: Final = 2.0
 SEND_INTERVAL: Final = 0.2
 _SPEAKERS: Final = ReadOptions(kinds=frozenset({"pods"}))
 
 
 async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
-    """Restart the speaker of the first VIP that a node answers for in layer 2.  Raises ApiError."""
-    speakers = (await read_what_is_there(command, _SPEAKERS)).speakers
+    """Restart the speaker of the first VIP that a node has in layer 2, and return the result.  Raises
+    ApiError.
+    """
+    speakers = (await read_cluster_best_effort(command, _SPEAKERS)).speakers
     owners = await read_owners(command, speakers, [vip.address for vip in vips])
     for vip in vips:
         owner = owners.only_owner(AddressGroup((vip.address,), ()))
@@ -74,24 +81,24 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
         parts.append(f"{ended} of {connections.opened} connections from this machine ended")
     text = f"{vip.address}: the speaker on {speaker.node} was restarted; {'; '.join(parts)}"
     if gap > LONG_GAP or ended:
-        look = Remedy("see whether the address has moved, and why", shell("crier", "events"))
-        return step(StepName.FAILOVER, "warning", text, look, grade="possible")
+        next_step = Remedy("see whether the address has moved, and why", shell("crier", "events"))
+        return step(StepName.FAILOVER, "warning", text, next_step, grade="possible")
     return step(StepName.FAILOVER, "ok", text)
 
 
 async def _wait_for_successor(command: Command, before: Speaker) -> bool:
-    """Wait until another speaker answers on the same node.  Return False after `RESTART_TIMEOUT`."""
+    """Wait until a new speaker pod is ready on the same node.  Return False after `RESTART_TIMEOUT`."""
     with trio.move_on_after(RESTART_TIMEOUT):
         while True:
             await trio.sleep(POLL_INTERVAL)
-            for speaker in (await read_what_is_there(command, _SPEAKERS)).speakers:
+            for speaker in (await read_cluster_best_effort(command, _SPEAKERS)).speakers:
                 if speaker.node == before.node and speaker.pod.name != before.pod.name and speaker.pod.ready:
                     return True
     return False
 
 
 class Connections:
-    """Keeps `COUNT` TCP connections to a VIP open from this machine, and counts those that end."""
+    """Keeps `CONNECTION_COUNT` TCP connections to a VIP open from this machine, and counts those that end."""
 
     def __init__(self, address: str) -> None:
         self._address = address
@@ -103,7 +110,7 @@ class Connections:
         streams: list[trio.SocketStream] = []
         with trio.move_on_after(OPEN_TIMEOUT):
             try:
-                while len(streams) < COUNT:
+                while len(streams) < CONNECTION_COUNT:
                     stream = await trio.open_tcp_stream(self._address, PORT)
                     streams.append(stream)
                     if await stream.receive_some(len(GREETING)) != GREETING:
@@ -115,7 +122,7 @@ class Connections:
                 nursery.start_soon(self._use, stream)
 
     async def _use(self, stream: trio.SocketStream) -> None:
-        """Send a line regularly and read the answer, until the connection ends."""
+        """Send a byte regularly and read its echo, until the connection ends."""
         try:
             async with stream:
                 while True:

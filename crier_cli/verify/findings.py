@@ -1,4 +1,10 @@
-"""Draws the conclusions of `crier verify` from the reports of its clients.  Does no I/O."""
+"""Judges the results of `crier verify`, an end-to-end test with one Service for each pool.  Does no I/O.
+
+Each `check_...` function returns one line of the output.  The inputs are the reports of the test's client
+pods, one on each node, and the explanation that `crier why` would give for a test Service.  A client connects
+to the Service's address (VIP) through its node's kernel, and with raw frames over the LAN.  Speakers are
+Crier's pods on the nodes, and the owner is the node that has a VIP in layer 2.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +28,7 @@ from crier_cli.why.steps import StepName
 
 GUIDE: Final = "docs/operating.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"
-NO_CONNECTION: Final = VipReport(error="no report")
+NO_REPORT: Final = VipReport(error="no report")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +41,11 @@ class Client:
     """Why there is no report."""
 
     def last(self, address: str) -> VipReport:
-        return self.reports[-1].vips.get(address, NO_CONNECTION) if self.reports else NO_CONNECTION
+        return self.reports[-1].vips.get(address, NO_REPORT) if self.reports else NO_REPORT
 
     @property
-    def asks_lan(self) -> bool:
+    def sends_arp(self) -> bool:
+        """True if the client also tests over the LAN, with ARP or NDP and raw SYNs."""
         return bool(self.reports) and not self.reports[-1].lan_error
 
 
@@ -56,7 +63,9 @@ class CheckedVip:
 
 
 def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
-    """Check that each speaker answers and reaches the others, and takes part in balancing if one does."""
+    """Check that each speaker responds and reaches all other speakers, and that balancing works if
+    it is on.
+    """
     # `crier status` excuses speakers that are away or new, but this check must prove that they work
     survey = Survey(cluster)
     found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
@@ -82,6 +91,7 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
 
 
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
+    """Check that a test Service has got its VIP."""
     if vip.address:
         return step(StepName.ADDRESS, "ok", f"{vip} after {vip.seconds:.1f} s")
     text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
@@ -93,7 +103,7 @@ def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Findin
 
 
 def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
-    """Check that one node answers for the VIP, or that nodes announce it by BGP."""
+    """Check that one node responds to ARP or NDP for the VIP, or that nodes announce it by BGP."""
     if not explanation.healthy:
         text = f"{vip}{_reason(explanation)}"
         return step(
@@ -114,16 +124,18 @@ def _reason(explanation: Explanation | None) -> str:
 
 
 def check_clients(clients: Sequence[Client]) -> Iterator[Finding]:
-    """Report the nodes from which nothing could be asked."""
+    """Report the nodes whose client pod has written no report."""
     for client in clients:
         if not client.reports:
             text = f"the test's pod on {client.node} does not run: {client.error}"
-            look = Remedy("check the node and its kubelet", shell("kubectl", "describe", "node", client.node))
-            yield step(StepName.NODES, "error", text, look, grade="possible")
+            next_step = Remedy(
+                "check the node and its kubelet", shell("kubectl", "describe", "node", client.node)
+            )
+            yield step(StepName.NODES, "error", text, next_step, grade="possible")
 
 
 def check_backend(reason: str) -> Finding:
-    """Report that the test's own server does not run.  `reason`: the reason that Kubernetes gives."""
+    """Report that the test's own server does not run, with the reason that Kubernetes gives."""
     text = f"the server of the test does not run: {reason}"
     advice = "remove this reason; the server is a normal pod with the image of the speakers"
     return step(StepName.NODES, "error", text, Remedy(advice), grade="seen")
@@ -136,34 +148,36 @@ def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
     if errors:
         text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
         causes = CLUSTER_POLICY, "the pod network", "the node has no rule for the Service"
-        look = watch_packets(
+        next_step = watch_packets(
             "see where the packets are dropped", next(iter(errors)), "port", str(BACKEND_PORT)
         )
-        return Finding("error", text, look, grade="possible", causes=causes, check=StepName.SERVICE)
+        return Finding("error", text, next_step, grade="possible", causes=causes, check=StepName.SERVICE)
     if not clients:
         return step(StepName.SERVICE, "skipped", f"{vip}: no node could be asked")
     return step(StepName.SERVICE, "ok", f"{vip}: answers on all {len(clients)} nodes")
 
 
 def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding:
-    """Check that exactly one host answers for the VIP on the LAN, and that it accepts connections.
+    """Check that exactly one host replies to ARP or NDP for the VIP, and that it accepts connections.
 
-    The owner's own client is left out, because a node does not receive its own queries.
+    The owner's own client is left out, because a node does not receive its own frames.
     """
-    asking = [client for client in clients if client.node != owner and client.asks_lan]
-    if not asking:
+    lan_clients = [client for client in clients if client.node != owner and client.sends_arp]
+    if not lan_clients:
         errors = [client.reports[-1].lan_error for client in clients if client.reports]
         reason = next(filter(None, errors), "there is no second node")
         remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
         return step(StepName.LAN, "skipped", f"{vip}: {reason}", remedy)
-    reports = {client.node: client.last(vip.address) for client in asking}
+    reports = {client.node: client.last(vip.address) for client in lan_clients}
     return _judge_lan(vip, reports, node_names(clients), owner)
 
 
 def _judge_lan(
     vip: CheckedVip, reports: Mapping[str, VipReport], names: Mapping[str, str], owner: str
 ) -> Finding:
-    """`reports`: those of the nodes that have asked.  `names`: the node of each MAC address."""
+    """Judge the clients' attempts over the LAN.  `reports` are by node, and `names` has each MAC address's
+    node.
+    """
     hosts = sorted({names.get(mac, mac) for report in reports.values() for mac in report.macs})
     silent = [node for node, report in reports.items() if not report.macs]
     closed = [node for node, report in reports.items() if not report.connected]
@@ -173,36 +187,37 @@ def _judge_lan(
             "ok",
             f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}",
         )
-    look = Remedy("run all checks", DOCTOR_COMMAND)
+    next_step = Remedy("run all checks", DOCTOR_COMMAND)
     causes: tuple[str, ...] = ()
     if silent:
         text = (
             f"no host answers {'ARP' if vip.target.family == 'IPv4' else 'NDP'} queries from {some(silent)}"
         )
         causes = "they are on another LAN", "the switch drops queries or answers"
-        look = watch_packets("see whether the queries arrive", owner, "arp", "or", "icmp6")
+        next_step = watch_packets("see whether the queries arrive", owner, "arp", "or", "icmp6")
     elif len(hosts) > 1:
         text = f"several hosts answer: {some(hosts)}"
     else:
         text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(closed)}"
         causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
-        look = watch_packets("see where the packets are dropped", owner, "tcp", "and", "host", vip.address)
-    return Finding("error", f"{vip}: {text}", look, grade="possible", causes=causes, check=StepName.LAN)
+        next_step = watch_packets(
+            "see where the packets are dropped", owner, "tcp", "and", "host", vip.address
+        )
+    return Finding("error", f"{vip}: {text}", next_step, grade="possible", causes=causes, check=StepName.LAN)
 
 
 def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explanation) -> Finding | None:
-    """Check that the answers of each node that serves the VIP reach other hosts.
+    """Check that the replies of each node that serves a balanced VIP reach other hosts.
 
-    Return None without layer 2 balancing.  At first some nodes are missing, because each gets only a part of
-    the connections.
+    Return None without layer 2 balancing.  The check may fail at first, until each node has got a connection.
     """
-    asking = [client for client in clients if client.asks_lan]
-    # a client does not receive the answers of its own node
-    observers = {client.node for client in asking}
+    lan_clients = [client for client in clients if client.sends_arp]
+    # a client does not receive the replies of its own node
+    observers = {client.node for client in lan_clients}
     shares = {node.node for node in explanation.nodes if node.share and observers - {node.node}}
-    if not shares or not asking:
+    if not shares or not lan_clients:
         return None
-    serving = _find_serving(vip, asking, node_names(clients))
+    serving = _find_serving(vip, lan_clients, node_names(clients))
     if missing := sorted(shares - serving):
         return Finding(
             "error",
@@ -217,7 +232,7 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
 
 def _find_serving(vip: CheckedVip, clients: Sequence[Client], names: Mapping[str, str]) -> set[str]:
     """Return the hosts that have accepted a connection of the clients."""
-    reports = (report.vips.get(vip.address, NO_CONNECTION) for client in clients for report in client.reports)
+    reports = (report.vips.get(vip.address, NO_REPORT) for client in clients for report in client.reports)
     return {names.get(mac, mac) for report in reports for mac in report.served_by}
 
 
@@ -239,8 +254,8 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
             )
     if routes.errors:
         return step(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
-    if told := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:
-        return step(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(told)}")
+    if announcements := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:
+        return step(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(announcements)}")
     return _explain_unrouted(vip, placements.values())
 
 
@@ -252,15 +267,16 @@ def _explain_unrouted(vip: CheckedVip, placements: Iterable[BgpPlacement]) -> Fi
 
 
 def longest_gap(clients: Sequence[Client], address: str, since: Mapping[str, int]) -> tuple[float, str]:
-    """Return the longest time in seconds without a connection through the LAN, and the client's node.
+    """Return the longest time in seconds without a connection over the LAN, and the node that measured it.
 
-    A node that answers for the VIP itself does not receive its own queries.  So the client with the shortest
-    gap counts.  `since`: the number of earlier reports of each node.  The node is "" if no client can ask.
+    A client on a node that has the VIP does not receive its own frames, and sees a false gap.  So the client
+    with the shortest gap counts.  `since` has the number of reports to skip for each node.  The node is "" if
+    no client tests over the LAN.
     """
     gaps = [
         (max(report.vips[address].gap for report in reports), client.node)
         for client in clients
-        if client.asks_lan and (reports := client.reports[since.get(client.node, 0) :])
+        if client.sends_arp and (reports := client.reports[since.get(client.node, 0) :])
         if all(address in report.vips for report in reports)
     ]
     return min(gaps, default=(0.0, ""))

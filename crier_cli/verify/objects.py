@@ -1,4 +1,8 @@
-"""Plans the Services and pods of `crier verify`.  Does no I/O."""
+"""Builds the Kubernetes objects for `crier verify`, an end-to-end test of the load balancer.  Does no I/O.
+
+The test has its own namespace with a Service for each pool and address family (a target), one backend pod
+behind all of them, and a client pod on each node.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +32,8 @@ BACKEND: Final = "backend"
 BACKEND_PORT: Final = 8080
 MAX_TARGETS: Final = 16
 MAX_CLIENTS: Final = 16
-MAX_QUERIES: Final = 200.0
-"""Largest number of ARP and NDP queries that all clients together send in a second."""
+MAX_REQUEST_RATE: Final = 200.0
+"""Largest number of ARP and NDP requests that all clients together send in a second."""
 MIN_INTERVAL: Final = 0.05
 LIFETIME: Final = 300
 """Seconds after which Kubernetes ends the pods, if `crier verify` was killed."""
@@ -89,20 +93,25 @@ def choose_name() -> str:
 
 
 def is_left_over(created: str | None, now: float) -> bool:
-    """Return whether the run that created a namespace has ended.  If its age is unknown, it may go on."""
+    """Return whether a test namespace is so old that its run has ended.
+
+    If its age is unknown, return False.
+    """
     try:
         return now - parse_time(created or "") >= LIFETIME
     except (ValueError, OverflowError):
         return False
 
 
-def is_ours(namespace: str) -> bool:
-    """Return whether `crier verify` can have chosen this name.  Others may use its label, too."""
+def is_test_namespace(namespace: str) -> bool:
+    """Return whether `crier verify` can have chosen this name.  Its label alone is no proof: anyone can set
+    it.
+    """
     return _NAMESPACE.fullmatch(namespace) is not None
 
 
 def namespace(name: str, *, privileged: bool) -> dict[str, Any]:
-    """`privileged`: allow pods that use the node's network, if Pod Security admission is on."""
+    """Return the test's Namespace.  `privileged` lets Pod Security admission allow pods with hostNetwork."""
     level = "privileged" if privileged else "restricted"
     labels = {**LABELS, "pod-security.kubernetes.io/enforce": level}
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
@@ -138,7 +147,9 @@ def backend_pod(node: str, image: str) -> dict[str, Any]:
 def client_pod(
     node: str, image: str, addresses: Iterable[str], interval: float, *, lan: bool
 ) -> dict[str, Any]:
-    """`lan`: the client also sends queries on the node's network, which needs a privileged pod."""
+    """Return the client pod for a node.  With `lan`, it has hostNetwork and NET_RAW, and also tests over the
+    LAN.
+    """
     arguments = ["crier.cli._verify.client", *(["--lan"] if lan else []), f"{interval:g}", *addresses]
     return _pod(client_name(node), node, image, arguments, lan=lan)
 
@@ -147,9 +158,9 @@ def client_name(node: str) -> str:
     return f"client-{node}"
 
 
-def query_interval(clients: int, addresses: int) -> float:
-    """Return the seconds between two queries of one client for one address."""
-    return max(MIN_INTERVAL, clients * addresses / MAX_QUERIES)
+def request_interval(clients: int, addresses: int) -> float:
+    """Return the seconds between two ARP or NDP requests of one client for one address."""
+    return max(MIN_INTERVAL, clients * addresses / MAX_REQUEST_RATE)
 
 
 def _pod(name: str, node: str, image: str, module: list[str], *, lan: bool) -> dict[str, Any]:
@@ -158,7 +169,7 @@ def _pod(name: str, node: str, image: str, module: list[str], *, lan: bool) -> d
     container = {
         "name": "verify",
         "image": image,
-        "imagePullPolicy": "IfNotPresent",  # the node has it, because its speaker runs it
+        "imagePullPolicy": "IfNotPresent",  # Crier's own pod on the node uses this image
         "command": ["python3.11", "-m", *module],
         "securityContext": {
             "allowPrivilegeEscalation": False,

@@ -1,4 +1,9 @@
-"""The reports that the clients of `crier verify` write to their logs, one JSON object on each line."""
+"""Defines the reports that the test pods of `crier verify` write to their logs, one JSON object on each line.
+
+A test pod on each node connects to the address (VIP) of each test Service, through the node's kernel and over
+the LAN.  An attempt over the LAN is an ARP request or neighbor solicitation, and then a SYN to the host that
+replied.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +18,15 @@ class VipReport(msgspec.Struct, frozen=True):
     error: str = ""
     """Why the last connection through this node's kernel (kube-proxy) failed; "" if it worked."""
     macs: tuple[str, ...] = ()
-    """MAC addresses of all hosts that answered this node's ARP or NDP queries."""
+    """MAC addresses of all hosts that replied to this node's ARP or NDP requests."""
     queries: int = 0
-    """Number of queries on the LAN; 0 if this client sends none."""
+    """Number of attempts over the LAN; 0 if this client makes none."""
     connected: int = 0
-    """Number of queries after which the answering host accepted a connection."""
+    """Number of these attempts in which the host accepted the connection."""
     gap: float = 0.0
     """Longest time in seconds without such a connection.  It can have started before the last report."""
     served_by: tuple[str, ...] = ()
-    """MAC addresses of the hosts that accepted connections of hosts that are no nodes."""
+    """Source MAC addresses of the SYN-ACKs, which show the nodes that serve a balanced VIP."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -29,13 +34,15 @@ class Report(msgspec.Struct, frozen=True):
 
     vips: dict[str, VipReport]
     macs: tuple[str, ...] = ()
-    """MAC addresses from which this node sends its queries."""
+    """MAC addresses from which this node sends its requests."""
     lan_error: str = ""
-    """Why the client cannot send queries on the LAN; "" if it can."""
+    """Why the client cannot send raw frames on the LAN; "" if it can."""
 
 
 def parse_log(text: str) -> tuple[tuple[Report, ...], str]:
-    """Return the reports in a client's log, and its last line that is none; "" if there is no such line."""
+    """Return the reports in a client's log, and the last line that is no report, such as an error;
+    else "".
+    """
     reports, other = [], ""
     for line in text.splitlines():
         try:

@@ -1,4 +1,8 @@
-"""Creates and deletes the objects of `crier verify`, and reads the reports of its clients."""
+"""Creates and deletes the namespace of `crier verify` with its Services and pods, and reads the pods' logs.
+
+The test has a Service for each pool and address family (a target), one backend pod, and a client pod on each
+node, which connects to the Services' addresses (VIPs).  `objects.py` builds these objects.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ MAX_LOG: Final = 1 << 20
 
 
 class Stage:
-    """The test's namespace."""
+    """The temporary namespace in which one run of the test takes place."""
 
     def __init__(self, api: Api, say: Callable[[str], None]) -> None:
         self._api = api
@@ -44,7 +48,7 @@ class Stage:
         selector = f"{MANAGED_BY}={LABELS[MANAGED_BY]}"
         async for page in self._api.list_pages(NAMESPACES, label_selector=selector):
             for found in map(decode_meta, page.items):
-                if not objects.is_ours(found.name):
+                if not objects.is_test_namespace(found.name):
                     continue
                 if not objects.is_left_over(found.creation_timestamp, time.time()):
                     self._say(
@@ -58,7 +62,7 @@ class Stage:
             try:
                 await self._api.create(NAMESPACES, objects.namespace(self.name, privileged=True))
             except Unavailable:
-                self._created = True  # there was no answer, so it may exist
+                self._created = True  # there was no response, so it may exist
                 raise
             self._created = True
 
@@ -88,7 +92,9 @@ class Stage:
     async def create_services(
         self, targets: Iterable[Target], lb_class: str
     ) -> tuple[list[Target], list[str]]:
-        """Create a Service for each target.  Return the targets, and the reason for each impossible one."""
+        """Create a Service for each target.  Return the targets that got one, and the reason for each of the
+        rest.
+        """
         created, refused = [], []
         for target in targets:
             try:
@@ -99,8 +105,8 @@ class Stage:
                 created.append(target)
         return created, refused
 
-    async def wait_for_addresses(self, targets: Iterable[Target], patience: float) -> tuple[CheckedVip, ...]:
-        """Return a VIP for each target.  Its address is "" if there is none after `patience` seconds."""
+    async def wait_for_addresses(self, targets: Iterable[Target], timeout: float) -> tuple[CheckedVip, ...]:
+        """Return a VIP for each target.  Its address is "" if there is none after `timeout` seconds."""
         began = trio.current_time()
         vips: dict[Target, CheckedVip] = {}
         waiting = list(targets)
@@ -109,7 +115,7 @@ class Stage:
             for target in tuple(waiting):
                 service = Service.decode(await self._api.get(SERVICES, target.name, namespace=self.name))
                 address = next(filter(None, service.ingress_ips), "")
-                if address or seconds >= patience:
+                if address or seconds >= timeout:
                     vips[target] = CheckedVip(target, address, seconds)
                     waiting.remove(target)
             if waiting:
@@ -124,7 +130,7 @@ class Stage:
         with suppress(Forbidden, NotFound):  # most clusters need none
             await self._create(NETWORK_POLICIES, objects.network_policy())
         await self._create_pod(objects.backend_pod(first, image))
-        interval = objects.query_interval(len(images), len(addresses))
+        interval = objects.request_interval(len(images), len(addresses))
         for node, image in images.items():
             if not self.lan_refused:
                 try:

@@ -1,4 +1,9 @@
-"""Finds out whether this machine is a client of an address, and what its tests prove.  Does no I/O."""
+"""Finds out where this machine is relative to a Service's address, and so what a test from it proves.  No
+I/O.
+
+`crier why` connects to the Service from the machine on which it runs.  That may be a host on the nodes' LAN,
+a laptop behind a router, or a node.  A failed connection proves a fault only from the nodes' LAN.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ from speaker.controlplane.pages.kernel_routes import find_route, parse_routes
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The tables of this machine's kernel.  Reading them sends no packet."""
+    """The routing and neighbor tables of this machine.  Reading them sends no packet."""
 
     routes: Sequence[KernelRoute] = ()
     neighbors: Collection[str] = ()
@@ -30,22 +35,25 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class ClientLocation:
-    """Where this machine is, seen from one address of a Service."""
+    """Where this machine is, relative to one address of a Service."""
 
     source: str = ""
-    """Its own address for packets to there."""
+    """The source address of this machine's packets to the Service."""
     interface: str = ""
-    """Its interface in the subnet of the address; "" behind a router."""
+    """This machine's interface in the subnet of the address; "" if a router is between them."""
     doubt: str = ""
-    """Why a test that fails from here proves nothing; "" if this machine is on the LAN of the nodes."""
+    """Why a failed test from this machine proves nothing; "" if this machine is on the LAN of the nodes."""
     obstacle: str = ""
-    """Why it sends no test at all."""
+    """Why this machine sends no test at all; "" if it does."""
     gateway: str = ""
-    """The router to which it sends these packets; "" if there is none, or if it is unknown."""
+    """The next hop to the address; "" if there is none, or if it is unknown."""
 
 
 def find_location(cluster: ClusterState, machine: Machine, address: str, source: str) -> ClientLocation:
-    """`source`: the address from which the kernel would send to `address`; "" if it has no route."""
+    """Return where this machine is, relative to `address`.
+
+    `source` is the address from which the kernel would send to `address`; "" if it has no route.
+    """
     nodes = [each for node in cluster.nodes.values() for each in node.internal_ips]
     if not source:
         return ClientLocation(obstacle="it has no route there")
@@ -57,12 +65,13 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
         )
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):
-        # A host on the nodes' LAN is a client of what they announce there, whatever its routes say.
+        # The address is in no subnet of this machine.  The test still counts if this machine is on the nodes'
+        # LAN, and the nodes announce the address there although it is in none of their subnets.
         lan = next(filter(None, map(machine.find_route, nodes)), None)
-        is_beside = lan is not None and not lan.gateway and _is_beside_nodes(cluster, machine, lan.network)
-        doubt = "" if is_beside and is_off_subnet(cluster, address) else "it may have no route there"
+        is_on_node_lan = lan is not None and not lan.gateway and _is_node_lan(cluster, machine, lan.network)
+        doubt = "" if is_on_node_lan and is_off_subnet(cluster, address) else "it may have no route there"
         return ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")
-    if _is_beside_nodes(cluster, machine, route.network):
+    if _is_node_lan(cluster, machine, route.network):
         return ClientLocation(source, route.interface)
     return ClientLocation(
         source, route.interface, doubt=f"its {route.network} may be another LAN than that of the nodes"
@@ -70,9 +79,9 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
 
 
 def _may_reach(machine: Machine, address: str, nodes: Sequence[str]) -> bool:
-    """Return False if a private address of the cluster would be that of another host here.
+    """Return False if only a tunnel to the API server connects this machine to the cluster.
 
-    That is so if a tunnel brings only the API server to this machine.
+    A private address of the cluster would then be that of an unrelated host, which must get no test.
     """
     api = try_parse(machine.api_host)
     is_tunnel = api.is_loopback if api else machine.api_host == "localhost"
@@ -82,7 +91,11 @@ def _may_reach(machine: Machine, address: str, nodes: Sequence[str]) -> bool:
     return any(not route.network.endswith("/0") for route in routes)
 
 
-def _is_beside_nodes(cluster: ClusterState, machine: Machine, subnet: str) -> bool:
-    """Return whether a subnet of this machine is the nodes' LAN.  Many LANs have the same private numbers."""
+def _is_node_lan(cluster: ClusterState, machine: Machine, subnet: str) -> bool:
+    """Return whether a subnet of this machine is the nodes' LAN.
+
+    The same prefix proves nothing, because many LANs use it.  The subnet must contain the API server, or the
+    neighbor table must have the MAC address of a node or of a node's router.
+    """
     known = {*cluster.macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
     return is_within(machine.api_host, [subnet]) or not known.isdisjoint(machine.neighbors)

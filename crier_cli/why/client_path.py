@@ -1,4 +1,9 @@
-"""Judges the tests that took a client's path: from other nodes, and from this machine.  Does no I/O."""
+"""Judges the tests of `crier why` that took a client's path to a Service, over the network.  Does no I/O.
+
+There are two kinds.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to the nodes that serve
+the Service's address (VIP).  And this machine, on which `crier` runs, resolves the VIP by ARP or NDP, and
+connects to it.  Each result becomes a step of the output.  The owner is the node that has the VIP in layer 2.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +29,15 @@ from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.steps import StepName
 
-HERE: Final = "this machine"
-SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
+THIS_MACHINE: Final = "this machine"
+ANTI_SPOOFING: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
 IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
 IGNORES_NDP: Final = "/proc/sys/net/ipv6/conf/{}/drop_unsolicited_na"
-Tests: TypeAlias = Mapping[str, Sequence[LanConnection]]
-"""The connections by the node that sent them."""
-Results: TypeAlias = Mapping[str, LanConnection]
-"""The connections to one port of one node, by their sender."""
+"""The sysctls with which Linux ignores gratuitous ARP and unsolicited neighbor advertisements."""
+TestsBySender: TypeAlias = Mapping[str, Sequence[LanConnection]]
+"""The speakers' test connections, by the node that sent them."""
+ResultsBySender: TypeAlias = Mapping[str, LanConnection]
+"""The test connections to one port of one node, by the node that sent them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,16 +47,16 @@ class LocalProbe:
     address: str
     location: ClientLocation
     answer: Answer | None = None
-    """None if it sent no ARP or NDP query."""
+    """The hosts that replied to its ARP or NDP requests; None if it sent none."""
     connections: tuple[LanConnection, ...] = ()
-    only_frames_pass: frozenset[int] = frozenset()
-    """The ports that have accepted the SYNs in its own frames, but not the connections of its kernel."""
+    ports_failing_in_kernel: frozenset[int] = frozenset()
+    """The ports that have accepted SYNs in raw frames, but not the connections of this machine's kernel."""
     known_mac: str = ""
-    """The entry for the address in its neighbor table before the test; "" if there was none."""
-    is_past_handshake: bool = False
-    """True if the packets after the handshake were tested, too."""
+    """The entry for the address in this machine's neighbor table before the test; "" if there was none."""
+    has_tested_close: bool = False
+    """True if the test also closed connections, which shows whether packets pass after the handshake."""
     stalled_ports: frozenset[int] = frozenset()
-    """The ports that have answered the handshake, but not the packet after it."""
+    """The ports that have completed the handshake, but not acknowledged the packet after it."""
 
     @property
     def open_ports(self) -> set[int]:
@@ -62,21 +68,22 @@ class LocalProbe:
 
     @property
     def other_hosts(self) -> list[str]:
-        """The MAC addresses that have answered its queries, but are those of no node."""
+        """The MAC addresses that have replied to ARP or NDP, but belong to no node."""
         if self.answer is None:
             return []
         return [mac for mac, node in zip(self.answer.macs, self.answer.nodes, strict=True) if not node]
 
 
 def drop_disproved(
-    cluster: ClusterState, tests: Tests, own: Iterable[LocalProbe]
+    cluster: ClusterState, tests: TestsBySender, local: Iterable[LocalProbe]
 ) -> tuple[ClusterState, list[Finding]]:
-    """Return the cluster without those failures of a node's own connections that clients do not have.
+    """Remove from the cluster state each failure of a node's connection to itself that clients do not have.
 
-    A node's connection to an address passes other rules than a packet from the LAN.  So it proves nothing if
-    the same port of this node accepts all connections of another host.  Return a step for each such failure.
+    A node's own connection to a VIP passes other rules than a packet from the LAN.  So its failure proves
+    nothing if the same port of this node accepts all connections of another host.  Also return a step for
+    each removal.
     """
-    accepting = _find_accepting(tests, own)
+    accepting = _find_accepting(tests, local)
     speakers, steps = list(cluster.speakers), []
     for index, speaker in enumerate(cluster.speakers):
         if speaker.why is None:
@@ -96,24 +103,24 @@ def drop_disproved(
     return replace(cluster, speakers=tuple(speakers)), steps
 
 
-def _find_accepting(tests: Tests, own: Iterable[LocalProbe]) -> set[tuple[str, str, int]]:
+def _find_accepting(tests: TestsBySender, local: Iterable[LocalProbe]) -> set[tuple[str, str, int]]:
     """Return each node, address and port that has accepted all connections of another host."""
     results = chain(*tests.values())
     found = {(each.node, each.address, each.port) for each in results if 0 < each.sent == each.accepted}
-    for test in own:
+    for test in local:
         if test.answer and len(test.answer.nodes) == 1:  # otherwise it is unknown which host has accepted
             found.update((test.answer.nodes[0], test.address, port) for port in test.open_ports)
     return found
 
 
 class ClientPath:
-    """Judges the tests of one address.  A failure counts only if a client's packet would have passed."""
+    """Judges the tests of one VIP.  A failure counts only if the configuration admits the test's sender."""
 
     def __init__(self, cluster: ClusterState, service: Service, vip: VipLine) -> None:
         self._cluster, self._service, self._vip = cluster, service, vip
         self._admission = Admissions(cluster).of(service)
 
-    def judge(self, tests: Tests, own: LocalProbe | None = None) -> Iterator[Finding]:
+    def judge(self, tests: TestsBySender, local: LocalProbe | None = None) -> Iterator[Finding]:
         """Yield the results of the nodes' tests, and then those of this machine."""
         tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
         for sender, connections in tests.items():
@@ -125,15 +132,18 @@ class ClientPath:
             yield self._describe_good(good)
         for (node, port), results in sorted(tried.items()):
             if (node, port) not in good:
-                yield self._judge_failed(node, port, results, own)
+                yield self._judge_failed(node, port, results, local)
         if tried and (untested := some(sorted(self._vip.serving - {node for node, _ in tried}))):
             text = f"{self._vip.address}: no connection went to {untested} over the LAN"
             yield step(StepName.CLIENT, "skipped", text)
-        if own is not None:
-            yield from self._judge_own(own, nodes_connect=bool(good))
+        if local is not None:
+            yield from self._judge_local(local, nodes_connect=bool(good))
 
     def find_replies(self, clients: Mapping[str, Sequence[ClientFlows]]) -> Iterator[ClientFlows]:
-        """Yield the flows that prove a path.  Over UDP, nothing shows whether a reply has passed a router."""
+        """Yield the flows of real clients, from the nodes' conntrack, which prove that the VIP works.
+
+        A UDP flow proves nothing if its reply takes an asymmetric return path: a router may have dropped it.
+        """
         for node in sorted(self._vip.serving & clients.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
             # A flow that is in conntrack has not bypassed the gateway's rules.
@@ -143,15 +153,18 @@ class ClientPath:
                 if each.address == self._vip.address and each.replied > each.unreplied and not may_be_lost:
                     yield each
 
-    def _describe_good(self, good: Mapping[tuple[str, int], Results]) -> Finding:
+    def _describe_good(self, good: Mapping[tuple[str, int], ResultsBySender]) -> Finding:
         nodes, ports = some(node for node, _ in good), some(str(port) for _, port in good)
         senders = some(sorted(name for each in good.values() for name in each if each[name].accepted))
         text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
         return step(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
 
-    def _judge_failed(self, node: str, port: int, results: Results, own: LocalProbe | None) -> Finding:
+    def _judge_failed(
+        self, node: str, port: int, results: ResultsBySender, local: LocalProbe | None
+    ) -> Finding:
+        """Return the step for a port of a node that has not accepted all SYNs of any other node."""
         address = self._vip.address
-        if self._vip.health in ("conflict", "several"):  # they went to the host that answered first
+        if self._vip.health in ("conflict", "several"):  # the SYNs went to the host that replied first
             return step(
                 StepName.CLIENT, "skipped", f"{address} port {port}: the SYNs may have gone to another host"
             )
@@ -159,93 +172,109 @@ class ClientPath:
             sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
             for sender in results
         }
-        proofs = {sender: each for sender, each in results.items() if not policies[sender]}
-        if not proofs:
+        conclusive = {sender: each for sender, each in results.items() if not policies[sender]}
+        if not conclusive:
             why = f"{some(policies.values())} may block the nodes"
             text = f"{address} port {port}: not tested from the nodes, because {why}"
             return step(StepName.CLIENT, "skipped", text)
-        text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
-        fault = self._fault(port, [node], proofs.values(), text)
-        if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
+        text = (
+            f"{node} {_describe(conclusive.values())} that come over the LAN from {some(sorted(conclusive))}"
+        )
+        fault = self._fault(port, [node], conclusive.values(), text)
+        if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
             return replace(
-                fault, suspects=named("Node", *proofs), symptom=fault.symptom | Symptom.CLIENTS_FAIL
+                fault, suspects=named("Node", *conclusive), symptom=fault.symptom | Symptom.CLIENTS_FAIL
             )
-        if own and port in own.open_ports and not own.location.doubt and self._vip.serving == {node}:
+        if local and port in local.open_ports and not local.location.doubt and self._vip.serving == {node}:
             return step(
-                StepName.CLIENT, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client"
+                StepName.CLIENT,
+                "skipped",
+                f"{fault.about}: {text}, but it answers {THIS_MACHINE}, which is a client",
             )
         barrier = "a firewall or policy that admits clients, but no nodes"
-        if own and port in own.closed_ports:
-            barrier = "a firewall or policy"  # it keeps this machine out, too
-        return replace(fault, causes=("the node does not forward them", barrier, SOURCE_GUARD))
+        if local and port in local.closed_ports:
+            barrier = "a firewall or policy"  # this machine is blocked, too
+        return replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
 
-    def _judge_own(self, own: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
-        if own.location.obstacle:
-            yield _skip(own.address, f"{HERE} has not tested it: {own.location.obstacle}")
-        if self._had_old_mac(own):
-            yield self._explain_old_mac(own)
-        if own.answer is not None:
-            yield self._judge_answer(own.answer, own.other_hosts, own.location)
-        if own.open_ports:
-            ports = some(map(str, sorted(own.open_ports)))
-            yield step(StepName.CLIENT, "ok", f"{own.address}: port {ports} answers {HERE}")
-        for each in own.connections:
+    def _judge_local(self, local: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
+        """Yield the steps for this machine's test.  `nodes_connect` is True if the nodes' tests have
+        succeeded.
+        """
+        if local.location.obstacle:
+            yield _skip(local.address, f"{THIS_MACHINE} has not tested it: {local.location.obstacle}")
+        if self._had_old_mac(local):
+            yield self._explain_old_mac(local)
+        if local.answer is not None:
+            yield self._judge_resolution(local.answer, local.other_hosts, local.location)
+        if local.open_ports:
+            ports = some(map(str, sorted(local.open_ports)))
+            yield step(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")
+        for each in local.connections:
             if each.accepted < each.sent:
-                yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
+                yield self._judge_local_failure(each, local, nodes_connect=nodes_connect)
 
-    def _had_old_mac(self, own: LocalProbe) -> bool:
+    def _had_old_mac(self, local: LocalProbe) -> bool:
         """Return whether this machine's neighbor table had another host than the one that has the address."""
         owner = self._cluster.hosts.get(self._vip.owner)
-        if not own.known_mac or (owner and own.known_mac in {each.mac for each in owner.interfaces}):
+        if not local.known_mac or (owner and local.known_mac in {each.mac for each in owner.interfaces}):
             return False
-        if own.answer and own.answer.macs:
-            return own.known_mac not in own.answer.macs
-        # Without a query, the entry may be that of an access point that answers for the owner.
-        return owner is not None and bool(own.closed_ports) and not own.location.doubt
+        if local.answer and local.answer.macs:
+            return local.known_mac not in local.answer.macs
+        # Without a reply to compare, the entry may be that of an access point that does proxy ARP for the
+        # owner.
+        return owner is not None and bool(local.closed_ports) and not local.location.doubt
 
-    def _explain_old_mac(self, own: LocalProbe) -> Finding:
+    def _explain_old_mac(self, local: LocalProbe) -> Finding:
+        """Return the finding for a stale neighbor entry: this machine has missed the gratuitous ARP of a
+        failover.
+        """
         hosts = self._cluster.hosts.items()
-        former = [node for node, host in hosts if own.known_mac in {each.mac for each in host.interfaces}]
+        former = [node for node, host in hosts if local.known_mac in {each.mac for each in host.interfaces}]
         who = some(former) or "a former owner"
-        text = f"{HERE} still had the MAC address of {who} ({own.known_mac}) in its neighbor table"
-        file = IGNORES_NDP if ":" in own.address else IGNORES_ARP
-        interfaces = filter(None, ("all", own.location.interface))
+        text = f"{THIS_MACHINE} still had the MAC address of {who} ({local.known_mac}) in its neighbor table"
+        file = IGNORES_NDP if ":" in local.address else IGNORES_ARP
+        interfaces = filter(None, ("all", local.location.interface))
         settings = shell("cat", *(file.format(each) for each in interfaces))
         return Finding(
             "error",
             f"{text}, so it has missed the move to {self._vip.owner or 'another node'}",
             Remedy("see whether it ignores gratuitous ARP; then each failover fails for it", settings),
             grade="possible",
-            about=own.address,
-            evidence="the query of this test may have corrected the entry" if own.answer else "",
+            about=local.address,
+            evidence="the query of this test may have corrected the entry" if local.answer else "",
             causes=("it ignores gratuitous ARP or NDP", "a switch filters them", "a static entry"),
             check=StepName.LAN,
         )
 
     def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
-        """Return the finding about connections that get no answer after their handshake."""
+        """Return the finding for connections that get no reply after their handshake."""
         serving = sorted(self._vip.serving)
         count = f"{result.sent - result.accepted} of {result.sent} connections"
-        text = f"it answers the handshake of {HERE}, but no packet after it ({count})"
+        text = f"it answers the handshake of {THIS_MACHINE}, but no packet after it ({count})"
         fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
         hosts = self._cluster.hosts
-        beside = [n for n in serving if n in hosts and find_interfaces(hosts[n].routes, [location.source])]
-        if not (location.gateway and beside):
+        nodes_in_subnet = [
+            n for n in serving if n in hosts and find_interfaces(hosts[n].routes, [location.source])
+        ]
+        if not (location.gateway and nodes_in_subnet):
             return replace(fault, causes=("a stateful firewall that sees only one direction",))
         return replace(
             fault,
             evidence=f"the SYN went to the router {location.gateway}, and the reply came straight from "
-            f"{some(beside)}, in the subnet of {HERE}",
+            f"{some(nodes_in_subnet)}, in the subnet of {THIS_MACHINE}",
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
 
-    def _judge_own_failure(self, result: LanConnection, own: LocalProbe, *, nodes_connect: bool) -> Finding:
-        location = own.location
-        if result.port in own.stalled_ports:
+    def _judge_local_failure(
+        self, result: LanConnection, local: LocalProbe, *, nodes_connect: bool
+    ) -> Finding:
+        """Return the step for a port that has not accepted all connections of this machine."""
+        location = local.location
+        if result.port in local.stalled_ports:
             return self._explain_stall(result, location)
         if result.accepted:  # so this machine has a path there
             location = replace(location, doubt="")
-        text = f"it {_describe([result])} from {HERE}"
+        text = f"it {_describe([result])} from {THIS_MACHINE}"
         fault = self._fault(result.port, sorted(self._vip.serving), [result], text)
         policy = (
             "" if result.accepted else self._admission.find_blocking_policy([location.source], result.address)
@@ -254,22 +283,22 @@ class ClientPath:
         if is_far and (nodes := self._find_without_route(location.source)):
             return self._explain_no_route_back(fault, nodes, location.source)
         if doubt := f"{policy} may block it" if policy else location.doubt:
-            return _skip(result.address, f"{HERE} gets no connection to port {result.port}; {doubt}")
+            return _skip(result.address, f"{THIS_MACHINE} gets no connection to port {result.port}; {doubt}")
         is_only_here = nodes_connect and not result.accepted
         fault = replace(
             fault, symptom=Symptom.CLIENTS_FAIL if is_only_here else Symptom.CLIENTS_FAIL | fault.symptom
         )
-        own_faults = (
-            f"an old MAC address, a route or a firewall on {HERE}",
-            f"the node's route back to {HERE}",
+        local_causes = (
+            f"an old MAC address, a route or a firewall on {THIS_MACHINE}",
+            f"the node's route back to {THIS_MACHINE}",
         )
-        if result.port in own.only_frames_pass:
+        if result.port in local.ports_failing_in_kernel:
             words = "see to which MAC address, and from which address, its packets go"
-            look = watch_packets(words, HERE, "host", result.address)
+            next_step = watch_packets(words, THIS_MACHINE, "host", result.address)
             evidence = "it answers frames that bypass the kernel of this machine"
-            return replace(fault, remedy=look, evidence=evidence, causes=own_faults)
+            return replace(fault, remedy=next_step, evidence=evidence, causes=local_causes)
         if is_only_here:
-            causes = "a firewall that admits only the cluster", *own_faults
+            causes = "a firewall that admits only the cluster", *local_causes
             return replace(fault, evidence="other nodes get replies", causes=causes)
         return fault
 
@@ -283,7 +312,11 @@ class ClientPath:
         ]
 
     def _explain_no_route_back(self, fault: Finding, nodes: Sequence[str], client: str) -> Finding:
-        """Return a guess, because a router may translate the address, and a node may have more tables."""
+        """Add to a failure that the nodes lack a route back to this machine.
+
+        That is only a guess: a router may translate the source address, and a node may have more routing
+        tables.
+        """
         return replace(
             fault,
             severity="warning",
@@ -293,42 +326,59 @@ class ClientPath:
             explains=Symptom.CLIENTS_FAIL,
         )
 
-    def _judge_answer(self, answer: Answer, others: Sequence[str], location: ClientLocation) -> Finding:
-        """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""
-        address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
-        if answer.problem:
-            return step(StepName.LAN, "skipped", f"{address}: {answer.problem}")
-        if others and self._cluster.arp_proxies.issuperset(others):
+    def _judge_resolution(
+        self, resolution: Answer, foreign_macs: Sequence[str], location: ClientLocation
+    ) -> Finding:
+        """Return the step that says which nodes or foreign hosts reply to this machine's ARP or NDP
+        requests.
+        """
+        address, nodes = resolution.address, sorted(set(filter(None, resolution.nodes)))
+        if resolution.problem:
+            return step(StepName.LAN, "skipped", f"{address}: {resolution.problem}")
+        if foreign_macs and self._cluster.arp_proxies.issuperset(foreign_macs):
             return step(
-                StepName.LAN, "ok", f"{address}: a router ({some(others)}) answers {HERE} by local proxy ARP"
+                StepName.LAN,
+                "ok",
+                f"{address}: a router ({some(foreign_macs)}) answers {THIS_MACHINE} by local proxy ARP",
             )
-        if nodes and others:
+        if nodes and foreign_macs:
             cluster = self._cluster
             cause = explain_other_host(
-                others[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
+                foreign_macs[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
             )
-            text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {HERE}"
+            text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {THIS_MACHINE}"
             return replace(cause, check=StepName.LAN, about=address, text=text)
         if len(nodes) == 1:
-            return step(StepName.LAN, "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {HERE}")
-        if nodes:
-            look = Remedy("run all checks", shell("crier", "doctor"))
-            text = f"{address}: several nodes answer {HERE}: {some(nodes)}"
-            return Finding(
-                "error", text, look, grade="possible", check=StepName.LAN, symptom=Symptom.SECOND_RESPONDER
+            return step(
+                StepName.LAN, "ok", f"{address}: {nodes[0]} ({some(resolution.macs)}) answers {THIS_MACHINE}"
             )
-        return self._judge_other_hosts(others, location) if others else self._judge_silence(location)
+        if nodes:
+            next_step = Remedy("run all checks", shell("crier", "doctor"))
+            text = f"{address}: several nodes answer {THIS_MACHINE}: {some(nodes)}"
+            return Finding(
+                "error",
+                text,
+                next_step,
+                grade="possible",
+                check=StepName.LAN,
+                symptom=Symptom.SECOND_RESPONDER,
+            )
+        return (
+            self._judge_other_hosts(foreign_macs, location) if foreign_macs else self._judge_silence(location)
+        )
 
     def _judge_other_hosts(self, macs: Sequence[str], location: ClientLocation) -> Finding:
+        """Return the step if only MAC addresses of no known node reply."""
         vip = self._vip
-        text = f"{vip.address}: {some(macs)} answers {HERE}"
-        if vip.is_only_routed or vip.owner not in {"", *self._cluster.hosts}:  # a router, or a silent node
+        text = f"{vip.address}: {some(macs)} answers {THIS_MACHINE}"
+        # The host is a router, or an owner whose speaker has not reported its MAC addresses.
+        if vip.is_only_routed or vip.owner not in {"", *self._cluster.hosts}:
             return step(StepName.LAN, "ok", text)
         causes = ["another host has the address", "a router or access point does proxy ARP"]
         return Finding(
             "warning",
             f"{text}, and is not a node",
-            self._watch_queries(),
+            self._capture_arp(),
             grade="possible",
             causes=("this machine is on another LAN", *causes) if location.doubt else tuple(causes),
             check=StepName.LAN,
@@ -336,15 +386,16 @@ class ClientPath:
         )
 
     def _judge_silence(self, location: ClientLocation) -> Finding:
-        text = f"no host answers {HERE}"
+        """Return the step if no host replies to ARP or NDP."""
+        text = f"no host answers {THIS_MACHINE}"
         if location.doubt:
             return _skip(self._vip.address, f"{text}; {location.doubt}")
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
-        look = self._watch_queries()
+        next_step = self._capture_arp()
         return Finding(
             "error",
             text,
-            look,
+            next_step,
             grade="possible",
             about=self._vip.address,
             causes=causes,
@@ -352,7 +403,7 @@ class ClientPath:
             symptom=Symptom.NO_ARP_REPLY,
         )
 
-    def _watch_queries(self) -> Remedy:
+    def _capture_arp(self) -> Remedy:
         address = self._vip.address
         condition = ("icmp6",) if ":" in address else ("arp", "host", address)
         return watch_packets("see whether its requests arrive", self._vip.owner or "a node", *condition)
@@ -374,6 +425,7 @@ class ClientPath:
 
 
 def describe_replies(flows: ClientFlows) -> Finding:
+    """Return the step which says that real clients have got replies."""
     count = f"{flows.replied} of {flows.replied + flows.unreplied} flows"
     text = f"{flows.protocol} port {flows.port} replied to clients {format_age(flows.age)} ({count})"
     return step(StepName.REPLIES, "ok", f"{flows.address}: {text}")
@@ -383,8 +435,10 @@ def _skip(address: str, text: str) -> Finding:
     return Finding("skipped", text, about=address, check=StepName.HERE)
 
 
-def _works(results: Results) -> bool:
-    """Return whether all SYNs of one sender were accepted.  Then the others may have a fault of their own."""
+def _works(results: ResultsBySender) -> bool:
+    """Return whether all SYNs of at least one sender were accepted.  Then a failing sender is at fault
+    itself.
+    """
     return any(each.accepted == each.sent for each in results.values())
 
 

@@ -1,4 +1,10 @@
-"""`crier why SERVICE`: explains how a Service gets its address, and which node answers for it."""
+"""`crier why SERVICE`: tests a Service, and says why it works or not, and what to do.
+
+The command reads the cluster, lets the speakers (Crier's pods on the nodes) test the Service, and then tests
+it from this machine.  `explain` turns the results into a list of steps on the path from a client to the pods,
+and a verdict.  The rest of the module prints them.  A VIP is an address of the Service, and its owner is the
+node that has it in layer 2.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +22,12 @@ from crier.ops.remedies import Remedy, shell
 from crier_cli.common import tables
 from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
-from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled, Table
-from crier_cli.why.client_path import ClientPath, LocalProbe, Tests, describe_replies, drop_disproved
+from crier_cli.why.client_path import ClientPath, LocalProbe, TestsBySender, describe_replies, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
-from crier_cli.why.local_probes import try_from_here
+from crier_cli.why.local_probes import probe_from_this_machine
 from crier_cli.why.service_path import NodeRole, ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
 from crier_cli.why.steps import StepName
@@ -43,13 +49,14 @@ MAIN_STEPS: Final = (
 )
 """The steps that the short form shows although nothing is wrong, the most important first."""
 MAX_SENDERS: Final = 10
-"""Number of nodes in the short form of the table of pods that send from the address."""
+"""Number of nodes in the short form of the egress table, which lists the pods that send from the VIP."""
 NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
+"""The environment variable that sets --no-client-test."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A `Finding` in the JSON of `crier why`."""
+    """One step of the path with its result: a `Finding` in the form that the JSON of `crier why` has."""
 
     step: str
     state: State
@@ -78,7 +85,7 @@ class Explanation:
     """The nodes in election order, best first."""
     vips: tuple[VipLine, ...]
     answers: tuple[Answer, ...]
-    """The hosts that answered this machine's queries."""
+    """The hosts that replied to this machine's ARP or NDP requests."""
     events: tuple[str, ...]
     verdict: Verdict = "unconfirmed"
     """`works` only with proof from where a client is.  `partial` and `broken` are faults."""
@@ -105,13 +112,15 @@ class Explanation:
 
     @property
     def has_moved(self) -> bool:
-        """True if a node has answered this machine, but not the owner that the speakers had named before."""
+        """True if a VIP has moved during the test: another node than the reported owner replied to this
+        machine.
+        """
         owners = {vip.address: vip.owner for vip in self.vips}
         return any(any(each.nodes) and owners.get(each.address) not in each.nodes for each in self.answers)
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("why")
+    flags = subcommand_parser("why")
     flags.add_argument("service", metavar="[NAMESPACE/]SERVICE")
     flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
     flags.add_argument(
@@ -125,7 +134,7 @@ def main(argv: list[str]) -> int:
         default=bool(os.environ.get(NO_CLIENT_TEST)),
         help=f"send nothing from this machine to the address, unless --lan is given; also {NO_CLIENT_TEST}=1",
     )
-    return run_verb(flags.parse_args(argv), flags.prog, show)
+    return run_subcommand(flags.parse_args(argv), flags.prog, show)
 
 
 async def show(command: Command) -> Exit:
@@ -135,20 +144,23 @@ async def show(command: Command) -> Exit:
     command.report("Why", explanation, render_all if command.options.all else render)
     if not explanation.healthy:
         return Exit.WRONG
-    is_partial = cluster.gaps or any(each.error or each.test_error for each in cluster.speakers)
+    is_partial = cluster.read_errors or any(each.error or each.test_error for each in cluster.speakers)
     return Exit.PARTIAL if is_partial else Exit.OK
 
 
 async def _test_service(command: Command) -> tuple[ClusterState, Explanation]:
+    """Read the cluster, run all tests once, and return the state and the explanation."""
     cluster = await read_cluster(command, ReadOptions(why=True, why_only=command.options.service, host=True))
-    if reason := cluster.gaps.get("services"):
+    if reason := cluster.read_errors.get("services"):
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)
     cluster = await check_service(command, cluster, service)
     documents = await connect_as_client(command, cluster, service)
     tests = {node: each.over_lan for node, each in documents.items()}
     clients = {node: each.clients for node, each in documents.items()}
-    return cluster, explain(cluster, service, tests, await try_from_here(command, cluster, service), clients)
+    return cluster, explain(
+        cluster, service, tests, await probe_from_this_machine(command, cluster, service), clients
+    )
 
 
 def find_service(cluster: ClusterState, name: str) -> Service:
@@ -168,15 +180,21 @@ def find_service(cluster: ClusterState, name: str) -> Service:
 def explain(
     cluster: ClusterState,
     service: Service,
-    tests: Tests | None = None,
-    own: Sequence[LocalProbe] = (),
+    tests: TestsBySender | None = None,
+    local: Sequence[LocalProbe] = (),
     clients: Mapping[str, Sequence[ClientFlows]] | None = None,
 ) -> Explanation:
-    """Explain a Service, with the nodes' `tests` and `clients`, and this machine's `own`.  Does no I/O."""
-    cluster, disproved = drop_disproved(cluster, tests or {}, own)
+    """Return the steps and the verdict for a Service.  Does no I/O.
+
+    Args:
+        tests: the speakers' connections to other nodes, by sender; None if none were requested.
+        local: the tests from this machine.
+        clients: the flows of real clients in each node's conntrack.
+    """
+    cluster, disproved = drop_disproved(cluster, tests or {}, local)
     path = ServicePath(cluster, service)
     steps = [*path.steps(), *disproved]
-    local_probes = {each.address: each for each in own}
+    local_probes = {each.address: each for each in local}
     replies: list[ClientFlows] = []
     if tests is not None and not path.is_idle:
         for vip in path.vips:
@@ -186,7 +204,7 @@ def explain(
     steps += map(describe_replies, replies)
     senders = find_senders(cluster, service)
     steps += describe_senders(cluster, service, senders, path.findings)
-    conclusion = conclude(Results(path, steps, own, replies))
+    conclusion = conclude(Results(path, steps, local, replies))
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,
@@ -195,7 +213,7 @@ def explain(
         steps=tuple(Step.of(each, find_cause(each, path.findings)) for each in steps),
         nodes=path.roles,
         vips=path.vips,
-        answers=tuple(each.answer for each in own if each.answer),
+        answers=tuple(each.answer for each in local if each.answer),
         events=tuple(f"{event.last} {event.reason}: {event.message}" for event in events[-MAX_EVENTS:]),
         verdict=conclusion.verdict,
         conclusion=conclusion.text,
@@ -214,9 +232,9 @@ def render(command: Command, explanation: Explanation) -> None:
     state_width = max((len(step.state) for step in steps), default=0)
     name_width = max((len(step.step) for step in steps), default=0)
     for step in steps:
-        text = "see the first line" if _is_told(step, explanation) else step.text
-        gap = " " * (state_width - len(step.state))
-        command.say(tables.mark(step.state), f"{gap}  {step.step:{name_width}}  {text}")
+        text = "see the first line" if _is_in_conclusion(step, explanation) else step.text
+        padding = " " * (state_width - len(step.state))
+        command.say(tables.mark(step.state), f"{padding}  {step.step:{name_width}}  {text}")
         if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
             command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
     if explanation.egress:
@@ -230,7 +248,7 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     """Return the steps for the short form, in the order of the path, and then all about egress."""
     steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
     failed = [step for step in steps if step.state == "fail"]
-    warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]
+    warnings = [step for step in steps if step.state == "warn" and not _is_in_conclusion(step, explanation)]
     # of several addresses or tests, the last one stands for all: it is the nearest to the client
     last = {step.step: step for step in steps if step.state in ("ok", "skipped")}
     main = [last[name] for name in MAIN_STEPS if name in last]
@@ -239,11 +257,12 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     return [step for step in in_order if step in chosen or step.step == StepName.EGRESS]
 
 
-def _is_told(step: Step, explanation: Explanation) -> bool:
+def _is_in_conclusion(step: Step, explanation: Explanation) -> bool:
     return explanation.conclusion.endswith(step.text)
 
 
 def render_all(command: Command, explanation: Explanation) -> None:
+    """Print the long form: the verdict, all steps, the nodes, egress and the Events."""
     _render_verdict(command, explanation)
     if explanation.untested:
         command.say(f"Not tested: {'; '.join(explanation.untested)}.")

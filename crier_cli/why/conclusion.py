@@ -1,4 +1,10 @@
-"""Weighs the results of all tests, and words the verdict of `crier why`.  Does no I/O."""
+"""Words the first line of `crier why`: the verdict, with its cause or its proof.  Does no I/O.
+
+The input is the result of each step on the path from a client to the Service.  "It works" needs proof from a
+client for each address and protocol: a connection from this machine, or replies to real clients in a node's
+conntrack.  Without a fault and without that proof, the verdict is "Not confirmed".  `verdict.py` has the
+table.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +19,9 @@ from crier.ops.text import some
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.steps import StepName
-from crier_cli.why.verdict import RULE, Reach, Verdict, find_cause, is_fault, rank
+from crier_cli.why.verdict import VERDICTS, Reach, Verdict, find_cause, is_fault, rank
 
-HIDDEN: Final = Symptom.CLIENTS_FAIL | Symptom.SPLIT_BRAIN | Symptom.SECOND_RESPONDER
+UNTESTED_SYMPTOMS: Final = Symptom.CLIENTS_FAIL | Symptom.SPLIT_BRAIN | Symptom.SECOND_RESPONDER
 """Symptoms that clients can have although the tests succeed."""
 ROUTED_CLIENTS: Final = "clients behind a router"
 NOT_ABOUT_CLIENTS: Final[dict[str, str]] = {
@@ -30,7 +36,7 @@ PROGRESS: Final = {
     StepName.BGP: "its routes were sent",
     StepName.ANSWER: "a node answers for its address",
 }
-"""How far the tests have got, by the step that has succeeded.  The nearest to a client is first."""
+"""How far the tests have got, by the step that has succeeded.  The step nearest to a client is first."""
 
 
 class Conclusion(NamedTuple):
@@ -44,77 +50,87 @@ class Conclusion(NamedTuple):
 
 
 class Results(NamedTuple):
-    """All that is known of a Service.  `own`: this machine's tests.  `replies`: those to real clients."""
+    """Everything that `crier why` has found out about a Service."""
 
     path: ServicePath
     steps: Sequence[Finding]
-    own: Sequence[LocalProbe]
+    local: Sequence[LocalProbe]
+    """The tests from this machine, one for each address."""
     replies: Sequence[ClientFlows]
+    """The flows of real clients to which a node has replied."""
 
 
 def conclude(results: Results) -> Conclusion:
+    """Return the verdict.  Name the most basic fault, or else the first missing proof, or else the proof."""
     faults = list(filter(is_fault, results.steps))
-    gap = next(_find_gaps(results), None)
-    verdict, words = RULE[bool(faults), _find_reach(results, is_proven=gap is None)]
+    missing_proof = next(_find_missing_proofs(results), None)
+    verdict, opening = VERDICTS[bool(faults), _find_reach(results, is_proven=missing_proof is None)]
     if faults:
         cause = min((find_cause(each, results.path.findings) for each in faults), key=rank)
-        words = NOT_ABOUT_CLIENTS.get(cause.check, words)
+        opening = NOT_ABOUT_CLIENTS.get(cause.check, opening)
         if not cause.remedy.words:
             return Conclusion(
-                verdict, f"{words}: {cause}", Remedy("run all checks", DOCTOR_COMMAND), "possible"
+                verdict, f"{opening}: {cause}", Remedy("run all checks", DOCTOR_COMMAND), "possible"
             )
-        return Conclusion(verdict, f"{words}: {cause}", cause.remedy, cause.grade)
-    doubts = sorted((each for each in results.steps if each.explains & HIDDEN), key=rank)
+        return Conclusion(verdict, f"{opening}: {cause}", cause.remedy, cause.grade)
+    risks = sorted((each for each in results.steps if each.explains & UNTESTED_SYMPTOMS), key=rank)
     asymmetry = _describe_asymmetry(results)
-    if gap:
-        return _describe_gap(results, words, gap, doubts, asymmetry)
-    return _describe_success(results, words, doubts, asymmetry)
+    if missing_proof:
+        return _describe_unconfirmed(results, opening, missing_proof, risks, asymmetry)
+    return _describe_success(results, opening, risks, asymmetry)
 
 
-def _find_gaps(results: Results) -> Iterator[Finding]:
-    """Yield what lacks proof, with what would decide it."""
-    path, steps, own, replies = results
+def _find_missing_proofs(results: Results) -> Iterator[Finding]:
+    """Yield each reason why the Service is not proven to work, with a remedy that would decide it."""
+    path, steps, local, replies = results
     yield from (
         each for each in steps if each.symptom & Symptom.ADDRESS_CONFLICT
-    )  # it may be the one that replies
+    )  # A foreign host has the address, too, and may be the one that replies.
     yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
     protocols = sorted({port.protocol for port in path.service.ports}) or ["TCP"]
     for protocol, address in product(protocols, path.addresses or ["it"]):
-        here = [each for each in own if (each.address, "TCP") == (address, protocol)]
+        of_this_machine = [each for each in local if (each.address, "TCP") == (address, protocol)]
         passed = {each.port for each in replies if (each.address, each.protocol) == (address, protocol)}
-        passed.update(*(each.open_ports for each in here))
-        if not passed or any(each.closed_ports - passed for each in here):
-            yield _explain_gap(results, address, protocol)
-    if not any(each.open_ports for each in own):  # the replies may be older than an error of their node
-        yield from (each for each in path.findings if each.severity == "error" and each.explains & HIDDEN)
+        passed.update(*(each.open_ports for each in of_this_machine))
+        if not passed or any(each.closed_ports - passed for each in of_this_machine):
+            yield _explain_missing_proof(results, address, protocol)
+    if not any(each.open_ports for each in local):  # the replies to clients may predate a node's error
+        yield from (
+            each for each in path.findings if each.severity == "error" and each.explains & UNTESTED_SYMPTOMS
+        )
     yield from (each for each in steps if each.check == StepName.EGRESS and each.symptom)
 
 
-def _explain_gap(results: Results, address: str, protocol: str) -> Finding:
-    again = shell("crier", "why", results.path.service.key)
-    here = (each for each in results.steps if each.check == StepName.HERE and each.about == address)
-    text = next((each.text for each in here), f"no client has tested {address}")
-    remedy = Remedy("test it from a machine where its clients are", again)
+def _explain_missing_proof(results: Results, address: str, protocol: str) -> Finding:
+    """Return why no client has proven that one address works with one protocol, and how to test it."""
+    why_command = shell("crier", "why", results.path.service.key)
+    of_this_machine = (
+        each for each in results.steps if each.check == StepName.HERE and each.about == address
+    )
+    text = next((each.text for each in of_this_machine), f"no client has tested {address}")
+    remedy = Remedy("test it from a machine where its clients are", why_command)
     if protocol != "TCP":
         text = f"no recent reply to a client of {address} was seen on {protocol}"
         words = "only the application's own client can test that"
-        remedy = Remedy(f"{words}; if the nodes' conntrack sees its replies, this confirms them", again)
+        remedy = Remedy(f"{words}; if the nodes' conntrack sees its replies, this confirms them", why_command)
     elif any(vip.address == address and vip.is_only_routed for vip in results.path.vips):
         remedy = Remedy("look for the route on the router, whose import policy can refuse it")
     return Finding("skipped", text, remedy)
 
 
 def _find_reach(results: Results, *, is_proven: bool) -> Reach:
-    """Return what has got through.  Of the tests with a result, those nearest to a client count."""
-    path, steps, own, replies = results
+    """Return whose connections have got through.  Of the tests with a result, those nearest to a client
+    count.
+    """
+    path, steps, local, replies = results
     if any(each.symptom & Symptom.ADDRESS_CONFLICT for each in steps):
         return Reach.NOTHING
     failed = {each.check for each in steps if is_fault(each)} & {StepName.CLIENT, StepName.PORT}
     if is_proven and not failed:
         return Reach.CLIENTS
-    if any(result.accepted for each in own for result in each.connections):
+    if any(result.accepted for each in local for result in each.connections):
         return Reach.SOME
-    conclusive = (each for each in own if each.stalled_ports or not each.location.doubt)
+    conclusive = (each for each in local if each.stalled_ports or not each.location.doubt)
     if any(each.closed_ports for each in conclusive):
         return Reach.NOTHING
     over_lan = {each.severity for each in steps if each.check == StepName.CLIENT} - {"skipped"}
@@ -124,55 +140,68 @@ def _find_reach(results: Results, *, is_proven: bool) -> Reach:
     return Reach.SOME if has_other_signs and not over_lan else Reach.NOTHING
 
 
-def _describe_gap(
-    results: Results, words: str, gap: Finding, doubts: Sequence[Finding], asymmetry: str
+def _describe_unconfirmed(
+    results: Results, opening: str, missing_proof: Finding, risks: Sequence[Finding], asymmetry: str
 ) -> Conclusion:
-    """Say how far the tests have got.  A finding that can keep clients away comes before the gap."""
+    """Say how far the tests have got, and why that proves nothing.
+
+    `risks` are findings that can keep clients away.  They are a better reason than a test that was only
+    skipped.
+    """
     passed = {each.check for each in results.steps if each.severity == "ok"}
     progress = next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
-    if any(each.open_ports for each in results.own):
-        progress, doubts = "this machine connects to it", ()
+    if any(each.open_ports for each in results.local):
+        progress, risks = "this machine connects to it", ()
     unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
-    is_only_untested = gap.severity == "skipped"
-    reason = next(chain(doubts, unknown), gap) if is_only_untested else gap
+    is_only_untested = missing_proof.severity == "skipped"
+    reason = next(chain(risks, unknown), missing_proof) if is_only_untested else missing_proof
     grade = reason.shown_grade if not results.path.is_idle else ""
-    text, untested = f"{words}: {progress}, but {reason}", (*_list_untested(results, asymmetry), str(gap))
+    text, untested = (
+        f"{opening}: {progress}, but {reason}",
+        (*_list_untested(results, asymmetry), str(missing_proof)),
+    )
     if asymmetry:
         text = f"{text.removesuffix('.')}. {asymmetry}"
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
 
 
-def _describe_success(results: Results, words: str, doubts: Sequence[Finding], asymmetry: str) -> Conclusion:
+def _describe_success(results: Results, opening: str, risks: Sequence[Finding], asymmetry: str) -> Conclusion:
     """Name the proof, and the clients for which it does not hold."""
-    path, own = results.path, results.own
-    opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results, asymmetry))
+    path, local = results.path, results.local
+    connected, untested = (
+        [each for each in local if each.open_ports],
+        tuple(_list_untested(results, asymmetry)),
+    )
     has_only_tcp = all(port.protocol == "TCP" for port in path.service.ports)
-    if len(opened) < len(path.addresses) or not has_only_tcp:
-        words += " from this machine, and" if opened else ":"
-        text = f"{words} clients got replies in the last minute."
-    elif all(each.is_past_handshake for each in opened):
-        text = f"{words} from this machine: connections open and close. No request was sent."
+    if len(connected) < len(path.addresses) or not has_only_tcp:
+        opening += " from this machine, and" if connected else ":"
+        text = f"{opening} clients got replies in the last minute."
+    elif all(each.has_tested_close for each in connected):
+        text = f"{opening} from this machine: connections open and close. No request was sent."
     else:
-        text = f"{words} from this machine, as far as a handshake shows."
+        text = f"{opening} from this machine, as far as a handshake shows."
     if asymmetry:
         text += f" {asymmetry}"
-    for doubt in doubts:
-        is_disproved = opened and doubt.grade == "possible"  # a connection disproves a guess
-        if doubt.is_problem and not is_disproved:
-            text += f" Other clients may fail: {doubt}"
-            return Conclusion("works", text, doubt.remedy, doubt.grade, untested)
+    for risk in risks:
+        is_disproved = connected and risk.grade == "possible"  # a connection disproves a guess
+        if risk.is_problem and not is_disproved:
+            text += f" Other clients may fail: {risk}"
+            return Conclusion("works", text, risk.remedy, risk.grade, untested)
     return Conclusion("works", text, untested=untested)
 
 
 def _describe_asymmetry(results: Results) -> str:
     """Return a sentence about an asymmetric return path, unless a client behind a router has got replies."""
-    asymmetry = results.path.find_asymmetry([each.location.source for each in results.own if each.open_ports])
+    asymmetry = results.path.find_asymmetry(
+        [each.location.source for each in results.local if each.open_ports]
+    )
     if not asymmetry or any(each.is_routed for each in results.replies):
         return ""
     return f"Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
 
 
 def _list_untested(results: Results, asymmetry: str) -> Iterator[str]:
+    """Yield the parts of a client's path that no test has covered."""
     yield "requests (the test only opens connections)"
     if any((each.check, each.severity) == (StepName.EGRESS, "skipped") for each in results.steps):
         yield StepName.EGRESS

@@ -1,4 +1,9 @@
-"""Shows in `crier why` which pods send from the addresses of a Service.  Does no I/O."""
+"""Adds egress to the output of `crier why`: which pods connect out from the Service's address.  Does no I/O.
+
+With the annotation `crier.dev/egress`, the speaker (Crier's pod on each node) SNATs the Service's pods to the
+Service's address.  The nodes divide its source ports among them.  Each speaker reports its pods, its ports,
+and from which servers conntrack has seen replies.  A sender is a node with such pods.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ from crier_cli.why.steps import StepName
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
-_STILL_SENDING: Final = EXCLUDED_POD_PROBLEMS | EGRESS_DOUBTS
+_HARMLESS_PROBLEMS: Final = EXCLUDED_POD_PROBLEMS | EGRESS_DOUBTS
 """The kinds of problems in spite of which the pods in `Sender.pods` may work."""
 
 
@@ -84,7 +89,10 @@ def find_senders(cluster: ClusterState, service: Service) -> tuple[Sender, ...]:
 def describe_senders(
     cluster: ClusterState, service: Service, senders: Sequence[Sender], found: Iterable[Finding]
 ) -> Iterator[Finding]:
-    """Yield the steps for what works or is unknown.  The check `egress` has `found` the problems."""
+    """Yield the steps for what works or is unknown about a Service's egress.
+
+    The faults are not repeated here: they are in `found`, the findings of the cluster's checks.
+    """
     try:
         request = read_egress(service) if requests_egress(cluster, service) else None
     except EgressMistake:
@@ -95,7 +103,7 @@ def describe_senders(
     fails = any((each.check, each.severity) == (StepName.EGRESS, "error") for each in found)
     sending = [each for each in senders if each.pods]
     if fails:
-        sending = [each for each in sending if _STILL_SENDING.issuperset(each.problems)]
+        sending = [each for each in sending if _HARMLESS_PROBLEMS.issuperset(each.problems)]
     if sending:
         destinations = some(map(str, request.destinations)) or "the outside"
         if exceptions := some(map(str, request.exceptions)):
@@ -114,7 +122,11 @@ def describe_senders(
 
 
 def _describe_udp_ports(service: Service) -> Iterator[Finding]:
-    """Warn that with `Cluster`, the masqueraded flow of a peer that sends first takes the pod's tuple."""
+    """Hint that a pod may not keep its UDP source port, unless externalTrafficPolicy is Local.
+
+    With the policy Cluster, kube-proxy masquerades a peer that sends first, and that flow takes the conntrack
+    tuple which the pod's own flow would need.
+    """
     ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
     if ports and service.external_traffic_policy != "Local":
         text = (
@@ -124,7 +136,9 @@ def _describe_udp_ports(service: Service) -> Iterator[Finding]:
 
 
 def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
-    """Yield for each address a step about the nodes that have seen replies, and one about the others."""
+    """Yield for each address one step about the nodes that have seen replies, and one about those that have
+    not.
+    """
     groups: dict[tuple[str, bool], dict[Sender, SourcePorts]] = defaultdict(dict)
     for sender in senders:
         for each in sender.addresses:
@@ -151,16 +165,19 @@ def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:
     return "conntrack shows no recent reply"
 
 
-def make_senders_table(senders: Sequence[Sender], most: int | None = None) -> Table:
-    """Return a row for each node.  With `most`, show only so many nodes, and only some of their pods."""
-    shown = senders[:most]
+def make_senders_table(senders: Sequence[Sender], max_nodes: int | None = None) -> Table:
+    """Return a row for each node.
+
+    With `max_nodes`, show only the first nodes, and only some of their pods.
+    """
+    shown = senders[:max_nodes]
     title = "Egress" if len(shown) == len(senders) else f"Egress, {len(shown)} of {len(senders)} nodes"
     table = Table("NODE", "PODS", "SOURCE PORTS", "PROBLEMS", title=title)
     for sender in shown:
         pods = [*sender.pods, *(f"{name} (waits)" for name in sender.waiting)]
         table.add_row(
             sender.node,
-            some(pods, MAX_PODS if most else len(pods)) or "-",
+            some(pods, MAX_PODS if max_nodes else len(pods)) or "-",
             "; ".join(map(str, sender.addresses)) or "-",
             ", ".join(sender.problems) or "-",
         )

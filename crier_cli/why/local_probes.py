@@ -1,4 +1,9 @@
-"""Tries the addresses of a Service from this machine, as a client.  It sends nothing to other addresses."""
+"""Tests the addresses of a Service from the machine on which `crier why` runs, as a client would.
+
+On the LAN of the address and with raw sockets, the test resolves the address by ARP or NDP, and sends TCP
+SYNs in frames of its own.  Then, and from everywhere else, it opens and closes normal TCP connections.  It
+sends no data, and nothing to any other address.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import SYNS, LanConnection
 from crier.kube.model.service import Service
 from crier.net import tcp_check
-from crier_cli.common.address_query import Answer, check_interface, may_send_frames, query
+from crier_cli.common.address_query import Answer, check_interface, may_send_frames, resolve
 from crier_cli.common.command import Command
 from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
@@ -26,12 +31,17 @@ from speaker.controlplane.pages import lan_check, path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.controlplane.pages.service_check import MAX_PORTS
 
-OWN_SYNS: Final = 12
-"""Number of SYNs from this machine to each port.  With balancing, they go to nodes by chance."""
+SYNS_PER_PORT: Final = 12
+"""Number of raw SYNs for each port.
+
+With `--balance`, each goes to a random node, so a few would miss some.
+"""
 CONNECT_TIMEOUT: Final = 2.0
 
 
-async def try_from_here(command: Command, cluster: ClusterState, service: Service) -> tuple[LocalProbe, ...]:
+async def probe_from_this_machine(
+    command: Command, cluster: ClusterState, service: Service
+) -> tuple[LocalProbe, ...]:
     """Test each address of a Service.  Raises CliError if the interface of --lan cannot send frames."""
     interface = command.options.lan
     check_interface(interface)
@@ -53,10 +63,11 @@ async def try_from_here(command: Command, cluster: ClusterState, service: Servic
             else find_location(cluster, machine, address, source)
         )
         test = replace(await _test(cluster, location, address, ports), known_mac=neighbors.get(address, ""))
-        # With --lan, the kernel may take another path than the one that the user wants to test.  But no
-        # kernel sends ARP or NDP queries for an address outside its subnets.
-        is_enough = interface and not is_off_subnet(cluster, address)
-        tests.append(test if is_enough else await try_closing(await confirm_with_kernel(test)))
+        # With --lan, the kernel may use another interface than the one that the user wants to test, so skip
+        # it.  But raw frames alone would hide that no client uses ARP or NDP for an address outside its
+        # subnets.
+        skips_kernel_test = interface and not is_off_subnet(cluster, address)
+        tests.append(test if skips_kernel_test else await try_closing(await confirm_with_kernel(test)))
     return tuple(tests)
 
 
@@ -71,34 +82,42 @@ def _find_source(address: str) -> str:
 async def _test(
     cluster: ClusterState, location: ClientLocation, address: str, ports: list[int]
 ) -> LocalProbe:
+    """Test the ports of one address: with raw frames if that is possible, and otherwise through the
+    kernel.
+    """
     if location.obstacle:
         return LocalProbe(address, location)
     targets = [LanConnection("", address, port) for port in ports]
     if not location.interface or not may_send_frames(location.interface):
         return LocalProbe(address, location, connections=await _connect_all(targets))
-    answer = _name_nodes(cluster, await query(location.interface, address))
-    if any(answer.nodes):
+    resolution = _name_nodes(cluster, await resolve(location.interface, address))
+    if any(resolution.nodes):
         location = replace(location, doubt="")
     hops = dict.fromkeys(targets, address)
-    connections = await lan_check.connect(location.interface, address, hops, syns=OWN_SYNS) if hops else []
-    return LocalProbe(address, location, answer, tuple(connections))
+    connections = (
+        await lan_check.connect(location.interface, address, hops, syns=SYNS_PER_PORT) if hops else []
+    )
+    return LocalProbe(address, location, resolution, tuple(connections))
 
 
 async def confirm_with_kernel(test: LocalProbe) -> LocalProbe:
-    """Connect as a program does to the ports that have accepted our own frames.  A failure replaces these.
+    """Connect through the kernel to each port that has accepted raw SYNs.  A failure replaces the first
+    result.
 
-    Frames bypass this machine's routes, source address, neighbor table and firewall.  Programs cannot.
+    Raw frames bypass this machine's routes, source address, neighbor table and firewall.  Real clients
+    cannot.
     """
     if test.answer is None:  # it has sent no frames
         return test
     targets = [LanConnection("", test.address, port) for port in test.open_ports]
     failed = {each.port: each for each in await _connect_all(targets) if each.accepted < each.sent}
     connections = tuple(failed.get(each.port, each) for each in test.connections)
-    return replace(test, connections=connections, only_frames_pass=frozenset(failed))
+    return replace(test, connections=connections, ports_failing_in_kernel=frozenset(failed))
 
 
 async def try_closing(test: LocalProbe) -> LocalProbe:
-    """Test whether packets still pass after the handshake.  A connection without that counts as failed.
+    """Test whether packets still pass after the handshake, by closing connections.  If not, the port has
+    failed.
 
     A stateful firewall that sees only one direction lets the handshake pass, and nothing else.
     """
@@ -113,21 +132,22 @@ async def try_closing(test: LocalProbe) -> LocalProbe:
         for port in [*results] * SYNS:
             nursery.start_soon(attempt, port)
     failed = {
-        port: LanConnection("", test.address, port, SYNS, answers.count(True))
-        for port, answers in results.items()
-        if not all(answers)
+        port: LanConnection("", test.address, port, SYNS, outcomes.count(True))
+        for port, outcomes in results.items()
+        if not all(outcomes)
     }
     return replace(
         test,
         connections=tuple(failed.get(each.port, each) for each in test.connections),
-        stalled_ports=frozenset(port for port, answers in results.items() if False in answers),
-        is_past_handshake=True,
+        stalled_ports=frozenset(port for port, outcomes in results.items() if False in outcomes),
+        has_tested_close=True,
     )
 
 
-def _name_nodes(cluster: ClusterState, answer: Answer) -> Answer:
+def _name_nodes(cluster: ClusterState, resolution: Answer) -> Answer:
+    """Add to the result of ARP or NDP the name of the node that has each MAC address."""
     nodes = {each.mac: node for node, host in cluster.hosts.items() for each in host.interfaces}
-    return replace(answer, nodes=tuple(nodes.get(mac, "") for mac in answer.macs))
+    return replace(resolution, nodes=tuple(nodes.get(mac, "") for mac in resolution.macs))
 
 
 async def _connect_all(targets: list[LanConnection]) -> tuple[LanConnection, ...]:

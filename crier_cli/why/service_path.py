@@ -1,4 +1,12 @@
-"""Follows the path to a Service step by step, and selects the findings on it.  Does no I/O."""
+"""Derives the steps of `crier why` from the state of the cluster.  Does no I/O.
+
+A step is one stage on the path from a client to a Service, with its result: the Service's type, its address
+(VIP), its endpoints, the announcement in layer 2 or by BGP, and the ports on the serving nodes.  The results
+of the cluster-wide checks (findings) follow, as far as they concern this path.
+
+The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as the VIP's owner.  This
+module repeats that election to explain it.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +41,10 @@ from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
 from crier_cli.why.steps import StepName
 
-TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
-"""The checks whose findings the steps have already, in words about this Service alone."""
+CHECKS_WITH_OWN_STEP: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
+"""The checks whose findings are left out, because a step says the same about this Service alone."""
 MAX_NAMES: Final = 10
+"""Number of nodes or networks that one step names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,10 +56,11 @@ class NodeRole:
     """Place in the election, from 1; 0 if the node is not a candidate."""
     reachable: bool
     answers: bool
+    """True if the node's speaker responds to ARP or NDP for the address."""
     objection: str
     """Why the node is not a candidate; "" if it is one."""
     obstacle: str
-    """Why the node cannot answer at the moment, although it is a candidate; "" if it can."""
+    """Why the node cannot serve the address at the moment, although it is a candidate; "" if it can."""
     bgp_peers: tuple[str, ...]
     """The BGP peers that have received the node's routes."""
     bgp_objection: str
@@ -63,15 +73,18 @@ class NodeRole:
 
 
 class ServicePath:
-    """The path from a client to a Service."""
+    """The path from a client to one Service.  `steps` yields the result of each stage."""
 
     def __init__(self, cluster: ClusterState, service: Service) -> None:
         survey, election, key = Survey(cluster), elect(cluster), service.key
-        findings, itself = diagnose(survey), Subject("Service", key)
-        self._own = {
-            each.check: each.with_remedy_for({itself}) for each in findings if itself in each.subjects
+        findings, subject = diagnose(survey), Subject("Service", key)
+        self._own_findings = {
+            each.check: each.with_remedy_for({subject}) for each in findings if subject in each.subjects
         }
-        if "other-load-balancer" in self._own:  # its addresses say nothing about Crier's
+        """The findings that name this Service, by the name of their check."""
+        if (
+            "other-load-balancer" in self._own_findings
+        ):  # ignore the addresses that the other load balancer wrote
             service = replace(service, ingress_ips=find_own_addresses(service, survey.pool_index))
         self.cluster, self.service, self._election = cluster, service, election
         self._refused = find_refused(cluster)
@@ -82,12 +95,12 @@ class ServicePath:
         self.vips = tuple(vip for vip, _ in self.verdicts)
         self._slices = election.view.slices.get(key, ())
         self.is_idle = is_idle_sender(cluster, service, self._slices)
-        """True if it has egress and no pod.  Then no port has to answer."""
+        """True if the Service has egress and no pod, as between two Jobs.  Then no port has to be open."""
         self.owner = next((vip.owner for vip in self.vips if vip.owner), "") or election.owner(self._decision)
         self.roles = tuple(self._find_roles()) if self.addresses else ()
         self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving)}
         """The nodes that get the packets."""
-        self._subjects = {itself, *named("Address", *self.addresses)}
+        self._subjects = {subject, *named("Address", *self.addresses)}
         self.findings = self._select(findings)
         """The results of checks about the Service, its addresses and the nodes on its path."""
 
@@ -102,7 +115,11 @@ class ServicePath:
         return only_some_pods_work or any(not each.error for each in to_vip)
 
     def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
-        """`tested_from`: the clients that have connected.  One behind a router has tested the return path."""
+        """Return an asymmetric return path of a serving node that no test has covered; else None.
+
+        `tested_from` are the clients that have connected.  A client behind a router has tested the return
+        path.
+        """
         hosts = self.cluster.hosts
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
             found = find_asymmetry(self.cluster, node, vip)
@@ -111,31 +128,38 @@ class ServicePath:
         return None
 
     def _select(self, findings: Sequence[Finding]) -> list[Finding]:
-        """Return the findings on the path.  Of a node that only has pods, those count that cut them off."""
+        """Return the findings about the Service, its VIPs and the nodes on its path.
+
+        For a node that only runs its pods, only the faults that make pods unreachable count.
+        """
         is_balanced = any(each.balancing.enabled for each in self.cluster.documents.values())
         candidates = self._decision.candidates if is_balanced or not self.serving else ()
-        near = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
+        on_path = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
         pods = [pod for each in self._slices for pod in each.endpoints if not self.service.is_local]
-        behind = {*near, *named("Node", *(pod.node_name for pod in pods if pod.ready and pod.node_name))}
+        on_path_with_pods = {
+            *on_path,
+            *named("Node", *(pod.node_name for pod in pods if pod.ready and pod.node_name)),
+        }
         found = []
         for each in findings:
-            path = behind if each.explains & Symptom.PODS_FAIL else near
+            path = on_path_with_pods if each.explains & Symptom.PODS_FAIL else on_path
             is_in_scope = each.scope is None or not each.scope.isdisjoint(self.addresses)
             if is_in_scope and not each.is_effect and not path.isdisjoint(each.subjects):
                 found.append(each.restricted_to(path))
         return found
 
     def steps(self) -> Iterator[Finding]:
-        """Yield the steps, and then the findings.  One that is only about a node is at most a warning."""
+        """Yield the steps, and then the findings on the path.  An error of a node alone becomes a warning."""
         steps = list(self._follow())
         yield from steps
         has_failed = any(each.severity == "error" for each in steps)
         for each in self.findings:
-            if each.check not in TOLD or (each.severity == "error" and not has_failed):
+            if each.check not in CHECKS_WITH_OWN_STEP or (each.severity == "error" and not has_failed):
                 is_of_node = each.severity == "error" and self._subjects.isdisjoint(each.subjects)
                 yield replace(each, severity="warning") if is_of_node else each
 
     def _follow(self) -> Iterator[Finding]:
+        """Yield the steps in the order of the path."""
         yield (first := self._explain_service())
         if first.severity == "ok":
             yield self._explain_allocation()
@@ -150,7 +174,7 @@ class ServicePath:
             yield from self._explain_bgp()
             yield from self._explain_owner()
             yield from self._explain_candidates()
-            yield from self._explain_answers()
+            yield from self._explain_responders()
             if not self.is_idle:
                 yield from self._explain_ports()
         if ranges := some(self.service.source_ranges, MAX_NAMES):
@@ -189,8 +213,8 @@ class ServicePath:
             remedy = Remedy("add the address to a pool", edit("ipaddresspools", self.cluster.namespace))
             return step(StepName.ALLOCATION, "error", f"{addresses}, in no pool", remedy, grade="follows")
         found = (
-            self._own.get("other-load-balancer")
-            or self._own.get("services")
+            self._own_findings.get("other-load-balancer")
+            or self._own_findings.get("services")
             or Finding("error", "no address", self._read_events(), grade="possible")
         )
         requested = self.service.annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
@@ -214,8 +238,8 @@ class ServicePath:
     def _explain_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
-        is_hindered = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
-        if (candidates := decision.candidates) and not is_hindered:
+        has_obstacle = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
+        if (candidates := decision.candidates) and not has_obstacle:
             yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
             first = candidates[0]
             if election.owner(decision) != first and not election.obstacle(decision, first):
@@ -225,8 +249,9 @@ class ServicePath:
             yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
 
     def _find_obstacle(self) -> Finding:
+        """Return why no node may announce the Service."""
         for _, verdict in self.verdicts:
-            if verdict.is_obstacle and verdict.cause:  # the speakers know more, if they answer
+            if verdict.is_obstacle and verdict.cause:  # the speakers' reason is more exact
                 return verdict.cause
         if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")
@@ -272,7 +297,9 @@ class ServicePath:
             yield step(StepName.SUBNET, "warning", text, grade="seen")
 
     def _find_reason(self, placed: str) -> str:
-        """Return why the owner has the addresses.  `placed`: the node in the annotation."""
+        """Return why the VIPs are on their owner.  `placed` is the node that the controller chose for the
+        Service.
+        """
         election, decision = self._election, self._decision
         if not decision.tiers:
             reason = "a hash of its name and the address chose it"
@@ -299,10 +326,12 @@ class ServicePath:
         return ""
 
     def _find_roles(self) -> Iterator[NodeRole]:
+        """Yield the role of every node: first the candidates, in the order of the election."""
         cluster, election, decision = self.cluster, self._election, self._decision
         answering = {node for vip in self.vips for node in vip.answering}
         receivers, reports = RouteReceivers(cluster.speakers), cluster.placements(self.service.key)
-        # Each speaker tests the others itself, so only the shares of the VIP's node count.
+        # With balancing, each speaker has its own shares.  Those of the owner count, because it spreads the
+        # traffic.
         shares = reports[self.owner].shares if self.owner in reports else {}
         names = [*decision.candidates, *sorted(decision.excluded)]
         ranks = {name: rank for rank, name in enumerate(decision.candidates, 1)}
@@ -323,16 +352,22 @@ class ServicePath:
             )
 
     def _has_same_candidates(self, report: ServicePlacement) -> bool:
-        """Nodes without a speaker do not count.  Speakers exclude them only if they know the reason."""
-        without = self.cluster.nodes.keys() - {speaker.node for speaker in self.cluster.speakers}
-        theirs = [name for name in report.candidates if name not in without]
-        ours = [name for name in self._decision.candidates if name not in without]
-        return theirs == ours or self._can_have_another_version()
+        """Return whether a speaker reports the same candidates as the election here.
+
+        Nodes without a speaker are ignored, because speakers exclude them only if they know why the pod is
+        missing.
+        """
+        without_speaker = self.cluster.nodes.keys() - {speaker.node for speaker in self.cluster.speakers}
+        reported = [name for name in report.candidates if name not in without_speaker]
+        computed = [name for name in self._decision.candidates if name not in without_speaker]
+        return reported == computed or self._can_have_another_version()
 
     def _find_receivers(
         self, receivers: RouteReceivers, node: str, report: ServicePlacement | None
     ) -> tuple[tuple[str, ...], str]:
-        """Return the BGP peers that have the routes of a node, and why others have not."""
+        """Return the BGP peers to which a node has sent the routes, and why it has not sent them to
+        the rest.
+        """
         objection = report.bgp.objection if report and self.cluster.peers else None
         problems = {
             peer: next(filter(None, (receivers.problem(node, peer, each) for each in self.addresses)), "")
@@ -342,6 +377,9 @@ class ServicePath:
         return peers, objection or next(filter(None, problems.values()), "")
 
     def _explain_candidates(self) -> Iterator[Finding]:
+        """Yield how many candidates work, whether the speakers agree on them, and how connections are
+        balanced.
+        """
         if not self.cluster.speakers:
             yield step(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
             return
@@ -350,17 +388,17 @@ class ServicePath:
             text = f"{count - unable} of {count} candidates can serve it"
             has_no_spare = unable and count - unable < 2
             yield step(StepName.GOSSIP, "warning" if has_no_spare else "ok", text, grade="seen")
-        if others := some(role.node for role in self.roles if not role.agrees):
-            text = f"{others}: the speaker has other candidates than the API shows"
-            look = Remedy(
+        if disagreeing := some(role.node for role in self.roles if not role.agrees):
+            text = f"{disagreeing}: the speaker has other candidates than the API shows"
+            next_step = Remedy(
                 "ask again, because it may only be lagging", shell("crier", "why", self.service.key)
             )
-            yield step(StepName.ELECTION, "warning", text, look, grade="possible")
+            yield step(StepName.ELECTION, "warning", text, next_step, grade="possible")
         if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
             yield step(StepName.BALANCING, "ok", f"connections go to {shares}")
 
-    def _explain_answers(self) -> Iterator[Finding]:
-        """Say who answers for the addresses on the LAN."""
+    def _explain_responders(self) -> Iterator[Finding]:
+        """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies."""
         for vip, verdict in self.verdicts:
             if "layer2" not in vip.protocols:
                 continue
@@ -386,11 +424,12 @@ class ServicePath:
                 yield from self._describe_connections(vip, speaker)
 
     def _describe_connections(self, vip: VipLine, speaker: Speaker) -> Iterator[Finding]:
+        """Yield the results of one node's own test connections to a VIP."""
         node = speaker.node
         if speaker.test_error and node in (vip.owner, *vip.bgp_nodes):
             text = f"{vip.address}: {node} has not tested its ports: {speaker.test_error}"
-            look = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
-            yield step(StepName.PORT, "hint", text, look, grade="possible")
+            next_step = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
+            yield step(StepName.PORT, "hint", text, next_step, grade="possible")
         tried = [
             each for each in (speaker.why.connections if speaker.why else ()) if each.address == vip.address
         ]

@@ -1,4 +1,9 @@
-"""Lets speakers test a Service for `crier why`: who answers on the LAN now, and whether its ports work."""
+"""Lets the speakers (Crier's pods on the nodes) test a Service for `crier why`.
+
+In `check_service`, speakers send new ARP or NDP requests for the Service's addresses (VIPs), and the nodes
+that get its packets connect to its ports and pods.  In `connect_as_client`, other nodes send TCP SYNs to
+these nodes over the LAN.  The owner is the node that has a VIP in layer 2.
+"""
 
 from __future__ import annotations
 
@@ -15,24 +20,28 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import MAX_TARGETS, LanDocument
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
-from crier_cli.common.cluster import ask_all
+from crier_cli.common.cluster import fetch_from_speakers
 from crier_cli.common.command import Command
 
-MAX_ASKED: Final = 12
-"""Largest number of speakers that test the Service.  Those that get its packets come first."""
+MAX_TESTING_SPEAKERS: Final = 12
+"""Largest number of speakers that test the Service."""
 ATTEMPTS: Final = 3
-"""Number of tests until a fault counts as certain.  One ARP or NDP query can get lost."""
+"""Number of tests while the health of a VIP stays unknown.  One ARP or NDP packet can get lost."""
 SENDERS: Final = 3
-"""Number of speakers that connect to other nodes.  With two for each node, a fault of the sender shows."""
+"""Number of speakers that connect to other nodes.  So each node is tested by at least two, and a faulty
+sender can be told from a faulty target.
+"""
 
 
 async def check_service(command: Command, cluster: ClusterState, service: Service) -> ClusterState:
-    """Return the cluster with what speakers have just found out about a Service."""
+    """Let speakers test a Service, and return the state of the cluster with their results."""
     if not any(service.ingress_ips):
         return cluster
     vips, path = _find_vips(cluster, service), f"/why?{urlencode({'service': service.key})}"
     for _ in range(ATTEMPTS):
-        results, errors = await ask_all(command, choose_speakers(cluster, vips), path, WhyDocument)
+        results, errors = await fetch_from_speakers(
+            command, choose_speakers(cluster, vips), path, WhyDocument
+        )
         cluster = replace(
             cluster,
             at=time.time(),
@@ -50,18 +59,23 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
 async def connect_as_client(
     command: Command, cluster: ClusterState, service: Service
 ) -> dict[str, LanDocument]:
-    """Let some speakers connect to the other nodes that serve a Service, and report their own clients."""
+    """Let a few speakers connect to the other nodes that serve a Service.  Return their reports by node.
+
+    The reports also have the flows of real clients in each of these speakers' conntrack.
+    """
     vips = _find_vips(cluster, service)
     owners = {vip.owner for vip in vips}
     serving = sorted(
         {node for vip in vips for node in vip.serving}, key=lambda node: (node not in owners, node)
     )
-    # those that serve come first, because they are on the same LAN
+    # Nodes that serve the Service come first, because they are certainly on its LAN.
     senders = {
         each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
     }
     path = f"/why?{urlencode({'service': service.key, 'to': ','.join(serving[:MAX_TARGETS])})}"
-    found, _ = await ask_all(command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument)
+    found, _ = await fetch_from_speakers(
+        command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument
+    )
     return found
 
 
@@ -71,11 +85,15 @@ def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:
 
 def choose_speakers(cluster: ClusterState, vips: list[VipLine]) -> list[Speaker]:
     """Return the speakers that test these VIPs: first those of nodes that get the packets."""
-    nodes = [node for vip in vips for node in (vip.owner, *vip.answering, *vip.bgp_nodes[: MAX_ASKED // 2])]
+    nodes = [
+        node
+        for vip in vips
+        for node in (vip.owner, *vip.answering, *vip.bgp_nodes[: MAX_TESTING_SPEAKERS // 2])
+    ]
     nodes += [node for vip in vips for node in vip.candidates]
     speakers = {speaker.node: speaker for speaker in cluster.speakers if speaker.document}
     chosen = (speakers[node] for node in dict.fromkeys(nodes) if node in speakers)
-    return list(islice(chosen, MAX_ASKED))
+    return list(islice(chosen, MAX_TESTING_SPEAKERS))
 
 
 def add_result(speaker: Speaker, result: WhyDocument | None, error: str = "") -> Speaker:

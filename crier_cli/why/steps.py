@@ -1,4 +1,8 @@
-"""Names the steps of `crier why` and `crier verify`."""
+"""Names the steps that `crier why` and `crier verify` print: the stages on the path from a client to a
+Service.
+
+Speakers are Crier's pods on the nodes, and a VIP is an address of a Service.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +12,26 @@ from crier.diagnosis.checks import egress
 
 
 class StepName(StrEnum):
-    """The values are in the JSON output, so they never change.  A finding of `doctor` keeps its own name."""
+    """The name of a step.  The values are in the JSON output, so they never change.
+
+    A finding of `crier doctor` that is shown as a step keeps the name of its check.
+    """
 
     SERVICE = "service"
     ALLOCATION = "allocation"
     CONFIGURATION = "configuration"
     ENDPOINTS = "endpoints"
     LAYER2 = "layer 2"
+    """Which nodes may announce the Service by ARP or NDP (its candidates)."""
     BGP = "bgp"
     NODE = "node"
+    """Why the VIP is on this candidate."""
     SUBNET = "subnet"
     SPEAKERS = "speakers"
     GOSSIP = "gossip"
+    """How many candidates work at the moment."""
     ELECTION = "election"
+    """Whether all speakers have the same candidates."""
     BALANCING = "balancing"
     ANSWER = "answer"
     """Which node replies to ARP or NDP, according to the speakers."""

@@ -1,4 +1,9 @@
-"""The rule for the verdict of `crier why`, and for the finding in its first line.  Does no I/O."""
+"""Has the rule for the verdict of `crier why`, and for choosing the fault in its first line.  Does no I/O.
+
+`crier why` tests each step on the path from a client to a Service.  The verdict depends on two things:
+whether a step has found a fault, and whose test connections have got through.  `conclusion.py` applies the
+rule.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +19,19 @@ Verdict: TypeAlias = Literal["works", "unconfirmed", "partial", "broken"]
 
 
 class Reach(Enum):
-    """What has got through to the Service."""
+    """Whose connections have got through to the Service."""
 
     CLIENTS = auto()
     """Clients, on every address and protocol."""
     NODES = auto()
     """All connections of other nodes.  Nothing is known of clients."""
     SOME = auto()
+    """Only some connections, ports or addresses."""
     NOTHING = auto()
 
 
-RULE: Final[dict[tuple[bool, Reach], tuple[Verdict, str]]] = {
-    # Is there a fault?  What has got through?  The verdict, and its first words.
+VERDICTS: Final[dict[tuple[bool, Reach], tuple[Verdict, str]]] = {
+    # (there is a fault, what has got through): (the verdict, the first words of the output)
     (False, Reach.CLIENTS): ("works", "It works"),
     (False, Reach.NODES): ("unconfirmed", "Not confirmed"),
     (False, Reach.SOME): ("unconfirmed", "Not confirmed"),
@@ -49,12 +55,16 @@ def rank(finding: Finding) -> tuple[bool, ...]:
         not finding.symptom & Symptom.NODE_DOWN,  # a dead node before all that fails with it,
         not finding.remedy.words,  # a finding with a remedy before one without,
         finding.grade == "possible",  # a known cause before a symptom or a guess,
-        _is_only_about_nodes(finding),  # and its own fault before one of its node
+        _is_only_about_nodes(finding),  # and the Service's fault before a node's
     )
 
 
 def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
-    """Return the most basic finding that can explain a step, or else the step."""
+    """Return the most basic of the cluster's findings that can explain a failed step, or else the step
+    itself.
+
+    If that finding is only a guess, the result has the step's own text, and mentions the guess.
+    """
     cause = min((each for each in findings if _can_explain(each, step)), key=rank, default=step)
     if cause is not step and cause.grade == "possible" and not cause.symptom & Symptom.NODE_DOWN:
         text = f"{replace(step, causes=())}; perhaps related: {cause}"
@@ -63,7 +73,10 @@ def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
 
 
 def _can_explain(finding: Finding, step: Finding) -> bool:
-    """Return False for a fault of other nodes than those between which a connection has failed."""
+    """Return whether a finding explains a step's symptom.
+
+    A fault of nodes explains a failed connection only if one of these nodes took part in the connection.
+    """
     is_involved = not {*finding.subjects}.isdisjoint((*step.subjects, *step.suspects))
     is_elsewhere = step.check == StepName.CLIENT and _is_only_about_nodes(finding) and not is_involved
     return step.is_problem and bool(finding.explains & step.symptom) and not is_elsewhere

@@ -21,7 +21,7 @@ from crier.inspect.speaker_documents import (
     EgressStatus,
     GatewayStatus,
 )
-from crier_cli.common.election import elect, without
+from crier_cli.common.election import elect, elect_after_failure
 from crier_cli.common.output import Output
 from crier_cli.drain.command import count_outgoing
 from crier_cli.why.command import Explanation, Step, explain, render, render_all
@@ -195,7 +195,7 @@ def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> 
 def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> None:
     state = with_pods(with_egress(), endpoint("iris1"))
     for report, stays in ((sends, True), (lambda _: EgressStatus(), False)):
-        after = without(elect(change_documents(state, egress=report)), "iris1")
+        after = elect_after_failure(elect(change_documents(state, egress=report)), "iris1")
         assert bool(after.owner(after.plan.decisions["default/web"])) == stays
 
 

@@ -95,7 +95,7 @@ async def test_a_drain_counts_the_connections_and_can_wait_for_them(
     """`counts`: the connections of each of two VIPs, in one answer after the other."""
     answers, said = iter(counts), list[str]()
 
-    async def ask(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
+    async def fetch(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
         await trio.lowlevel.checkpoint()
         assert (pod.node, path.partition("#")[0]) == ("iris1", "/status?connections=now")
         if isinstance(count := next(answers, counts[-1]), str):
@@ -105,7 +105,7 @@ async def test_a_drain_counts_the_connections_and_can_wait_for_them(
         return decode(msgspec.json.encode(status), SpeakerDocument)
 
     options = SimpleNamespace(wait_for_connections=waits, connections_timeout=9.0)
-    command: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask), options=options, say=said.append)
+    command: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch), options=options, say=said.append)
     assert await report_connections(command, cluster(), "iris1") == result
     assert text in said[-1]
 

@@ -17,9 +17,16 @@ import trio
 import yaml
 
 from crier.kube.errors import Unavailable
-from crier_cli.common.command import FLAGS_WITH_VALUE, WATCH_INTERVAL, Command, Exit, repeat, verb_parser
+from crier_cli.common.command import (
+    FLAGS_WITH_VALUE,
+    WATCH_INTERVAL,
+    Command,
+    Exit,
+    repeat,
+    subcommand_parser,
+)
 from crier_cli.common.output import Output
-from crier_cli.main import split_verb, verbs
+from crier_cli.main import split_subcommand, verbs
 from tests.crier_cli.command import TIMEOUT, crier, document
 from tests.crier_cli.conftest import Stage
 from tests.tools.waiting import PATIENCE
@@ -28,10 +35,13 @@ embedded = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
 
 
 def test_flags_may_stand_before_the_verb() -> None:
-    assert split_verb(["-n", "status", "--json", "why", "web"]) == ("why", ["-n", "status", "--json", "web"])
-    assert split_verb(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
-    assert split_verb(["-n", "status"])[0] == ""
-    actions = verb_parser("")._actions
+    assert split_subcommand(["-n", "status", "--json", "why", "web"]) == (
+        "why",
+        ["-n", "status", "--json", "web"],
+    )
+    assert split_subcommand(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
+    assert split_subcommand(["-n", "status"])[0] == ""
+    actions = subcommand_parser("")._actions
     assert {flag for each in actions if each.nargs != 0 for flag in each.option_strings} == FLAGS_WITH_VALUE
 
 

@@ -15,7 +15,7 @@ from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import PodClient, Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
-from crier_cli.common.cluster import SHORT_TIMEOUT, ask_all
+from crier_cli.common.cluster import SHORT_TIMEOUT, fetch_from_speakers
 from crier_cli.common.command import SLOW_AFTER, Command, report_slow_pods
 from crier_cli.common.output import Output
 from tests.crier_cli.builders import pod
@@ -41,29 +41,29 @@ class SlowApi:
     ("seconds", "message"), [(60.0, MESSAGE), (2 * SLOW_AFTER, MESSAGE), (SLOW_AFTER / 2, "")]
 )
 async def test_a_slow_pod_is_reported_once(seconds: float, message: str, autojump_clock: MockClock) -> None:
-    client, terminal = PodClient(cast("Api", SlowApi(seconds)), "metallb-system", patience=9.0), io.StringIO()
+    client, terminal = PodClient(cast("Api", SlowApi(seconds)), "metallb-system", timeout=9.0), io.StringIO()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(report_slow_pods, client, Output(terminal))
         for _ in range(2):
-            if seconds > client.patience:
+            if seconds > client.timeout:
                 with pytest.raises(Unreachable, match="no answer within 9 s"):
-                    await client.ask(pod("iris1"), "/status", SpeakerDocument)
+                    await client.fetch(pod("iris1"), "/status", SpeakerDocument)
             else:
-                assert (await client.ask(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
+                assert (await client.fetch(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
         nursery.cancel_scope.cancel()
     assert terminal.getvalue() == message
-    assert client.awaited(trio.current_time()) == set()
+    assert client.pending_since(trio.current_time()) == set()
 
 
 @pytest.mark.parametrize(("earlier_error", "timeout"), [("no answer", SHORT_TIMEOUT), ("", 9.0)])
 async def test_a_pod_that_did_not_answer_before_gets_a_short_timeout(
     earlier_error: str, timeout: float, autojump_clock: MockClock
 ) -> None:
-    client: Any = PodClient(cast("Api", SlowApi(60.0)), "metallb-system", patience=9.0)
+    client: Any = PodClient(cast("Api", SlowApi(60.0)), "metallb-system", timeout=9.0)
     command = cast("Command", SimpleNamespace(pods=client))
     speaker = Speaker(pod("iris1"), error=earlier_error)
     began = trio.current_time()
-    assert await ask_all(command, [speaker], "/status", SpeakerDocument) == (
+    assert await fetch_from_speakers(command, [speaker], "/status", SpeakerDocument) == (
         {},
         {"iris1": f"no answer within {timeout:g} s"},
     )

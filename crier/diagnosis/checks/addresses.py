@@ -167,7 +167,7 @@ def _explain_waiting(survey: Survey) -> Finding:
         "the controller has not allocated one",
         Remedy("read its Events", shell("crier", "events")),
     )
-    if reason := survey.cluster.gaps.get("pods"):
+    if reason := survey.cluster.read_errors.get("pods"):
         why = f"the controller could not be asked: {reason}"
     for each in survey.cluster.controllers:
         if each.document and each.document.leading:

@@ -46,13 +46,13 @@ def kinds(survey: Survey) -> Iterator[Finding]:
 def objects(survey: Survey) -> Iterator[Finding]:
     """Report resources that could not be listed, and objects that could not be decoded."""
     cluster = survey.cluster
-    for plural, why in cluster.gaps.items():
+    for plural, why in cluster.read_errors.items():
         if plural not in cluster.unknown_kinds:
             remedy = (
                 Remedy("check your permissions", shell("crier", "doctor")) if cluster.forbidden else Remedy()
             )
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
-    for each, why in cluster.faults.items():
+    for each, why in cluster.invalid_objects.items():
         remedy = Remedy("correct it", edit(each.kind.lower(), each.namespace or survey.namespace, each.name))
         yield Finding("error", f"is invalid: {why}", remedy, grade="follows", about=str(each))
 

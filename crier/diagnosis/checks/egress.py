@@ -96,7 +96,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     Speakers announce such a Service for the sake of egress, so the general check of VIPs does not notice it.
     """
     cluster = survey.cluster
-    has_slices = "endpointslices" not in {*cluster.gaps, *cluster.unread}
+    has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
     if not has_slices or not any(each.egress.enabled for each in survey.documents.values()):
         return
     slices, found = group_by_service(cluster.slices), []

@@ -1,4 +1,6 @@
-"""`crier check --cluster`: compares the cluster with what the migration from MetalLB would leave.
+"""`crier check --cluster`, the preflight: predicts what would change if Crier replaced MetalLB in a cluster.
+
+It also prints the steps of the migration: a shell script for the tool with which MetalLB was installed.
 
 It only reads, and only the first three modules do I/O.
 

@@ -1,4 +1,8 @@
-"""Compares who announces a Service before and after the migration.  Does no I/O."""
+"""Compares which nodes announce a Service now, with MetalLB, and after a migration to Crier.  Does no I/O.
+
+`crier check --cluster` computes both sides, in `metallb.py` and `speakers.py`.  A Service that the LAN or a
+BGP peer would no longer reach is an outage.  If only other nodes would announce it, that is a warning.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +36,9 @@ class Announcement:
 
     addresses: tuple[str, ...]
     layer2: tuple[str, ...] = ()
-    """The nodes that may answer ARP and NDP queries, in the order of MetalLB's election. With MetalLB the
-    first one answers; Crier may later choose another one."""
+    """The nodes that may respond to ARP and NDP, in the order of MetalLB's election.  With MetalLB the first
+    one responds; Crier may later choose another one.
+    """
     bgp: tuple[Route, ...] = ()
 
     @property
@@ -53,7 +58,7 @@ class ServiceAnnouncement:
 
 
 class Explainer(Protocol):
-    """Knows why a node would not announce a Service."""
+    """Says why a node would not announce a Service with Crier.  `key` is the Service's `namespace/name`."""
 
     def explain_layer2(self, key: str, node: str) -> str: ...
 
@@ -75,6 +80,7 @@ def find_outage(compared: ServiceAnnouncement, explainer: Explainer) -> str:
 
 
 def _join_reasons(reasons: dict[str, str]) -> str:
+    """Join the reason of each node into one text, in which nodes with the same reason are listed together."""
     nodes: dict[str, list[str]] = defaultdict(list)
     for node, reason in sorted(reasons.items()):
         nodes[reason].append(node)
@@ -84,22 +90,22 @@ def _join_reasons(reasons: dict[str, str]) -> str:
 def report_other_nodes(
     compared: Iterable[ServiceAnnouncement], explainer: Explainer
 ) -> Iterator[ClusterFinding]:
-    """Yield the nodes that would start or stop announcing Services which stay served."""
+    """Yield a warning for the nodes that would start or stop announcing Services which stay reachable."""
     causes: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for each in compared:
-        for node, what in _list_shifts(each, explainer):
-            causes[what][node].append(each.service)
-    for what, nodes in causes.items():
+        for node, change_text in _list_node_changes(each, explainer):
+            causes[change_text][node].append(each.service)
+    for change_text, nodes in causes.items():
         services = some(service for of_node in nodes.values() for service in of_node)
         yield ClusterFinding(
             "warning",
             f"Node {some(sorted(nodes))}",
-            what.replace("{services}", services),
+            change_text.replace("{services}", services),
             "check that you want this",
         )
 
 
-def _list_shifts(compared: ServiceAnnouncement, explainer: Explainer) -> Iterator[tuple[str, str]]:
+def _list_node_changes(compared: ServiceAnnouncement, explainer: Explainer) -> Iterator[tuple[str, str]]:
     """Yield each node that would act differently, and a text with the placeholder `{services}`."""
     key, before, after = compared.service, compared.before, compared.after
     if before == after:

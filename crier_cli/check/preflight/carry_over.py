@@ -1,4 +1,10 @@
-"""Writes the kustomization or the Helm values that give Crier's workloads some settings.  Does no I/O."""
+"""Builds the Helm values or kustomize patches that carry a user's MetalLB settings over to Crier.  Does no
+I/O.
+
+`crier check --cluster` prints them as part of the migration.  A `Setting` is one field of MetalLB's
+controller Deployment or speaker DaemonSet (the two components) that the user has changed, such as a
+toleration or a flag.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +40,7 @@ def has_chart_value(setting: Setting) -> bool:
 
 
 def make_values(changes: Mapping[str, Sequence[Setting]]) -> dict[str, Any]:
-    """Return values for Crier's chart.  `changes`: the settings of each component."""
+    """Return the values for Crier's chart that apply the settings of each component."""
     values: dict[str, Any] = {}
     for component, settings in changes.items():
         for setting in settings:
@@ -52,9 +58,13 @@ def make_values(changes: Mapping[str, Sequence[Setting]]) -> dict[str, Any]:
 
 
 def _split_tolerations(tolerations: list[Any]) -> dict[str, Any]:
+    """Return the chart's values for the speaker's tolerations.
+
+    Those for control plane nodes have a switch.
+    """
     has_stock = all(each in tolerations for each in CONTROL_PLANE_TOLERATIONS)
-    others = [each for each in tolerations if not (has_stock and each in CONTROL_PLANE_TOLERATIONS)]
-    return {"tolerateMaster": has_stock, "tolerations": others}
+    custom = [each for each in tolerations if not (has_stock and each in CONTROL_PLANE_TOLERATIONS)]
+    return {"tolerateMaster": has_stock, "tolerations": custom}
 
 
 def make_patches(changes: Mapping[str, Sequence[Setting]]) -> list[dict[str, Any]]:
@@ -69,9 +79,9 @@ def make_patches(changes: Mapping[str, Sequence[Setting]]) -> list[dict[str, Any
             patches.append(
                 {"target": {"kind": _KINDS[component], "name": component}, "patch": render(operations)}
             )
-        if others := [each for each in settings if each.field != "args"]:
+        if other_settings := [each for each in settings if each.field != "args"]:
             head = {"apiVersion": "apps/v1", "kind": _KINDS[component], "metadata": {"name": component}}
-            patch = render(head | make_merge_patch(component, others))
+            patch = render(head | make_merge_patch(component, other_settings))
             patches.append({"target": {"kind": _KINDS[component], "name": component}, "patch": patch})
     return patches
 
@@ -97,6 +107,7 @@ def make_merge_patch(component: str, settings: Iterable[Setting]) -> dict[str, A
 
 
 def _exclude_other_source(variable: dict[str, Any]) -> dict[str, Any]:
+    """Set the unused one of `value` and `valueFrom` to null, so that the patch removes it."""
     if not variable["name"].startswith("METALLB_"):
         return variable
     return variable | {"value" if "valueFrom" in variable else "valueFrom": None}

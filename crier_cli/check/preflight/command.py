@@ -1,4 +1,8 @@
-"""Runs the preflight, and prints its result."""
+"""Runs `crier check --cluster`, the preflight for a migration from MetalLB to Crier, and prints its result.
+
+The output lists the Services that would change, the findings, the nodes that announce each Service before and
+after, the objects that would be deleted, and the steps: a shell script that does the migration.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,7 @@ _PHRASES: Final = {
     "gains": "would get {after}",
     "unannounced": "would keep {before}, but not be announced",
 }
+"""The words for each kind of change of a Service's addresses."""
 _MAX_ROWS: Final = 10
 """Number of Services in the table without `-o wide`."""
 _MAX_LINE: Final = 1 << 20
@@ -26,10 +31,11 @@ _MAX_LINE: Final = 1 << 20
 
 
 async def check_cluster(command: Command) -> Exit:
+    """Read the cluster, print the preflight's result, and return the exit status.  Changes nothing."""
     snapshot = await read_snapshot(command.api, command.namespace)
     if not snapshot.workloads and not snapshot.configuration.pools:
-        others = some(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
-        hint = f"; its objects are in {others}" if others else ""
+        other_namespaces = some(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
+        hint = f"; its objects are in {other_namespaces}" if other_namespaces else ""
         raise CliError(
             Exit.NOT_FOUND, f"MetalLB is not in {command.namespace}: name its namespace with -n{hint}"
         )
@@ -96,8 +102,8 @@ def _show_announcements(command: Command, result: Preflight) -> None:
 def _describe(announcement: Announcement) -> str:
     parts = []
     if announcement.layer2:
-        owner, *others = announcement.layer2
-        parts.append(f"layer 2 by {owner}" + (f" (else {some(others, 2)})" if others else ""))
+        owner, *backups = announcement.layer2
+        parts.append(f"layer 2 by {owner}" + (f" (else {some(backups, 2)})" if backups else ""))
     senders: dict[str, set[str]] = defaultdict(set)
     for route in announcement.bgp:
         senders[route.peer].update(route.nodes)

@@ -1,4 +1,9 @@
-"""Finds the objects that the installer deletes when Crier's take the place of MetalLB's.  Does no I/O."""
+"""Predicts which objects are deleted when Crier replaces MetalLB, for `crier check --cluster`.  Does no I/O.
+
+Helm, Flux and Argo CD (the installer) prune each object of a release that the new source does not have.  That
+is intended for MetalLB's own leftovers, but not for a user's objects in the same release, nor for an FRR-K8s
+that still runs the BGP sessions.  `snapshot.inventory` lists the members of the release.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +32,7 @@ PROTECTIONS: Final = {
 _IN_BOTH: Final = r"""Deployment/controller | DaemonSet/speaker | ConfigMap/excludel2
     | ServiceAccount/(controller|speaker) | (Cluster)?Role(Binding)?/controller
     | CustomResourceDefinition/(?!addresspools)[a-z0-9]+\.metallb\.io"""
+"""The objects that both Crier's chart and its manifests have, so that they are replaced, not deleted."""
 _IN_CHART: Final = re.compile(
     rf"""{_IN_BOTH} | (Cluster)?Role(Binding)?/prometheus | PodMonitor/(controller|speaker)
     | ServiceMonitor/(controller|speaker)-monitor | Service/(controller|speaker)-monitor-service
@@ -44,7 +50,9 @@ _OF_METALLB: Final = re.compile(
     | NetworkPolicy/(default-deny|controller) | CustomResourceDefinition/addresspools\.metallb\.io""",
     re.VERBOSE,
 )
+"""The objects that only MetalLB ships."""
 _FRR_K8S_STATE: Final = frozenset({"FRRNodeState", "BGPSessionState", "FRRConfiguration"})
+"""The kinds that FRR-K8s or the speakers write at run time."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -63,7 +71,12 @@ class Deletion:
 
 
 def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr_k8s: bool) -> list[Deletion]:
-    """Return what the installer and the steps delete.  `keeps_frr_k8s`: the steps protect its objects."""
+    """Return the objects that the migration deletes.
+
+    Args:
+        has_chart: True if Crier is installed from its Helm chart, False for its manifests.
+        keeps_frr_k8s: True if the migration protects the objects of FRR-K8s.
+    """
     found = set(_list_pruned(snapshot, tool, has_chart=has_chart, keeps_frr_k8s=keeps_frr_k8s))
     if snapshot.neighbors.has_webhooks:
         found.add(Deletion("ValidatingWebhookConfiguration", "", WEBHOOKS, "metallb"))
@@ -73,6 +86,9 @@ def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr
 def _list_pruned(
     snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr_k8s: bool
 ) -> Iterator[Deletion]:
+    """Yield the members of the release that Crier does not replace, and the custom resources of
+    deleted CRDs.
+    """
     replaced = _IN_CHART if has_chart else _IN_MANIFESTS
     for member in snapshot.inventory.members:
         meta, short_name = member.metadata, _shorten(member, snapshot)
@@ -116,6 +132,7 @@ def _is_protected(meta: Metadata, tool: Tool) -> bool:
 
 
 def _describe_instance(instance: Member, snapshot: Snapshot) -> Deletion:
+    """Return the deletion of a custom resource, which Kubernetes deletes together with its CRD."""
     meta = instance.metadata
     is_own = f"{meta.namespace}/{meta.name}" in snapshot.neighbors.own_frr_configurations
     origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_own else "user"

@@ -1,4 +1,10 @@
-"""Decides what becomes of each setting that MetalLB does not ship.  Does no I/O."""
+"""Decides what a migration to Crier does with each setting that a user has added to MetalLB.  Does no I/O.
+
+A `Setting` is one field of MetalLB's controller Deployment or speaker DaemonSet (a workload), such as a flag,
+a toleration or a resource limit.  `crier check --cluster` prints the steps of the migration as a shell
+script. Unlike the plain commands in the migration guide, the steps carry such settings over where Crier can
+use them.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +28,18 @@ from speaker.settings import Settings as SpeakerSettings
 MEMORY_LIMIT: Final = "512Mi"
 """The limit in Crier's manifests and chart."""
 _MIN_MEMORY: Final = 200 * 2**20
+"""A smaller memory limit, in bytes, is too tight for Crier."""
 _MIN_CONTROLLER_CPU: Final = 0.2
+"""A smaller CPU limit, in cores, is too tight for the controller.
+
+Any CPU limit is too tight for a speaker.
+"""
 _UNITS: Final = {"": 1.0, "m": 1e-3} | {
     name: float(base**power)
     for power, letter in enumerate("KMGTPE", 1)
     for name, base in ((letter.replace("K", "k"), 1000), (f"{letter}i", 1024))
 }
+"""The factor for each suffix of a Kubernetes quantity."""
 _QUANTITY: Final = re.compile(r"(\d{1,20}(?:\.\d{1,9})?(?:e\d{1,2})?)([A-Za-z]{0,2})")
 
 _FROM_VALUES: Final = re.compile(
@@ -51,6 +63,7 @@ _SENSITIVE: Final = re.compile(
     r"|://[^/\s]*:[^/\s]*@",
     re.IGNORECASE,
 )
+"""Matches names and URLs that suggest a secret value, which the steps must not print."""
 _REQUIRED_VARIABLES: Final = {
     "METALLB_POD_NAME": "pod",
     "METALLB_NODE_NAME": "node",
@@ -91,15 +104,19 @@ class Difference:
 
     @property
     def survives(self) -> bool:
+        """True if Crier's workload has the setting after the steps."""
         return self.fate in (Fate.KEPT, Fate.CARRIED, Fate.ADDED)
 
 
 def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]:
-    """Return the user's own settings.  `has_chart`: MetalLB came from its chart, and Crier will, too."""
-    own = [each for each in split_settings(workload) if not is_stock(each, workload.component)]
+    """Return the settings of a workload that MetalLB does not ship, each with its fate.
+
+    `has_chart` is True if MetalLB came from its Helm chart, so that Crier will, too.
+    """
+    custom = [each for each in split_settings(workload) if not is_stock(each, workload.component)]
     if workload.runs_crier:
-        return [Difference(each, Fate.KEPT, is_in_values=True) for each in own]
-    differences = [_decide(workload, each, has_chart=has_chart) for each in own]
+        return [Difference(each, Fate.KEPT, is_in_values=True) for each in custom]
+    differences = [_decide(workload, each, has_chart=has_chart) for each in custom]
     # Helm replaces a list as a whole, so the printed values must have all sidecars or none.
     sidecars = [each for each in differences if each.setting.field == "containers"]
     if has_chart and any(each.fate is not Fate.CARRIED for each in sidecars):
@@ -108,6 +125,7 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
 
 
 def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
+    """Return the fate of one setting.  The first rule that applies decides."""
     is_from_chart = has_chart and not is_edited(workload, setting)
     is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
     if why := _find_why_too_tight(setting, workload.component):
@@ -127,6 +145,9 @@ def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Differe
 
 
 def _leave_to_values(sidecar: Difference) -> Difference:
+    """Return the fate of a sidecar that the steps do not print: it stays only if the user's values
+    have it.
+    """
     if sidecar.is_in_values:
         return replace(sidecar, fate=Fate.KEPT)
     return replace(sidecar, fate=Fate.LOST, why="a sidecar may contain a secret, so the steps print none")
@@ -202,6 +223,7 @@ def list_changes(differences: Iterable[Difference]) -> Iterator[Setting]:
 
 
 def report_differences(workload: Workload, differences: Sequence[Difference]) -> Iterator[ClusterFinding]:
+    """Yield a warning or an error for each setting that the user must know about."""
     title = workload.title
     carried = [
         each.setting.name for each in differences if each.fate is Fate.CARRIED and not each.is_in_values

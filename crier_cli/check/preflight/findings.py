@@ -1,4 +1,11 @@
-"""Finds the objects, versions and managers that stand in the way of a migration.  Does no I/O."""
+"""Finds what stands in the way of a migration from MetalLB to Crier, for `crier check --cluster`.  Does no
+I/O.
+
+Each `check_...` function examines a snapshot of the cluster: its configuration objects, MetalLB's workloads
+(the controller Deployment and the speaker DaemonSet), and the programs that manage them.  "The steps" in the
+messages are the migration script that the command prints, and "the forecast" is its prediction for the
+Services.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +28,7 @@ from crier_cli.check.preflight.managers import (
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import NEWEST, OLDEST, Version, Workload
 
-_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
+_FIX_FIELD: Final = "correct the field; docs/reference.md lists the valid values"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,15 +43,16 @@ class ClusterFinding:
 
 
 def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[ClusterFinding]:
+    """Yield the configuration objects that Crier would refuse or ignore, and annotations without effect."""
     for name, why in snapshot.undecoded.items():
-        yield ClusterFinding("error", str(name), why, _CORRECT)
+        yield ClusterFinding("error", str(name), why, _FIX_FIELD)
     pools, problems = read_pools(snapshot.configuration.pools)
     for problem in problems:
         pool, _, cause = problem.partition(": ")
-        yield ClusterFinding("error", f"IPAddressPool {pool}", cause, _CORRECT)
+        yield ClusterFinding("error", f"IPAddressPool {pool}", cause, _FIX_FIELD)
     for found in validate(snapshot.configuration, PoolIndex(pools)):
         title, is_refused = f"{found.resource.kind} {found.name}", found.reason == CONFIGURATION_ERROR
-        yield ClusterFinding("error" if is_refused else "warning", title, found.text, _CORRECT)
+        yield ClusterFinding("error" if is_refused else "warning", title, found.text, _FIX_FIELD)
     if snapshot.surroundings.has_old_configuration:
         yield ClusterFinding(
             "warning" if pools else "error", "ConfigMap config", OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX
@@ -62,6 +70,7 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
 
 
 def check_legacy_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    """Yield an error for each AddressPool, a kind of MetalLB that Crier does not read."""
     for name in snapshot.neighbors.legacy_pools:
         fix = "replace it with an IPAddressPool and an advertisement"
         yield ClusterFinding("error", f"AddressPool {name}", "Crier does not read this kind", fix)
@@ -87,6 +96,7 @@ def check_workloads(snapshot: Snapshot, *, has_chart: bool) -> Iterator[ClusterF
 
 
 def _check_version(workload: Workload) -> Iterator[ClusterFinding]:
+    """Yield a finding if MetalLB is too old for a migration, or newer than the rules that are known here."""
     title, version = workload.title, workload.version
     if version is None or version > NEWEST:
         cause = f"the forecast assumes the rules of MetalLB {_format(NEWEST)} for the image {workload.image}"
@@ -101,14 +111,15 @@ def _format(version: Version) -> str:
 
 
 def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    """Yield what changes with the speakers' settings: gossip (memberlist), the metrics port, and FRR."""
     title, version = speaker.title, speaker.version or NEWEST
-    two_owners = "so two nodes may answer for an address during the rolling update"
+    split_brain = "so two nodes may answer for an address during the rolling update"
     if not _has_gossip(speaker):
         fix = "turn memberlist on first; see docs/migrating.md#before"
-        yield ClusterFinding("warning", title, f"the speakers use no gossip, {two_owners}", fix)
+        yield ClusterFinding("warning", title, f"the speakers use no gossip, {split_brain}", fix)
     elif version < (0, 14, 0):
         cause = (
-            f"if you wrote the gossip Secret yourself, MetalLB 0.13 cannot gossip with Crier, {two_owners}"
+            f"if you wrote the gossip Secret yourself, MetalLB 0.13 cannot gossip with Crier, {split_brain}"
         )
         yield ClusterFinding("warning", title, cause, "see docs/migrating.md#before")
     if version < (0, 16, 0) and flag_of(speaker.arguments, "port") == "7472":
@@ -130,7 +141,7 @@ def _has_gossip(speaker: Workload) -> bool:
 
 
 def check_resource_policies(snapshot: Snapshot) -> Iterator[ClusterFinding]:
-    """Yield the objects that can give Crier's pods limits, or refuse the pods."""
+    """Yield the LimitRanges and ResourceQuotas that can throttle or refuse Crier's pods."""
     for name, forces_cpu_limit in snapshot.neighbors.resource_policies.items():
         if forces_cpu_limit:
             cause = "Crier's pods have no CPU limit, so it would refuse or throttle them"

@@ -1,4 +1,8 @@
-"""Predicts the addresses that Services have after Crier's controller has taken over.  Does no I/O."""
+"""Predicts which addresses the Services have after a migration from MetalLB to Crier.  Does no I/O.
+
+For `crier check --cluster`, this module runs the allocator of Crier's controller on a copy of the cluster's
+Services, and compares the addresses before and after.
+"""
 
 from __future__ import annotations
 
@@ -41,29 +45,34 @@ class Allocation:
 
     services: Mapping[str, Service]
     hosts: Mapping[Address, AddressUser]
-    """The addresses of nodes and other hosts, which no speaker announces."""
+    """The addresses of nodes and other hosts, which Crier never announces."""
     changes: Mapping[str, ServiceChange]
     """The Services whose addresses change."""
 
 
 def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
+    """Return the Services as Crier's controller would leave them, if it serves the loadBalancerClass
+    `lb_class`.
+    """
     allocator = _make_allocator(snapshot, lb_class)
     settled, events = _settle(allocator, snapshot.services)
     changes: dict[str, ServiceChange] = {}
     for key, service in snapshot.services.items():
         before, after = service.ingress_ips, settled[key].ingress_ips
-        had, has = set(addresses_in(service)), set(addresses_in(settled[key]))
-        if had < has:
+        old, new = set(addresses_in(service)), set(addresses_in(settled[key]))
+        if old < new:
             why = "it waits for an address, and Crier finds one"
             changes[key] = ServiceChange(key, "gains", before, after, why)
-        elif had != has or len(before) != len(after):
+        elif old != new or len(before) != len(after):
             why = _explain(events[key])
-            changes[key] = ServiceChange(key, "moves" if has - had else "loses", before, after, why)
+            changes[key] = ServiceChange(key, "moves" if new - old else "loses", before, after, why)
     return Allocation(settled, allocator.table.avoided.hosts, changes)
 
 
 def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
-    """Return an allocator that knows what the controller knows before the first speaker has reported."""
+    """Return an allocator that knows what the API shows, but nothing that Crier's pods on the nodes report
+    later.
+    """
     objects = snapshot.configuration
     allocator = Allocator(lb_class=lb_class, namespace=snapshot.namespace)
     pools, problems = read_pools(objects.pools)
@@ -79,7 +88,11 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
 def _settle(
     allocator: Allocator, given: Mapping[str, Service]
 ) -> tuple[dict[str, Service], dict[str, list[ServiceEvent]]]:
-    """Apply the allocator's writes to a copy of the Services, until it has no more."""
+    """Apply the allocator's writes to a copy of the Services, until it has no more.
+
+    A second round skips ahead in time, to when a Service loses an address that is in no pool.  Return the
+    Services, and the Events that each would get.
+    """
     services, changed = dict(given), set(given)
     events: dict[str, list[ServiceEvent]] = defaultdict(list)
     for now in (0.0, POOL_REMOVAL_GRACE_PERIOD):
@@ -89,8 +102,14 @@ def _settle(
                 events[event.service].append(event)
             for write in plan.writes:
                 service = services[write.service]
-                notes = {**service.annotations, ALLOCATED_FROM: write.pool, UNTRIED_ANNOTATION: write.untried}
-                services[write.service] = replace(service, ingress_ips=write.addresses, annotations=notes)
+                annotations = {
+                    **service.annotations,
+                    ALLOCATED_FROM: write.pool,
+                    UNTRIED_ANNOTATION: write.untried,
+                }
+                services[write.service] = replace(
+                    service, ingress_ips=write.addresses, annotations=annotations
+                )
                 allocator.confirm_write(write.service)
             changed = {write.service for write in plan.writes}
             if not changed:

@@ -1,4 +1,9 @@
-"""Returns the steps of docs/migrating.md for the way in which MetalLB was installed.  Does no I/O."""
+"""Writes the steps of a migration from MetalLB to Crier: a shell script that `crier check --cluster` prints.
+
+The steps are those of docs/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
+with the user's own settings carried over.  `migration.py` has decided what to carry over and to protect.
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +27,11 @@ from crier_cli.check.preflight.workloads import Metadata, Workload
 from crier_cli.common.command import DEFAULT_NAMESPACE
 
 KUSTOMIZATION: Final = "crier-migration"
+"""The directory, and `VALUES` the file, into which the script writes the user's settings."""
 VALUES: Final = "crier-values.yaml"
 _CHART: Final = "dist/manifests/chart"
 _CHART_FOR_FLUX: Final = "dist/manifests/metallb"
+"""Crier's chart under MetalLB's name, because Flux uninstalls a release whose chart changes its name."""
 _GUIDE: Final = "docs/migrating.md"
 _DELETE_WEBHOOKS: Final = f"kubectl delete validatingwebhookconfiguration {WEBHOOKS} --ignore-not-found"
 
@@ -43,6 +50,7 @@ class Installation:
 
 
 def describe_installation(snapshot: Snapshot, migration: Migration) -> Installation:
+    """Return how MetalLB was installed, with the steps that migrate it."""
     if (workload := snapshot.main_workload) is None:
         return Installation()
     steps = _Steps(snapshot, migration, workload).list_all()
@@ -60,6 +68,7 @@ class _Steps:
         self._kustomization = {} if migration.release else self._make_kustomization()
 
     def list_all(self) -> Iterator[str]:
+        """Yield the lines of the script."""
         if not self._migration.release and self._namespace != DEFAULT_NAMESPACE:
             yield _comment(f"first replace the namespace {DEFAULT_NAMESPACE} in dist/ by {self._namespace}")
         if self._migration.tool is Tool.FLUX_KUSTOMIZATION:
@@ -85,7 +94,9 @@ class _Steps:
         return values
 
     def _make_kustomization(self) -> dict[str, Any]:
-        """Return {} if a released file has all that is needed."""
+        """Return the kustomization with the user's settings; {} if Crier's released manifests need
+        no change.
+        """
         patches = make_patches(self._changes)
         if text := self._migration.own_exclusions:
             operation = {"op": "replace", "path": "/data/excludel2.yaml", "value": text}
@@ -129,6 +140,7 @@ class _Steps:
             yield kubectl(namespace, "annotate", "--overwrite", *of_namespace, annotation)
 
     def _replace_metallb(self) -> Iterator[str]:
+        """Yield the commands that put Crier in MetalLB's place, or comments if that needs a commit to Git."""
         migration, source = self._migration, self._describe_source()
         match migration.tool:
             case Tool.OPERATOR | Tool.OTHER:
@@ -223,7 +235,11 @@ def _write_file(name: str, document: object) -> Iterator[str]:
 
 
 def _release_ca_bundle(crd: Metadata | None) -> Iterator[str]:
-    """Yield the command that lets a server-side apply remove the webhook of MetalLB's CRD."""
+    """Yield the command that drops the field manager of the `caBundle` in MetalLB's BGPPeer CRD.
+
+    While MetalLB's controller owns that field, a server-side apply cannot remove the CRD's conversion
+    webhook.
+    """
     if crd is None or not any(each.operation == "Apply" for each in crd.managed_fields):
         return
     for index, entry in reversed(list(enumerate(crd.managed_fields))):

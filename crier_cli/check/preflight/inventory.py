@@ -1,4 +1,9 @@
-"""Lists the objects of a `Bundle`, of all kinds that the API has.  It reads only their metadata."""
+"""Lists all objects that belong to MetalLB's Helm release, Flux Kustomization or Argo CD Application (a
+`Bundle`).
+
+`crier check --cluster` needs them to predict what the installer deletes when Crier replaces MetalLB.  The
+module discovers every kind that the API has, and reads only the metadata of the objects.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +58,7 @@ class _Kinds(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """An object of any kind."""
+    """An object of the bundle, of any kind."""
 
     kind: str
     metadata: Metadata
@@ -71,6 +76,7 @@ class Inventory:
 
 
 async def read_inventory(api: Api, bundle: Bundle) -> Inventory:
+    """List the objects of a bundle, and the custom resources of each CRD among them."""
     inventory = Inventory()
     kinds = await _discover(api, inventory.unread)
     selector = ",".join(f"{name}={value}" for name, value in bundle.labels.items())
@@ -92,9 +98,9 @@ async def read_inventory(api: Api, bundle: Bundle) -> Inventory:
 async def _discover(api: Api, unread: list[str]) -> dict[str, Resource]:
     """Return the kinds that an installer can delete, by `plural.group`, each in its preferred version."""
 
-    async def fetch(path: str, form: type[T]) -> T | None:
+    async def fetch(path: str, document_type: type[T]) -> T | None:
         try:
-            return wire.decode(msgspec.json.Decoder(form), await api.fetch(path, headers={}))
+            return wire.decode(msgspec.json.Decoder(document_type), await api.fetch(path, headers={}))
         except (ApiError, DecodeError):
             unread.append(path)
             return None
@@ -114,6 +120,7 @@ async def _discover(api: Api, unread: list[str]) -> dict[str, Resource]:
 
 
 async def _list_or_note(api: Api, resource: Resource, selector: str, unread: list[str]) -> list[Member]:
+    """List the objects of one kind that match a label selector.  If that fails, add the kind to `unread`."""
     members: list[Member] = []
     query = {"labelSelector": selector, "limit": str(_PAGE)}
     try:

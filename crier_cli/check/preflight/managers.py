@@ -1,4 +1,9 @@
-"""Finds out who manages the installation, from the marks on its workloads.  Does no I/O."""
+"""Finds out which tool has installed MetalLB, and which programs manage it, for `crier check --cluster`.
+
+The evidence is in the metadata of MetalLB's Deployment or DaemonSet: labels, annotations, owner references
+and field managers (together "marks").  A migration to Crier must use the same tool, or that tool would undo
+it.  This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ _MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 _FLUX_NAME: Final = "kustomize.toolkit.fluxcd.io/name"
 _ARGO_ID: Final = "argocd.argoproj.io/tracking-id"
 _KNOWN: Final = re.compile(r"(helm|kubectl|kustomize|argocd).*|before-first-apply", re.IGNORECASE)
-"""Matches the field managers, and the values of `managed-by`, for which the guide has steps."""
+"""Matches the field managers, and the values of `managed-by`, for which docs/migrating.md has steps."""
 _RECONCILERS: Final = {
     "objectset.rio.cattle.io/hash": "Rancher (Fleet or K3s)",
     "addonmanager.kubernetes.io/mode": "the addon manager",
@@ -24,7 +29,7 @@ _RECONCILERS: Final = {
     "config.k8s.io/owning-inventory": "an inventory of Talos, kpt or Config Sync",
     "olm.owner": "the Operator Lifecycle Manager",
 }
-"""The programs that apply their objects again, by the label or annotation that they set."""
+"""Programs that would apply MetalLB again after a migration, by the label or annotation that they set."""
 
 
 class Tool(StrEnum):
@@ -61,9 +66,9 @@ class Bundle:
 
 
 def find_tool(meta: Metadata, helm_charts: Collection[str] = ()) -> Tool:
-    """Return the installer.  The outer ones come first, because they leave Helm's or kubectl's marks, too.
+    """Return the installer of a workload.  `helm_charts` are the names of the HelmCharts of K3s and RKE2.
 
-    `helm_charts`: the names of the HelmCharts of K3s and RKE2.
+    Operators and GitOps tools are tested first, because they leave Helm's or kubectl's marks, too.
     """
     marks = {*meta.labels, *meta.annotations, *(each.manager for each in meta.managed_fields)}
     if meta.owner_references:
@@ -106,6 +111,7 @@ def find_reconciler(meta: Metadata, helm_charts: Collection[str]) -> str:
 
 
 def list_unknown_installers(meta: Metadata) -> list[str]:
+    """Return the programs that have installed a workload, and for which there are no migration steps."""
     names = [each.manager for each in meta.managed_fields if each.is_installer]
     return sorted(
         {name for name in (*names, meta.labels.get(_MANAGED_BY)) if name and not _KNOWN.fullmatch(name)}

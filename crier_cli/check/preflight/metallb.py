@@ -1,7 +1,9 @@
-"""Finds what MetalLB's speakers announce, by the rules of their version.  Does no I/O.
+"""Computes which nodes announce each Service now, by the rules of the running version of MetalLB.  Does no
+I/O.
 
-The rules are those of `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They
-are written out here, and not borrowed from Crier's planners, so that a difference between both shows.
+`crier check --cluster` compares the result with what Crier would announce.  The rules are those of
+`ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They are written out here,
+and not borrowed from Crier's own code, so that a difference between both shows.
 """
 
 from __future__ import annotations
@@ -81,7 +83,7 @@ class MetallbSetup:
 
     @classmethod
     def read(cls, snapshot: Snapshot, default_class: str) -> Self:
-        """`default_class`: the class of the speakers if their DaemonSet is missing."""
+        """Read the setup from the speakers' DaemonSet.  Without one, the speakers serve `default_class`."""
         nodes, speaker = snapshot.configuration.nodes, snapshot.workloads.get("speaker")
         if speaker is None:
             return cls(find_scheduled(None, nodes), Behavior(lb_class=default_class))
@@ -104,7 +106,7 @@ class MetallbSetup:
 
 
 class MetallbSpeakers:
-    """The speakers of MetalLB in a snapshot."""
+    """Computes what MetalLB's speakers announce, from a snapshot of the cluster."""
 
     def __init__(self, snapshot: Snapshot, setup: MetallbSetup) -> None:
         objects, behavior = snapshot.configuration, setup.behavior
@@ -122,6 +124,7 @@ class MetallbSpeakers:
         self._selected: dict[int, frozenset[str]] = {}
 
     def announce(self, service: Service) -> Announcement:
+        """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
         if not isinstance(located, tuple):
             return Announcement(service.ingress_ips)
@@ -163,6 +166,7 @@ class MetallbSpeakers:
     def _elect(
         self, service: Service, address: Address, ads: tuple[L2Advertisement, ...], nodes: frozenset[str]
     ) -> tuple[str, ...]:
+        """Return the nodes that may respond to ARP or NDP, by their preference and then by MetalLB's hash."""
         may_share = not _SHARING.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()

@@ -1,4 +1,9 @@
-"""Decides what the steps must carry over, add and protect.  Does no I/O."""
+"""Plans a migration from MetalLB to Crier: which settings to carry over or add, and which objects to protect.
+
+`crier check --cluster` prints the plan as the steps, a shell script that `installation.py` writes for the
+tool that installed MetalLB.  A component is the controller or the speaker, which both load balancers have.
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +38,16 @@ class Migration:
     release: str
     """The name of the chart's release; "" for manifests."""
     differences: Mapping[str, Sequence[Difference]]
-    """By component."""
+    """The user's own settings, each with what becomes of it, by component."""
     deletions: Sequence[Deletion]
     protected: Sequence[Deletion]
     """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
     keeps_frr_k8s: bool
     """True if Crier's speakers must take over the FRRConfigurations of MetalLB's."""
     own_exclusions: str
-    """The file excludel2.yaml if the user has changed it; otherwise ""."""
+    """The file excludel2.yaml, which lists interfaces not to announce on, if the user has changed it; else
+    "".
+    """
     parent_chart: str
     """The name of the user's chart that has MetalLB's as a dependency, if a HelmRelease shows it."""
 
@@ -50,7 +57,7 @@ class Migration:
 
 
 def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> Migration:
-    """`lb_class`: the class that Crier shall serve."""
+    """Return the plan for a cluster in which Crier will serve the loadBalancerClass `lb_class`."""
     main, neighbors = snapshot.main_workload, snapshot.neighbors
     tool = find_tool(main.metadata, neighbors.helm_charts) if main else Tool.UNKNOWN
     release = find_release(main.metadata) if main else ""
@@ -59,10 +66,15 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
         for component, workload in snapshot.workloads.items()
     }
     # The chart gives the flags from its values to both programs.
-    shared = [each.setting for of_one in differences.values() for each in of_one if each.fate is Fate.KEPT]
-    for of_one in differences.values():
-        settings = [*shared, *(each.setting for each in of_one if each.survives)]
-        of_one.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
+    shared = [
+        each.setting
+        for of_component in differences.values()
+        for each in of_component
+        if each.fate is Fate.KEPT
+    ]
+    for of_component in differences.values():
+        settings = [*shared, *(each.setting for each in of_component if each.survives)]
+        of_component.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
     needs_frr_k8s = bool(snapshot.configuration.peers or neighbors.own_frr_configurations)
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
     remaining = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=needs_frr_k8s)
@@ -105,6 +117,9 @@ def _is_stock_file(text: str) -> bool:
 
 
 def report_migration(snapshot: Snapshot, migration: Migration) -> Iterator[ClusterFinding]:
+    """Yield the warnings and errors about the plan: settings, FRR-K8s, the user's objects, excluded
+    interfaces.
+    """
     for component, differences in migration.differences.items():
         yield from report_differences(snapshot.workloads[component], differences)
     yield from _report_frr_k8s(snapshot, migration)

@@ -1,6 +1,8 @@
-"""Reads the objects beside MetalLB's workloads and configuration that the migration affects.
+"""Reads the further objects that affect a migration from MetalLB to Crier, for `crier check --cluster`.
 
-Most clusters have few of them.  A kind that cannot be read is noted, and does not end the preflight.
+Besides MetalLB's workloads and configuration, these are its webhook, its optional ConfigMaps,
+FRRConfigurations, LimitRanges, ResourceQuotas, and the Helm objects of K3s and Flux.  Most clusters have few
+of them.  A kind that cannot be read is noted, and does not end the check.
 """
 
 from __future__ import annotations
@@ -64,6 +66,8 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 class _Object(msgspec.Struct, frozen=True):
+    """The few fields that are needed of all these kinds."""
+
     metadata: Metadata
     spec: _Spec = _Spec()
     status: _Status = _Status()
@@ -78,15 +82,18 @@ _DECODER: Final = msgspec.json.Decoder(_Object)
 
 @dataclass(frozen=True, slots=True)
 class Neighbors:
-    """What the preflight needs to know of these objects."""
+    """What the migration depends on in these objects."""
 
     has_admission_policies: bool = True
     """False before Kubernetes 1.30."""
     has_webhooks: bool = False
+    """True if MetalLB's ValidatingWebhookConfiguration exists."""
     has_bgp_extras: bool = False
+    """True if the ConfigMap `bgpextras` has raw configuration for FRR."""
     excluded_interfaces: str = ""
     """The file excludel2.yaml."""
     legacy_pools: tuple[str, ...] = ()
+    """The names of AddressPools, MetalLB's old kind of pool."""
     own_frr_configurations: tuple[str, ...] = ()
     """The FRRConfigurations that no speaker has written, as `namespace/name`."""
     resource_policies: Mapping[str, bool] = field(default_factory=dict)
@@ -96,10 +103,13 @@ class Neighbors:
     flux_chart: str = ""
     """The name of the chart that MetalLB's HelmRelease has installed."""
     unread: tuple[str, ...] = ()
+    """The kinds that could not be read."""
 
 
 async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighbors:
-    """`workload`: the metadata of one of MetalLB's workloads.  Raises Unavailable."""
+    """Read these objects.  `workload` is the metadata of MetalLB's Deployment or DaemonSet.  Raises
+    Unavailable.
+    """
     reader = _Reader(api)
     release_name, release_namespace = (
         workload.labels.get(f"helm.toolkit.fluxcd.io/{each}") for each in ("name", "namespace")

@@ -1,4 +1,10 @@
-"""Compares a snapshot of the cluster with what the migration would leave.  Does no I/O."""
+"""Computes the result of `crier check --cluster` (the preflight) from a snapshot of the cluster.  Does no
+I/O.
+
+`judge` plans the migration from MetalLB to Crier, predicts each Service's addresses and announcing nodes, and
+compares them with the present.  The migration is printed as "the steps", a shell script that also carries the
+user's settings over.  The "plain commands" of the migration guide do not, so both are predicted.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +38,7 @@ _ONLY_SPEAKERS_KNOW: Final = (
     "which nodes have an interface in the subnet of an address",
     "the attributes of routes, and whether the routers accept the sessions",
 )
+"""What the API does not show, because only Crier's pods on the nodes can observe it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +99,7 @@ def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
 
 
 def _select_services(snapshot: Snapshot, *classes: str) -> list[Service]:
+    """Return the LoadBalancer Services that have one of these loadBalancerClasses, sorted."""
     services = (each for _, each in sorted(snapshot.services.items()))
     return [
         each for each in services if each.is_load_balancer and (each.load_balancer_class or "") in classes
@@ -136,6 +144,7 @@ class _Comparison:
     def find_changes(
         self, announcements: Sequence[ServiceAnnouncement], speakers: CrierSpeakers
     ) -> dict[str, ServiceChange]:
+        """Return the Services whose addresses would change, or that would no longer be announced."""
         changes = dict(self.allocation.changes)
         for each in announcements:
             change = changes.get(each.service)

@@ -1,4 +1,8 @@
-"""Splits a workload into single settings.  Each field lands in one, whether Crier knows it or not."""
+"""Splits MetalLB's Deployment or DaemonSet (a workload) into single settings, such as one flag or one label.
+
+`crier check --cluster` decides for each setting whether a migration to Crier carries it over.  Every field of
+the workload becomes part of a setting, also an unknown one, so that none is lost unnoticed.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,9 @@ from crier.kube.model.scheduling import Affinity, Scheduling, Toleration
 from crier_cli.check.preflight.workloads import Workload
 
 _MAPS: Final = frozenset({"labels", "annotations", "nodeSelector", "securityContext"})
+"""The fields in which each key is a setting of its own."""
 _NAMED_LISTS: Final = frozenset({"containers", "initContainers", "volumes", "env", "volumeMounts", "ports"})
+"""The fields in which each named entry is a setting of its own."""
 _CONDITION_TAINTS: Final = "node.kubernetes.io/"
 """Prefix of the taints that a DaemonSet tolerates by itself, or that end when the node is ready."""
 
@@ -97,6 +103,7 @@ def is_edited(workload: Workload, setting: Setting) -> bool:
 
 
 def split_settings(workload: Workload) -> Iterator[Setting]:
+    """Yield all settings of a workload."""
     spec = dict(workload.spec)
     template = spec.pop("template")
     pod = dict(template["spec"])

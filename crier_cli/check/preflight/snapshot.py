@@ -1,4 +1,8 @@
-"""Reads all that the preflight judges.  Of Secrets it reads only the metadata."""
+"""Reads a cluster that runs MetalLB, so that `crier check --cluster` can predict a migration to Crier.
+
+A workload is MetalLB's controller Deployment or speaker DaemonSet; `controller` and `speaker` are the
+components. Of Secrets, only the metadata is read.
+"""
 
 from __future__ import annotations
 
@@ -42,19 +46,22 @@ class Snapshot:
     services: Mapping[str, Service]
     namespace_labels: Mapping[str, Mapping[str, str]]
     workloads: Mapping[str, Workload]
-    """By component."""
+    """MetalLB's workloads, by component."""
     peers_crd: Metadata | None
-    """That of the CRD of BGPPeers; None if it cannot be read."""
+    """The metadata of the CRD of BGPPeers; None if it cannot be read."""
     surroundings: Surroundings
+    """NetworkPolicies, and configuration in other namespaces."""
     undecoded: Mapping[ObjectName, str]
+    """The objects that could not be decoded, each with the reason."""
     slices: tuple[EndpointSlice, ...] = ()
     pods: tuple[Pod, ...] = ()
-    """Those in MetalLB's namespace."""
+    """The pods in MetalLB's namespace."""
     further_workloads: tuple[Workload, ...] = ()
     """The workloads of a component that has several, except the one in `workloads`."""
     neighbors: Neighbors = field(default_factory=Neighbors)
+    """Further objects that the migration affects, such as those of FRR-K8s."""
     inventory: Inventory = field(default_factory=Inventory)
-    """Empty if the installer deletes nothing."""
+    """The objects of MetalLB's release, which Helm, Flux or Argo CD may prune; empty for other installers."""
 
     @property
     def main_workload(self) -> Workload | None:
@@ -67,7 +74,10 @@ def _choose_main(workloads: Mapping[str, Workload]) -> Workload | None:
 
 
 async def read_snapshot(api: Api, namespace: str) -> Snapshot:
-    """Raises ApiError, also for a missing permission: a forecast from half a cluster would be wrong."""
+    """Read the cluster.
+
+    Raises ApiError, also for a missing permission: a prediction from half a cluster would be wrong.
+    """
     undecoded: dict[ObjectName, str] = {}
 
     async def read(

@@ -1,4 +1,9 @@
-"""Predicts where Crier's speakers run and what they announce, with their own planners.  Does no I/O."""
+"""Predicts which nodes announce each Service after a migration from MetalLB to Crier.  Does no I/O.
+
+For `crier check --cluster`, this module finds the nodes that get a speaker (Crier's pod on a node), and runs
+the speakers' own planners for layer 2 and BGP.  A Service without pods is assumed to have them on all nodes,
+so that its configuration can be compared, too.
+"""
 
 from __future__ import annotations
 
@@ -42,6 +47,7 @@ _SHIPPED_SCHEDULING: Final = (
     Setting(Scope.POD, "nodeSelector", "kubernetes.io/os", "linux"),
     Setting(Scope.POD, "tolerations", "", CONTROL_PLANE_TOLERATIONS),
 )
+"""The node selector and the tolerations of Crier's DaemonSet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +78,7 @@ class _RoutingGroup:
 
 
 class CrierSpeakers:
-    """The speakers of Crier after the migration."""
+    """Computes what Crier's speakers would announce, and explains why a node would not."""
 
     def __init__(self, snapshot: Snapshot, allocation: Allocation, setup: SpeakerSetup) -> None:
         objects, services = snapshot.configuration, allocation.services
@@ -98,6 +104,7 @@ class CrierSpeakers:
         self._with_assumed_endpoints = plan(self._view, "", setup.options)
         planned = self._with_real_endpoints.services.values()
         self._users = Counter(address for each in planned for address in each.addresses)
+        """The number of Services that have each address."""
         bgp = BgpObjects(
             objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, None
         )
@@ -119,6 +126,7 @@ class CrierSpeakers:
             yield _RoutingGroup(frozenset(each.name for each in nodes), families, routes.decisions)
 
     def announce(self, key: str) -> Announcement:
+        """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
         service = self._view.services[key]
         only_on = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
         senders: dict[tuple[str, int], set[str]] = defaultdict(set)
@@ -136,16 +144,21 @@ class CrierSpeakers:
         return Announcement(service.ingress_ips, self._elect(key, only_on), tuple(routes))
 
     def _choose_plan(self, key: str) -> L2Plan:
-        """Return the plan for a Service.  Assumed endpoints must not affect others that share its address."""
+        """Return the layer 2 plan for a Service.
+
+        A Service with pods uses the plan with real endpoints, so that the assumed pods of a Service that
+        shares its address do not affect it.
+        """
         return self._with_real_endpoints if key in self._slices else self._with_assumed_endpoints
 
     def _elect(self, key: str, only_on: frozenset[str] | None) -> tuple[str, ...]:
+        """Return the nodes that may respond to ARP or NDP for a Service, best first."""
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
             return ()
         decision = layer2.decisions[key]
         candidates = decision.candidates
-        # One node answers for a shared address.  The data plane chooses it from the first entry.
+        # One node responds for a shared address.  The speakers take it from the first Service's candidates.
         for address in decision.addresses:
             if candidates and self._users[address] > 1:
                 first = next((each.candidates for each in layer2.find_vips(address)), ())
@@ -153,7 +166,7 @@ class CrierSpeakers:
         return candidates
 
     def explain_layer2(self, key: str, node: str) -> str:
-        """Return why a node would not answer for a Service."""
+        """Return why a node would not respond to ARP or NDP for a Service."""
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
             return NotAnnounceable.OTHER_CLASS.text

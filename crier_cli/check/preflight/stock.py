@@ -1,6 +1,8 @@
-"""Recognizes the settings that MetalLB 0.13 to 0.16 ships, and the defaults that the API server adds.
+"""Recognizes the stock settings of MetalLB's Deployment and DaemonSet, which the user has not changed.
 
-Crier's manifests and chart have an equivalent for each, or do not need it.
+These are the settings that MetalLB 0.13 to 0.16 ships, and the defaults that the API server adds.  Crier's
+manifests and chart have an equivalent for each, or do not need it.  `crier check --cluster` reports every
+other setting, because a migration to Crier must carry it over.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ EXCLUDED_INTERFACE_NAMES: Final = frozenset({
     "docker", "cbr", "dummy", "virbr", "lxcbr", "veth", "lo", "cali", "tunl", "flannel", "kube-ipvs", "cni",
     "nodelocaldns", "lxc",
 })  # fmt: skip
-"""The beginnings of the names in excludel2.yaml."""
+"""The prefixes of the interface names that the stock excludel2.yaml excludes from announcements."""
 
 _WITH_ANY_VALUE: Final = re.compile(
     r"""name | image | serviceAccount | revisionHistoryLimit
@@ -37,6 +39,7 @@ _WITH_ANY_VALUE: Final = re.compile(
     """,
     re.VERBOSE,
 )
+"""Matches the names of the settings that are stock whatever their value is."""
 
 
 def _variable(name: str, **source: Any) -> tuple[str, tuple[Any, ...]]:
@@ -80,6 +83,7 @@ _VALUES: Final[Mapping[str, tuple[Any, ...]]] = {
         )
     ),
 }
+"""The stock values of each setting that both components have."""
 _VALUES_OF_COMPONENT: Final[Mapping[str, Mapping[str, Any]]] = {
     "controller": {
         "selector": {"matchLabels": {"app": "metallb", "component": "controller"}},
@@ -113,6 +117,7 @@ _VOLUMES: Final = {
 
 
 def is_stock(setting: Setting, component: str) -> bool:
+    """Return whether MetalLB ships this setting for the component `controller` or `speaker`."""
     value = setting.value
     if _WITH_ANY_VALUE.fullmatch(setting.name):
         return True

@@ -1,4 +1,8 @@
-"""Decodes the Deployment of MetalLB's controller and the DaemonSet of its speakers."""
+"""Decodes MetalLB's workloads: the Deployment of its controller and the DaemonSet of its speakers.
+
+`crier check --cluster` reads from them MetalLB's version, its settings, and the tool that installed it, to
+plan a migration to Crier.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ from crier.kube.model.scheduling import Affinity, Toleration
 
 Version: TypeAlias = tuple[int, ...]
 OLDEST: Final = (0, 13, 2)
+"""The oldest version of MetalLB from which a migration works."""
 NEWEST: Final = (0, 16, 2)
 """The last version of MetalLB whose rules are known."""
 
@@ -138,12 +143,12 @@ class Workload:
 
 
 def decode_metadata(data: bytes) -> Metadata:
-    """Raises DecodeError."""
+    """Decode the metadata of any object.  Raises DecodeError."""
     return wire.decode(_DECODER, data).metadata
 
 
 def decode_workload(data: bytes) -> Workload | None:
-    """Return None for the workload of another program.  Raises DecodeError."""
+    """Decode a Deployment or DaemonSet.  Return None if it is another program's.  Raises DecodeError."""
     found = wire.decode(_DECODER, data)
     template = found.spec.template
     for container in template.spec.containers:

@@ -355,5 +355,5 @@ async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch)
         assert 3 <= len(found.events) <= 20
         assert max(len(event.message) for event in found.events) <= 2048
         assert {event.component for event in found.events} == {"metallb-speaker"}
-        assert "events" in found.gaps or len(found.events) == 20
+        assert "events" in found.read_errors or len(found.events) == 20
         assert found.vips == {"10.20.30.1": ["default/web"]}

@@ -383,7 +383,7 @@ def test_a_vip_that_no_node_answers_for() -> None:
 
 
 def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:
-    state = cluster({"web": ()}, speakers=(), controllers=(), gaps={"pods": "forbidden"})
+    state = cluster({"web": ()}, speakers=(), controllers=(), read_errors={"pods": "forbidden"})
     check = only(examine(state), "services")
     assert check.text == "default/web: no address: the controller could not be asked: forbidden"
 

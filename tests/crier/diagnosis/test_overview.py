@@ -181,7 +181,7 @@ def test_a_pod_failover_that_does_not_work_is_an_error() -> None:
 
 def test_errors_come_before_warnings() -> None:
     faults = {ObjectName("Service", "default", "x"): "spec: not an object"}
-    problems = overview(cluster(gaps={"nodes": "forbidden"}, faults=faults)).problems
+    problems = overview(cluster(read_errors={"nodes": "forbidden"}, invalid_objects=faults)).problems
     assert [(problem.about, problem.severity) for problem in problems] == [
         ("Service default/x", "error"),
         ("nodes", "warning"),

@@ -36,11 +36,11 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
         async def list_pages(*_: Any, found: tuple[bytes, ...] = items, **__: Any) -> Any:
             yield SimpleNamespace(items=found)
 
-        async def ask(*_: Any) -> None:
+        async def fetch(*_: Any) -> None:
             raise Unreachable("refused")
 
         api: Any = SimpleNamespace(list_pages=list_pages)
-        pods: Any = SimpleNamespace(ask=ask)
+        pods: Any = SimpleNamespace(fetch=fetch)
         reader = ClusterReader(api, "n", pods)
         await reader._read_speaker(old, ReadOptions(), "all")
         assert [speaker.pod.ready for speaker in reader._speakers.values()] == expected
@@ -54,12 +54,12 @@ async def read_host(*answers: Any) -> Any:
     async def list_pages(*_: Any, **__: Any) -> Any:
         yield SimpleNamespace(items=())
 
-    async def ask(*_: Any) -> Any:
+    async def fetch(*_: Any) -> Any:
         if (answer := remaining.pop(0)) is None:
             raise Unreachable("refused")
         return answer
 
-    both: Any = SimpleNamespace(list_pages=list_pages, ask=ask)
+    both: Any = SimpleNamespace(list_pages=list_pages, fetch=fetch)
     reader = ClusterReader(both, "n", both)
     await reader._read_speaker(pod("iris1"), ReadOptions(host=True), "all")
     return reader._speakers["speaker-iris1"]

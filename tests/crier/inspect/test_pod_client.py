@@ -47,20 +47,20 @@ async def test_a_failed_token_request_is_repeated(autojump_clock: MockClock) -> 
     client = PodClient(cast("Api", api), "metallb-system")
     for _ in range(2):
         with pytest.raises(Unreachable, match="cannot get a token"):
-            await client.ask(pod("iris1"), "/status", SpeakerDocument)
+            await client.fetch(pod("iris1"), "/status", SpeakerDocument)
     assert api.requests == 1
     await trio.sleep(TOKEN_RETRY)
-    assert (await client.ask(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
+    assert (await client.fetch(pod("iris1"), "/status", SpeakerDocument)).node == "iris1"
 
 
 async def test_requests_share_a_token_until_it_is_old(autojump_clock: MockClock) -> None:
     api = TokenApi()
     client = PodClient(cast("Api", api), "metallb-system")
     for _ in range(3):
-        await client.ask(pod("iris1"), "/status", SpeakerDocument)
+        await client.fetch(pod("iris1"), "/status", SpeakerDocument)
     assert api.requests == 1
     await trio.sleep(TOKEN_SECONDS / 2)
-    await client.ask(pod("iris1"), "/status", SpeakerDocument)
+    await client.fetch(pod("iris1"), "/status", SpeakerDocument)
     assert api.requests == 2
 
 
@@ -76,7 +76,7 @@ async def test_the_time_in_the_queue_is_no_silence(autojump_clock: MockClock) ->
     client, found = PodClient(cast("Api", SlowApi()), "metallb-system"), []
 
     async def ask() -> None:
-        found.append(await client.ask(pod("iris1"), "/status", SpeakerDocument))
+        found.append(await client.fetch(pod("iris1"), "/status", SpeakerDocument))
 
     async with trio.open_nursery() as nursery:
         for _ in range(100):
@@ -119,9 +119,9 @@ def port(tmp_path: Path) -> Iterator[int]:
 async def test_direct_requests(port: int) -> None:
     client = PodClient(cast("Api", TokenApi()), "metallb-system", Via.NODE)
     speaker = replace(pod("iris1", arguments=[f"--port={port}"]), ip="127.0.0.1")
-    assert (await client.ask(speaker, "/status", SpeakerDocument)).node == "iris1"
+    assert (await client.fetch(speaker, "/status", SpeakerDocument)).node == "iris1"
     with pytest.raises(Unreachable, match="answers 403: the token may not read this"):
-        await client.ask(speaker, "/host", SpeakerDocument)
+        await client.fetch(speaker, "/host", SpeakerDocument)
     with pytest.raises(Unreachable, match="the limit is"):
-        await client.ask(speaker, "/why", SpeakerDocument)
+        await client.fetch(speaker, "/why", SpeakerDocument)
     client.close()

@@ -16,7 +16,7 @@ from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.short_documents import WITNESSES
+from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_facts import NodeFacts
 from crier.ops.clock import unix_time
@@ -71,7 +71,7 @@ class Speakers:
             dataplane, self.plan, lambda key: weigh({"n01": 2}) if key == "default/s0" else weights
         )
 
-    async def ask(self, asked: ProgramPod, path: str, form: Any) -> Any:
+    async def fetch(self, asked: ProgramPod, path: str, form: Any) -> Any:
         await trio.lowlevel.checkpoint()
         if asked.node in self.silent:
             raise Unreachable("no answer")
@@ -109,7 +109,7 @@ def summarize(state: ClusterState) -> object:
         (lambda *pair: {*pair} == {"n12", "n17"}, ()),
         (lambda *pair: "n13" in pair, ()),
         (lambda me, other: other == "n20" and me >= "n19", ()),
-        (lambda *_: False, [f"n{number:02}" for number in range(WITNESSES)]),
+        (lambda *_: False, [f"n{number:02}" for number in range(FULL_VIEW_SPEAKERS)]),
     ],
     ids=["well", "dead", "pair", "isolated", "minority", "no witness"],
 )
@@ -133,8 +133,8 @@ async def test_the_fresh_answer_of_any_one_speaker_shows_that_a_vip_works() -> N
 async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
     small, large = Speakers(30), Speakers(60)
     for speakers in (small, large):
-        await speakers.read(why=True, why_only="s5", ask_lan=True)
-        assert sum("lan=now" in path for path in speakers.paths) == WITNESSES
+        await speakers.read(why=True, why_only="s5", recheck_lan=True)
+        assert sum("lan=now" in path for path in speakers.paths) == FULL_VIEW_SPEAKERS
     assert large.size < 2.2 * small.size
 
 

@@ -10,7 +10,7 @@ import trio
 
 from crier.inspect import speaker_documents
 from crier.inspect.speaker_documents import (
-    BadAnswer,
+    BadResponse,
     HostDocument,
     SpeakerDocument,
     WhyDocument,
@@ -44,7 +44,7 @@ def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
         HostDocument: msgspec.json.encode(state.speakers[0].host),
     }
     for form, data in valid.items():
-        fuzz_json(partial(speaker_documents.decode, form=form), BadAnswer, data)
+        fuzz_json(partial(speaker_documents.decode, document_type=form), BadResponse, data)
 
 
 def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:

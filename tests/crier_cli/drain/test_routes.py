@@ -24,7 +24,7 @@ from crier.inspect.speaker_documents import (
 )
 from crier_cli.common.command import Command
 from crier_cli.drain import routes
-from crier_cli.drain.steps import INVISIBLE, POLL_INTERVAL, Result, wait
+from crier_cli.drain.steps import POLL_INTERVAL, ROUTES_UNKNOWN, CheckResult, wait_for_check
 from speaker.controlplane.bgp.routes import NotRouted
 
 WEB, WEB6 = "198.51.100.1", "2001:db8::1"
@@ -42,7 +42,7 @@ def document(node: str, *routes: SpeakerRoute) -> RoutesDocument:
 def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ...]]:
     """Return a command and its speakers, which give these answers one after the other and repeat the last."""
 
-    async def ask(pod: str, path: str, form: type, patience: float) -> RoutesDocument:
+    async def fetch(pod: str, path: str, form: type, timeout: float) -> RoutesDocument:
         assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)
         await trio.lowlevel.checkpoint()
         reply = answers[pod].pop(0) if len(answers[pod]) > 1 else answers[pod][0]
@@ -50,7 +50,7 @@ def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ..
             raise Unreachable(reply)
         return reply
 
-    state: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask))
+    state: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch))
     speakers: Any = tuple(SimpleNamespace(node=node, pod=node, error="") for node in answers)
     return state, speakers
 
@@ -70,16 +70,20 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
 async def test_nodes_with_unknown_routes_have_the_reason() -> None:
     client, speakers = command({"a": [RoutesDocument("a", False)], "b": ["no answer"]})
     state = await routes.read_announcements(client, speakers, (WEB,))
-    assert state.errors == {"a": INVISIBLE, "b": "no answer"}
+    assert state.errors == {"a": ROUTES_UNKNOWN, "b": "no answer"}
 
 
-async def wait_for_others(client: Command, speakers: tuple[Speaker, ...], patience: float) -> Result:
+async def wait_for_others(client: Command, speakers: tuple[Speaker, ...], timeout: float) -> CheckResult:
     """Wait until all BGP peers prefer other nodes to the node `a`."""
-    return await wait(partial(routes.check_last_resort, client, speakers, GROUP, "a"), patience)
+    return await wait_for_check(
+        partial(routes.check_other_nodes_preferred, client, speakers, GROUP, "a"), timeout
+    )
 
 
-async def wait_for_withdrawal(client: Command, speakers: tuple[Speaker, ...], patience: float) -> str:
-    return (await wait(partial(routes.check_withdrawn, client, speakers, (WEB,), "a"), patience)).fault
+async def wait_for_withdrawal(client: Command, speakers: tuple[Speaker, ...], timeout: float) -> str:
+    return (
+        await wait_for_check(partial(routes.check_withdrawn, client, speakers, (WEB,), "a"), timeout)
+    ).fault
 
 
 async def test_it_waits_until_all_peers_prefer_other_nodes(
@@ -124,8 +128,8 @@ async def test_the_reason_after_the_timeout(
 async def test_it_does_not_wait_for_invisible_routes(autojump_clock: trio.testing.MockClock) -> None:
     began = trio.current_time()
     client, speakers = command({"a": [RoutesDocument("a", False)], "b": [RoutesDocument("b", False)]})
-    assert (await wait_for_others(client, speakers, 30)).fault == INVISIBLE
-    assert await wait_for_withdrawal(client, speakers, 30) == INVISIBLE
+    assert (await wait_for_others(client, speakers, 30)).fault == ROUTES_UNKNOWN
+    assert await wait_for_withdrawal(client, speakers, 30) == ROUTES_UNKNOWN
     assert trio.current_time() - began < 1
 
 
@@ -152,7 +156,7 @@ def node_a(
     """Return a command and the speaker `a`.  Each turn has its answers to /why, /status and /routes."""
     asked = -1
 
-    async def ask(pod: str, path: str, form: type, patience: float) -> object:
+    async def fetch(pod: str, path: str, form: type, timeout: float) -> object:
         nonlocal asked
         await trio.lowlevel.checkpoint()
         path = path.partition("#")[0]
@@ -164,16 +168,18 @@ def node_a(
         why = WhyDocument("a", services={"default/web": ServicePlacement(bgp=placement)})
         return {"/why": why, "/status": status, "/routes": announced}[path]
 
-    state: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask))
+    state: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch))
     speakers: Any = (SimpleNamespace(node="a", pod="a", error=""),)
     return state, speakers
 
 
 async def wait_for_return(
-    client: Command, speakers: tuple[Speaker, ...], patience: float, drained: tuple[str, ...] = ()
-) -> Result:
+    client: Command, speakers: tuple[Speaker, ...], timeout: float, drained: tuple[str, ...] = ()
+) -> CheckResult:
     """Wait until the node `a` announces the group as before a drain."""
-    return await wait(partial(routes.check_announced, client, speakers, GROUP, "a", drained), patience)
+    return await wait_for_check(
+        partial(routes.check_announced, client, speakers, GROUP, "a", drained), timeout
+    )
 
 
 async def test_it_waits_until_all_established_sessions_announce_it_normally(
@@ -210,7 +216,7 @@ async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None)
         ((PLACED, UP, document("a")), f"{WEB} is not yet announced to x", True),
         ((PLACED, DOWN, document("a")), "a has no established session with x, y", True),
         ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")), "does not know yet", True),
-        ((PLACED, UP, RoutesDocument("a", False)), INVISIBLE, False),
+        ((PLACED, UP, RoutesDocument("a", False)), ROUTES_UNKNOWN, False),
         ("refused", "the speaker on a does not answer: refused", False),
     ],
 )

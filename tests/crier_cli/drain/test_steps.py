@@ -23,14 +23,14 @@ async def test_a_speaker_pod_that_waits_for_a_node_stops_no_drain(autojump_clock
     """For example, if a node has no room for it."""
     answers = iter((False, False, False, True))
 
-    async def ask(asked: ProgramPod, *_: object) -> SpeakerDocument:
+    async def fetch(asked: ProgramPod, *_: object) -> SpeakerDocument:
         await trio.lowlevel.checkpoint()
         if not asked.node:
             raise Unreachable("it has no address")
         return SpeakerDocument(asked.node, vips=(SpeakerVip(WEB, owner="iris2", answering=next(answers)),))
 
-    command: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask), options=SimpleNamespace(lan=None))
+    command: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch), options=SimpleNamespace(lan=None))
     speakers = (Speaker(pod(""), error="it has no address"), Speaker(pod("iris2")))
     group = AddressGroup((WEB,), ("default/web",))
-    result = await steps.wait(partial(steps.check_owner, command, speakers, group, off="iris1"), 9)
+    result = await steps.wait_for_check(partial(steps.check_owner, command, speakers, group, off="iris1"), 9)
     assert (result.names, result.fault) == ("iris2", "")

@@ -16,7 +16,7 @@ from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
-from crier_cli.why.verdict import RULE, Reach
+from crier_cli.why.verdict import VERDICTS, Reach
 from tests.crier.diagnosis.builders import TWO_NETWORKS, UP, WEB, with_dead_node, with_host, with_sessions
 from tests.crier_cli.admission_states import limited
 from tests.crier_cli.builders import NODES, change_documents, cluster
@@ -44,8 +44,8 @@ def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explan
 
 
 def test_the_rule_is_complete_and_only_proof_without_a_fault_works() -> None:
-    assert RULE.keys() == set(product((False, True), Reach))
-    for (has_fault, reach), (verdict, words) in RULE.items():
+    assert VERDICTS.keys() == set(product((False, True), Reach))
+    for (has_fault, reach), (verdict, words) in VERDICTS.items():
         assert (verdict == "works") == (not has_fault and reach is Reach.CLIENTS)
         assert (verdict in ("partial", "broken")) == has_fault
         assert verdict != "unconfirmed" or not words.startswith("It works")
