@@ -49,8 +49,8 @@ from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.keys import number, pack
 from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
-from speaker.features.persistence.kernel.program import KeepingProgram, make_settings
-from speaker.features.persistence.vips import KeptServices
+from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
+from speaker.features.persistence.vips import ServiceFacts
 from speaker.installation import Installation
 
 VIP: Final = "10.9.0.1"
@@ -70,16 +70,16 @@ _SINK: Final = (
 """The flood ends after Crier's program.  Otherwise it would measure conntrack and the lab's backends."""
 
 
-def load_program(interface: int) -> KeepingProgram:
-    program = KeepingProgram(loader.load(NO_DIRECTORY / "pins", Sizes()))
+def load_program(interface: int) -> PersistenceProgram:
+    program = PersistenceProgram(loader.load(NO_DIRECTORY / "pins", Sizes()))
     program.renew(make_settings("node", 5, spreads=False)._replace(mode=Mode.ACTIVE), 3600)
     program.write({"links": {number(interface): Link(interface, MAC).pack()}})
     return program
 
 
-def write_vips(program: KeepingProgram, first: str, count: int) -> None:
+def write_vips(program: PersistenceProgram, first: str, count: int) -> None:
     addresses = (str(ip_address(first) + each) for each in range(count))
-    program.write({"vips": list_vips(KeptServices(dict.fromkeys(addresses, VipFlag(0))), {}, frozenset())})
+    program.write({"vips": list_vips(ServiceFacts(dict.fromkeys(addresses, VipFlag(0))), {}, frozenset())})
 
 
 def make_frame(source: bytes, target: bytes, flags: int, ports: tuple[int, int] = (40000, 80)) -> bytes:

@@ -19,12 +19,14 @@ _FIXES: Final = {
     "lacks the capabilit": "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet",
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
     "it needs Linux": "update the node's kernel",
-    "(verifier: ": "report this message as a bug in Crier; docs/keeping.md lists the tested kernels",
+    "(verifier: ": (
+        "report this message as a bug in Crier; docs/persistence-internals.md lists the tested kernels"
+    ),
     KERNEL_REFUSAL: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
         "(docs/networks.md)"
     ),
-    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/keeping.md, tc)",
+    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/persistence-internals.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
 }
@@ -43,7 +45,8 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
             return "seen", Remedy(fix)
     if "another program gets the frames" in problem or "cannot be attached" in problem:
         words = (
-            f"find the programs at the interface, and let Crier's be the first (docs/keeping.md); on {node}"
+            "find the programs at the interface, and let Crier's be the first"
+            f" (docs/persistence-internals.md); on {node}"
         )
         return "seen", Remedy(words, _LIST_BPF_PROGRAMS)
     if "does not reach the BPF program" in problem:

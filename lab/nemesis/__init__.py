@@ -6,7 +6,7 @@
     senders.py   lets pods open flows to the client, from the address of their Service
     hunt.py      runs one seed, and returns its history (history.py)
     checker.py   finds the broken promises in a history, with health.py and flows.py
-    limits.py    the exceptions that docs/keeping.md allows
+    limits.py    the exceptions that docs/persistence-internals.md allows
     report.py    prints a violation
     topology.py  draws LANs, routes and firewalls, for the search for false verdicts in lab/faults
 

@@ -11,7 +11,7 @@ from typing import Final
 from lab.nemesis.history import Frame, History, Opened, Served
 
 TAKE: Final = 9
-"""The TTL with which a node tells another one to serve a packet (docs/keeping.md)."""
+"""The TTL with which a node tells another one to serve a packet (docs/persistence-internals.md)."""
 TESTED: Final = 15
 """The TTL with which a node says that it serves a datagram."""
 PASSING_TIME: Final = 0.1

@@ -1,4 +1,5 @@
-"""The exceptions that the checker allows.  Each is a limit of the same name in docs/keeping.md."""
+"""The exceptions that the checker allows.  Each is a limit of the same name in
+docs/persistence-internals.md."""
 
 from __future__ import annotations
 

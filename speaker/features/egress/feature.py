@@ -42,7 +42,7 @@ from speaker.features.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSched
 from speaker.features.egress.sources import Sources, find_sources
 from speaker.features.egress.stale_flows import StaleFlows, WrittenPlan
 from speaker.features.persistence.feature import ConnectionPersistence
-from speaker.features.persistence.keeper import LEASE_MARGIN
+from speaker.features.persistence.manager import LEASE_MARGIN
 from speaker.features.symmetric_routing.feature import SymmetricRouting
 from speaker.features.symmetric_routing.marks import Marks
 from speaker.features.symmetric_routing.plan import ReturnPath
@@ -92,13 +92,13 @@ class Egress(Feature):
         self._settings, self._dataplane, self._watches = settings, dataplane, context.watches
         self._api = context.api
         self._claims = ClaimsWriter(context)
-        self._keeper = persistence.keeper
+        self._manager = persistence.manager
         self._node = settings.node_name
         self._planner = EgressPlanner(self._node, random.SystemRandom())
         self._labels = SelectedLabels()
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
-        self._monitor = Monitor(self._node, self._planner, dataplane, self._keeper, context.record_event)
+        self._monitor = Monitor(self._node, self._planner, dataplane, self._manager, context.record_event)
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
@@ -191,7 +191,7 @@ class Egress(Feature):
     def _steer(self) -> None:
         """Update the maps.  A new pod waits for the table, so that comes first."""
         if self._sources is not None and self._has_claims:
-            self._keeper.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
+            self._manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
         working = self._dataplane.availability.working if self._dataplane.knows_members else None

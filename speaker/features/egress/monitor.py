@@ -22,10 +22,10 @@ from speaker.features.egress.problems import LastingProblems, NodeState, find_by
 from speaker.features.egress.return_paths import DoubtfulNetwork
 from speaker.features.egress.rules import Surroundings
 from speaker.features.egress.sample import Sample
-from speaker.features.persistence.keeper import Keeper
 from speaker.features.persistence.kernel import conntrack
 from speaker.features.persistence.kernel.keys import address_text, widen
 from speaker.features.persistence.kernel.layout import Arrival, FlowKey
+from speaker.features.persistence.manager import ProgramManager
 from speaker.ipc.dataplane_state import DataPlaneState
 
 log = logs.get(__name__)
@@ -47,11 +47,11 @@ class Monitor:
         node: str,
         planner: EgressPlanner,
         dataplane: DataPlaneState,
-        keeper: Keeper,
+        manager: ProgramManager,
         record: Callable[[events.Event], None],
     ) -> None:
         self._node, self._planner, self._dataplane = node, planner, dataplane
-        self._keeper, self._record = keeper, record
+        self._manager, self._record = manager, record
         self._evidence = Evidence(inherits_flows=True)
         self._problems = LastingProblems()
         self._bypassing: frozenset[Address] = frozenset()
@@ -66,7 +66,7 @@ class Monitor:
     def begin_scan(self) -> Scan:
         """Give each flow to `Scan.sample`, and then call `end_scan`.  Raises OSError."""
         arrivals, untracked = {}, {}
-        if program := self._keeper.program:
+        if program := self._manager.program:
             for flow in self._evidence.list_watched():
                 if arrival := program.find_reply(_make_reply_key(flow)):
                     arrivals[flow.id] = arrival
@@ -118,13 +118,13 @@ class Monitor:
         }
 
     def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
-        planner, keeper = self._planner, self._keeper
+        planner, manager = self._planner, self._manager
         running = [each for each in self._dataplane.member_statuses if each.reachable]
         return NodeState(
             self._node,
             planner.ports.keys(),
             {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
-            set(keeper.paths.find_unreached()) if keeper.works else {each.name for each in running},
+            set(manager.paths.find_unreached_nodes()) if manager.works else {each.name for each in running},
             {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
             kernel_error,
             self._bypassing,

@@ -1,4 +1,7 @@
-"""Deletes expired flows, and adds the second tables before the first ones are full."""
+"""The garbage collection of connection persistence: deletes expired flows from the BPF program's tables.
+
+Each table starts small.  A sweep also adds an overflow table before the first table is full.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ import trio
 
 from crier.ops import logs
 from speaker.features.persistence.kernel.flows import FlowTables
-from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.kernel.program import PersistenceProgram
 
 log = logs.get(__name__)
 
@@ -17,8 +20,8 @@ SWEEP_INTERVAL: Final = 30.0
 """Seconds between two passes over all flows.  A million flows take 0.3 s."""
 
 
-async def keep_clean(program: KeepingProgram, tables: FlowTables) -> None:
-    """Run until cancelled."""
+async def sweep_regularly(program: PersistenceProgram, tables: FlowTables) -> None:
+    """Sweep the tables every `SWEEP_INTERVAL`, or earlier after many new flows.  Never returns."""
     while True:
         added = program.read_counters().added
         try:
@@ -29,5 +32,5 @@ async def keep_clean(program: KeepingProgram, tables: FlowTables) -> None:
             log.warning("flows_not_cleaned", error=problem)
         with trio.move_on_after(SWEEP_INTERVAL):
             await trio.sleep(CHECK_INTERVAL)
-            while program.read_counters().added - added < tables.unseen_limit:  # noqa: ASYNC110
+            while program.read_counters().added - added < tables.flows_between_sweeps:  # noqa: ASYNC110
                 await trio.sleep(CHECK_INTERVAL)

@@ -15,9 +15,9 @@ from speaker.controlplane.feature import Context, Feature, NodeWeights
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.persistence import local_sharing
-from speaker.features.persistence.duties import find_duties
-from speaker.features.persistence.keeper import Keeper
+from speaker.features.persistence.manager import ProgramManager
 from speaker.features.persistence.report import Report
+from speaker.features.persistence.scope import find_scope
 
 
 class ConnectionPersistence(Feature):
@@ -26,7 +26,7 @@ class ConnectionPersistence(Feature):
     def __init__(self, context: Context) -> None:
         self._context = context
         self._plan = L2Plan()
-        self.keeper = Keeper(
+        self.manager = ProgramManager(
             context.settings,
             context.dataplane,
             find_routed=lambda: chain.from_iterable(context.bgp.announced.values()),
@@ -34,10 +34,10 @@ class ConnectionPersistence(Feature):
             record=context.record_event,
             on_ready=context.replan,
         )
-        self._report = Report(context.settings, context.dataplane, self.keeper)
+        self._report = Report(context.settings, context.dataplane, self.manager)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        nursery.start_soon(self.keeper.run)
+        nursery.start_soon(self.manager.run)
         nursery.start_soon(self._warn_of_local_sharing)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
@@ -45,21 +45,21 @@ class ConnectionPersistence(Feature):
         if view.configuration is not None:
             node = view.nodes.get(self._context.settings.node_name)
             has_routers = self._context.bgp.has_peers(node)
-            self.keeper.set_duties(find_duties(view.configuration, node, has_routers=has_routers))
-            self.keeper.set_plan(plan)
+            self.manager.set_scope(find_scope(view.configuration, node, has_routers=has_routers))
+            self.manager.set_plan(plan)
 
     def handle_members(self) -> None:
-        self.keeper.update()
+        self.manager.update()
 
     def handle_interfaces(self) -> None:
-        self.keeper.update()
+        self.manager.update()
 
     def handle_vip_statuses(self) -> None:
-        self.keeper.update()
+        self.manager.update()
 
     def may_announce_routes(self) -> bool:
-        """A new route moves other nodes' connections here, so wait until the program can find them."""
-        return self.keeper.is_ready
+        """Hold routes back until the program works: a new route brings other nodes' connections here."""
+        return self.manager.is_ready
 
     def list_metrics(self) -> Iterable[Family]:
         return self._report.metrics()
@@ -67,27 +67,27 @@ class ConnectionPersistence(Feature):
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         return replace(
             document,
-            keeping=self._report.describe_keeping(document.keeping.connections),
+            keeping=self._report.describe_persistence(document.keeping.connections),
             balancing=self._report.describe_balancing(),
         )
 
     async def count_connections(self) -> dict[str, int] | None:
-        return await self.keeper.count_connections()
+        return await self.manager.count_connections()
 
     def find_weights(self, service: str) -> NodeWeights:
-        return self.keeper.spreading.find_weights(service) if self.keeper.spreading else ()
+        return self.manager.balancer.find_weights(service) if self.manager.balancer else ()
 
     async def _warn_of_local_sharing(self) -> None:
         """Record an Event for each Service with `crier.dev/share-local` that this node cannot serve."""
-        context, sharing, spreading = self._context, local_sharing.LocalSharing(), self.keeper.spreading
+        context, sharing, balancer = self._context, local_sharing.LocalSharing(), self.manager.balancer
         while True:
             await trio.sleep(local_sharing.REVIEW_INTERVAL)
             node = local_sharing.NodeState(
                 context.settings.node_name,
                 context.announced.services,
                 context.bgp.announced,
-                self.keeper.works,
-                spreading.find_weights if spreading else None,
+                self.manager.works,
+                balancer.find_weights if balancer else None,
             )
             for service, why in sharing.review(self._plan.services, node):
                 context.record_event(events.sharing_fails(service, why))

@@ -1,4 +1,7 @@
-"""Judges from the tests at each interface whether the program works.  Does no I/O."""
+"""Judges whether the BPF program of connection persistence works, from the results of `hook_watch.py`.
+
+That task attaches the program to each LAN interface, and injects a test frame there.  Does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,7 @@ class Result(NamedTuple):
 
     link: LanLink
     position: Position | OSError
+    """Whether the program is the first on the interface, or the error of attaching it."""
     is_reached: bool
     """True if a test frame has reached the program."""
 

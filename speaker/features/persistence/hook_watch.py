@@ -1,4 +1,9 @@
-"""Keeps the program first at each LAN interface, and tests that frames reach it there."""
+"""Attaches the BPF program of connection persistence to the LAN interfaces, and keeps it working there.
+
+A *hook* is an interface with the program: a LAN interface, or a port of its bridge.  The program must run
+before those of network plugins, which would reset connections that they do not know.  So this task moves it
+back to the front when necessary, and regularly injects a test frame to prove that frames reach it.
+"""
 
 from __future__ import annotations
 
@@ -17,19 +22,20 @@ from crier.ops.pacing import RateLimit, Wakeup
 from speaker.features.persistence import probes
 from speaker.features.persistence.hook_results import HookResults, Result
 from speaker.features.persistence.kernel.attachments import Attachments, Position
-from speaker.features.persistence.kernel.program import KeepingProgram
-from speaker.features.persistence.path_tests import ANSWER_TIME
+from speaker.features.persistence.kernel.program import PersistenceProgram
+from speaker.features.persistence.path_tests import REPLY_DELAY
 from speaker.ipc.messages import LanLink
 
 log = logs.get(__name__)
 
 CHECK_INTERVAL: Final = 1.0
-"""Seconds between two looks at the order of tcx programs.  The kernel does not report changes."""
+"""Seconds between two checks of the order of tcx programs.  The kernel does not report changes."""
 TEST_INTERVAL: Final = 10.0
-"""Seconds between two tests of a program that works, and between two looks at classic filters."""
-QUICK_LOOKS, PAUSE = 20, 0.1
-"""So many looks in a row have no pause.  Then there is one of so many seconds, because another program may
-insist on the first place, too."""
+"""Seconds between two tests of a program that works, and between two checks of classic tc filters."""
+MAX_CHECK_BURST, CHECK_PAUSE = 20, 0.1
+"""After this many checks in a row, each further one waits for `CHECK_PAUSE` seconds.  Another program may
+compete for the first place.
+"""
 _TC_EVENTS: Final = 0x8
 """RTMGRP_TC: changes of qdiscs and classic filters."""
 _INTERFACE_OF_EVENT: Final = struct.Struct("=20xi")
@@ -41,13 +47,17 @@ class HookWatch:
 
     def __init__(
         self,
-        program: KeepingProgram,
+        program: PersistenceProgram,
         attachments: Attachments,
         *,
         changed: Callable[[], None],
         restored: Callable[[], None],
     ) -> None:
-        """`changed` is called if `results` may have changed.  `restored`: if the program had been removed."""
+        """Start without hooks.
+
+        `changed` is called when `results` may have changed, and `restored` when the program was attached
+        again after other software had removed it.
+        """
         self._program = program
         self._attachments = attachments
         self._changed = changed
@@ -64,13 +74,15 @@ class HookWatch:
         return bool(self._attached)
 
     @property
-    def sees_answers(self) -> bool:
-        """False if a network plugin may give an answer its VIP only after the program has seen it."""
-        shared = tuple(self._attachments.shares_egress.values())
-        return bool(shared) and not any(shared)
+    def sees_replies(self) -> bool:
+        """False if a network plugin may translate a pod's reply to the VIP only after the program has seen
+        it.
+        """
+        has_later_programs = tuple(self._attachments.has_foreign_egress.values())
+        return bool(has_later_programs) and not any(has_later_programs)
 
     def set_hooks(self, hooks: Mapping[int, LanLink]) -> None:
-        """Apply the interfaces that the map `links` has."""
+        """Set the interfaces to attach to.  The map `links` must have them already."""
         if hooks != self._hooks:
             self._hooks = hooks
             self._test_at = -math.inf
@@ -78,19 +90,19 @@ class HookWatch:
 
     async def run(self) -> None:
         """Run until cancelled.  The program stays attached."""
-        looks = RateLimit(QUICK_LOOKS, PAUSE, max_keys=1)
+        check_limit = RateLimit(MAX_CHECK_BURST, CHECK_PAUSE, max_keys=1)
         async with trio.open_nursery() as nursery:
             if not self._attachments.uses_tcx:
                 nursery.start_soon(self._follow_filters)
             while True:
                 await self._check()
-                if not looks.take(None, trio.current_time()):
-                    await trio.sleep(PAUSE)
+                if not check_limit.take(None, trio.current_time()):
+                    await trio.sleep(CHECK_PAUSE)
                 is_urgent = self._attachments.uses_tcx or self.results.find_problem()
                 await self._due.wait(trio.current_time() + (CHECK_INTERVAL if is_urgent else TEST_INTERVAL))
 
     async def _follow_filters(self) -> None:
-        """Look at once when a filter changes.  A plugin's new filter runs before all older ones."""
+        """Check at once when a filter changes.  A plugin's new filter runs before all older ones."""
         with trio.socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as events:
             await events.bind((0, _TC_EVENTS))
             while True:
@@ -109,13 +121,13 @@ class HookWatch:
         )
         self._report_moves(positions, hooks)
         self._attached = {hook for hook, position in positions.items() if isinstance(position, Position)}
-        is_calm = (
+        is_healthy = (
             all(each is Position.FIRST for each in positions.values()) and not self.results.find_problem()
         )
-        if is_calm and trio.current_time() < self._test_at:
+        if is_healthy and trio.current_time() < self._test_at:
             return
         self._test_at = trio.current_time() + TEST_INTERVAL
-        self._changed()  # a program that was attached just now needs its lease
+        self._changed()  # a newly attached program does nothing until its lease is renewed
         reached = await self._test({hook: hooks[hook] for hook in self._attached})
         self.results = HookResults(tuple(Result(hooks[at], positions[at], at in reached) for at in hooks))
         self._changed()
@@ -146,10 +158,10 @@ class HookWatch:
         try:
             for number, hook in tests.items():
                 with suppress(OSError):
-                    self._program.expect_answer(number)
+                    self._program.expect_reply(number)
                     self._program.inject(hook, probes.encode_own_test(hooks[hook].mac, number))
-            if not tests.keys() <= self._program.find_answered():
-                await trio.sleep(ANSWER_TIME)  # another CPU may have got the frame
-            return {tests[number] for number in tests.keys() & self._program.find_answered()}
+            if not tests.keys() <= self._program.find_replied_tests():
+                await trio.sleep(REPLY_DELAY)  # another CPU may have got the frame
+            return {tests[number] for number in tests.keys() & self._program.find_replied_tests()}
         finally:
             self._program.forget_tests(tests)

@@ -1,6 +1,15 @@
-"""Decides when a new program takes over, when its node attracts packets, and when the program goes.
+"""The state machine of connection persistence's BPF program.  Does no I/O.  Times are in seconds.
 
-Does no I/O.  Times are in seconds.
+A new speaker attaches its program in front of the *predecessor*, the program that the previous speaker has
+left.  The new program goes through these modes:
+
+    STANDBY       it only learns flows, while the speaker tests the layer 2 paths to the other nodes
+    TAKING_OVER   it forwards packets, and the predecessor is being detached
+    ACTIVE        it works alone
+
+Until the takeover, the node is not *ready*: it takes no VIPs and announces no routes, because it would reset
+other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it any
+more.
 """
 
 from __future__ import annotations
@@ -12,16 +21,16 @@ from typing import Final
 from speaker.features.persistence.kernel.layout import Mode
 from speaker.ipc.messages import ConnectionRules
 
-PATH_TIME: Final = 1.0
-"""Longest time that a new program looks for paths before it takes over.  A node may be on another LAN."""
-START_TIME: Final = 5.0
-"""Longest time that a node with a plan waits for its program before it attracts packets."""
-NEEDED_TIME: Final = 300.0
-"""With keeping turned off, the program goes when no connection has needed it for so long."""
+PATH_TEST_TIMEOUT: Final = 1.0
+"""Longest time that a new program waits for paths to all nodes.  A node may be on another LAN."""
+START_TIMEOUT: Final = 5.0
+"""Longest time from the first plan until the node is ready, even without a working program."""
+IDLE_TIMEOUT: Final = 300.0
+"""With persistence turned off, the program is removed when no connection has needed it for this long."""
 
 
 @dataclass(frozen=True, slots=True)
-class Attract:
+class BecomeReady:
     """An effect: the node may take VIPs and announce routes from now on."""
 
 
@@ -29,15 +38,15 @@ class Lifecycle:
     """The state machine of the BPF program on this node, from its loading to its removal."""
 
     def __init__(self, *, is_wanted: bool, balances: bool) -> None:
-        """`is_wanted`: False with `--keep-connections=false`.  `balances`: True with `--balance`."""
+        """Start in standby.  `is_wanted` is `--keep-connections`, and `balances` is `--balance`."""
         self._is_wanted = is_wanted
         self._balances = balances
         self.mode = Mode.STANDBY
         self.takes_new = False
-        """True if this node may get its shares of the new flows."""
+        """True if this node may get a share of the new flows, with `--balance`."""
         self.is_ready = True
-        """False while this node must attract no packets, because it could not find their connections yet."""
-        self._told: ConnectionRules | None = None
+        """False while this node must take no VIPs and announce no routes."""
+        self._published: ConnectionRules | None = None
         self._plan_at = math.inf
         self._tests_began_at = math.inf
         self._needed_count: int | None = None
@@ -55,11 +64,11 @@ class Lifecycle:
         self.is_ready = False
 
     def note_can_serve(self, can_serve: bool | None) -> None:
-        """Apply the data plane's judgement of this node; None if it has none yet."""
+        """Apply whether this node's kube-proxy works; None if that is not known yet."""
         if can_serve is not None:
             self.takes_new = can_serve and self._balances
 
-    def begin_take_over(self) -> None:
+    def begin_takeover(self) -> None:
         self.mode = Mode.TAKING_OVER
 
     def note_predecessor_removed(self) -> None:
@@ -84,53 +93,56 @@ class Lifecycle:
     # --------------------------------------------------------------------------------------------- decisions
 
     @property
-    def decides(self) -> bool:
-        """True if the program decides what happens to frames, and no longer only learns flows."""
+    def is_forwarding(self) -> bool:
+        """True if the program forwards packets, and no longer only learns flows."""
         return self.mode != Mode.STANDBY
 
     def next_deadline(self, now: float) -> float:
-        deadlines = (self._plan_at + START_TIME, self._tests_began_at + PATH_TIME)
+        deadlines = (self._plan_at + START_TIMEOUT, self._tests_began_at + PATH_TEST_TIMEOUT)
         return min((each for each in deadlines if each > now), default=math.inf)
 
     def may_attach(self, *, has_vips: bool) -> bool:
-        """Return whether the program may get frames.
+        """Return whether the program may be attached: when its map of VIPs is filled.
 
-        After a restart of the control plane, the maps are filled, and the API server may be away.
+        After a restart of the control plane, the maps are still filled, and the API server may be
+        unreachable.
         """
-        return self.decides or has_vips
+        return self.is_forwarding or has_vips
 
     def may_renew(self, *, is_attached: bool) -> bool:
-        """Return whether to renew the lease.
+        """Return whether to renew the lease, the time at which the program stops working without a speaker.
 
-        The predecessor shares it, and must end if this program cannot replace it.
+        The predecessor shares the lease, and must stop if the new program cannot replace it.
         """
-        return self.decides or is_attached
+        return self.is_forwarding or is_attached
 
     def may_take_over(self, now: float, *, reaches_all: bool, has_nodes: bool) -> bool:
-        """Return whether the program may decide.  Earlier, it would reset the connections of other nodes."""
-        if self.decides:
+        """Return whether to leave standby.  `reaches_all`: each peer has a path.  `has_nodes`: maps list
+        them.
+        """
+        if self.is_forwarding:
             return True
-        return has_nodes and now >= self._tests_began_at + (0.0 if reaches_all else PATH_TIME)
+        return has_nodes and now >= self._tests_began_at + (0.0 if reaches_all else PATH_TEST_TIMEOUT)
 
-    def must_go(self, now: float) -> bool:
-        return not self._is_wanted and now >= self._needed_at + NEEDED_TIME
+    def must_be_removed(self, now: float) -> bool:
+        return not self._is_wanted and now >= self._needed_at + IDLE_TIMEOUT
 
-    def review(self, now: float, *, is_tested: bool, has_failed: bool) -> list[Attract | ConnectionRules]:
+    def review(self, now: float, *, is_tested: bool, has_failed: bool) -> list[BecomeReady | ConnectionRules]:
         """Return the effects that are due.  A `ConnectionRules` is a message for the data plane.
 
         `is_tested`: a test frame has gone through the program.
         """
-        effects: list[Attract | ConnectionRules] = []
-        if not self.is_ready and self._may_attract(now, has_failed=has_failed):
+        effects: list[BecomeReady | ConnectionRules] = []
+        if not self.is_ready and self._may_become_ready(now, has_failed=has_failed):
             self.is_ready = True
-            effects.append(Attract())
-        keeps = self.decides and is_tested
-        rules = ConnectionRules(ready=self.is_ready, keeps=keeps, spreads=keeps and self.takes_new)
-        if rules != self._told:
-            self._told = rules
+            effects.append(BecomeReady())
+        is_working = self.is_forwarding and is_tested
+        rules = ConnectionRules(ready=self.is_ready, keeps=is_working, spreads=is_working and self.takes_new)
+        if rules != self._published:
+            self._published = rules
             effects.append(rules)
         return effects
 
-    def _may_attract(self, now: float, *, has_failed: bool) -> bool:
-        # A Service without keeping is better than none.
-        return self.decides or has_failed or not self._is_wanted or now >= self._plan_at + START_TIME
+    def _may_become_ready(self, now: float, *, has_failed: bool) -> bool:
+        # A Service without persistence is better than none.
+        return self.is_forwarding or has_failed or not self._is_wanted or now >= self._plan_at + START_TIMEOUT

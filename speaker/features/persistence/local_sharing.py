@@ -1,7 +1,8 @@
 """Finds the Services with `crier.dev/share-local` whose packets this node cannot bring to their pods.
 
-The owner of a shared address passes each port to the nodes of its own Service, which needs `--balance`.
-Does no I/O.
+That annotation lets Services with externalTrafficPolicy Local share a VIP although their pods run on
+different nodes.  The VIP's owner must then forward each port to the nodes of its own Service, which needs
+`--balance`.  Each problem becomes a Kubernetes Event.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -17,18 +18,20 @@ from speaker.controlplane.l2.plan import PlannedService
 from speaker.features.persistence.kernel.shares import Weights
 
 REVIEW_INTERVAL: Final = 5.0
-LASTING: Final = 3
+REVIEWS_BEFORE_REPORT: Final = 3
 """Number of reviews in a row after which a problem is reported.  A speaker's start causes a short one."""
 
 
 class NodeState(NamedTuple):
+    """What this node announces, and whether it can forward packets."""
+
     name: str
     in_layer2: Container[str]
     """The Services that this node announces in layer 2."""
     in_bgp: Container[str]
     has_program: bool
     find_weights: Callable[[str], Weights] | None
-    """None without `--balance`."""
+    """Returns the nodes that get a Service's new flows; None without `--balance`."""
 
 
 class LocalSharing:
@@ -46,7 +49,9 @@ class LocalSharing:
         found = (problem for group in self._groups for problem in _find_problems(group, node))
         self._reviews = Counter({problem: self._reviews[problem] + 1 for problem in found})
         return [
-            (services[key].service, why) for (key, why), count in self._reviews.items() if count == LASTING
+            (services[key].service, why)
+            for (key, why), count in self._reviews.items()
+            if count == REVIEWS_BEFORE_REPORT
         ]
 
 
@@ -72,6 +77,7 @@ def _find_problems(group: list[PlannedService], node: NodeState) -> Iterator[tup
 
 
 def _explain_owner(planned: PlannedService, node: NodeState) -> str:
+    """Return why this node, which owns the VIP, cannot forward a Service's packets; "" if it can."""
     if node.find_weights is None:
         return f"the speaker of {node.name} runs without --balance; add the component balance"
     if planned.service.refuses_balance:

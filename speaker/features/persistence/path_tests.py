@@ -1,4 +1,8 @@
-"""Sends the tests that `Paths` asks for, and gives it the answers that the program has noted."""
+"""Tests the layer 2 paths over which connection persistence forwards packets to other nodes.
+
+`Paths` decides which test frames are due, and this task sends them.  The replies arrive at the BPF program,
+which records them in a map.  This task reads them from there, and passes them back to `Paths`.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +15,20 @@ import trio
 from crier.net.frame_counters import count_received
 from crier.ops.pacing import Wakeup
 from speaker.features.persistence.kernel.layout import Answer
-from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.kernel.program import PersistenceProgram
 from speaker.features.persistence.paths import Paths
 from speaker.features.persistence.probes import ProbeSocket
 from speaker.ipc.dataplane_state import DataPlaneState
 
-ANSWER_TIME: Final = 0.02
-"""Seconds from a test until its answer is read."""
+REPLY_DELAY: Final = 0.02
+"""Seconds from sending a test until its reply is read."""
 
 
 class PathTests:
     """The task that sends the test frames of `Paths`, and passes the replies back to it."""
 
     def __init__(self, paths: Paths, dataplane: DataPlaneState, changed: Callable[[], None]) -> None:
-        """`changed` is called if the paths have changed."""
+        """Create an idle task.  `changed` is called when the paths have changed."""
         self._paths = paths
         self._dataplane = dataplane
         self._changed = changed
@@ -34,18 +38,18 @@ class PathTests:
     def wake(self) -> None:
         self._due.set()
 
-    async def run(self, program: KeepingProgram) -> None:
+    async def run(self, program: PersistenceProgram) -> None:
         """Test until cancelled."""
         with closing(ProbeSocket()) as probes:
             while True:
                 version = self._paths.version
-                self._read_answers(program, probes)  # late ones
+                self._read_replies(program, probes)  # late ones
                 has_sent = self._send_tests(program, probes)
                 self._report(version)
                 if has_sent:
-                    await trio.sleep(ANSWER_TIME)
+                    await trio.sleep(REPLY_DELAY)
                     version = self._paths.version
-                    self._read_answers(program, probes)
+                    self._read_replies(program, probes)
                     self._report(version)
                 await self._due.wait(self._paths.next_deadline())
 
@@ -53,22 +57,24 @@ class PathTests:
         if self._paths.version != version:
             self._changed()
 
-    def _send_tests(self, program: KeepingProgram, probes: ProbeSocket) -> bool:
-        frames = {link.index: count_received({link.name}) for link in self._paths.find_doubted()}
+    def _send_tests(self, program: PersistenceProgram, probes: ProbeSocket) -> bool:
+        frames = {
+            link.index: count_received({link.name}) for link in self._paths.find_links_with_silent_paths()
+        }
         tests = self._paths.tick(trio.current_time(), frames)
         for test in tests:
             with suppress(OSError):  # the map is full, and the test is repeated
-                program.expect_answer(test.number)
+                program.expect_reply(test.number)
                 self._expected.add(test.number)
                 probes.send(test, self._dataplane.own_addresses)
         return bool(tests)
 
-    def _read_answers(self, program: KeepingProgram, probes: ProbeSocket) -> None:
+    def _read_replies(self, program: PersistenceProgram, probes: ProbeSocket) -> None:
         if not self._expected:
             return
-        answers = program.read_answers()
-        confirming = {number for number, answer in answers.items() if answer is Answer.CONFIRMS}
-        for test in self._paths.answered(answers, trio.current_time(), confirming):
+        replies = program.read_replies()
+        confirming = {number for number, reply in replies.items() if reply is Answer.CONFIRMS}
+        for test in self._paths.handle_replies(replies, trio.current_time(), confirming):
             probes.send(test, self._dataplane.own_addresses, ends=True)
         program.forget_tests(self._expected - self._paths.awaited)
         self._expected &= self._paths.awaited

@@ -1,4 +1,9 @@
-"""Finds the nodes that get the flows of each VIP's ports.  Does no I/O."""
+"""Plans `--balance`: which nodes get the new flows of each Service port, and with which weights.  Does no
+I/O.
+
+A node is *eligible* for a VIP if the L2Advertisements and the Service's traffic policy allow it.  It gets a
+*share* of the flows if it is also *serving*: tests have shown that it accepts forwarded connections.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +25,8 @@ MAX_TEST_PORTS: Final = 8
 """Largest number of ports with which a node is tested."""
 
 
-class Place(NamedTuple):
-    """A Service on one node."""
+class ServiceOnNode(NamedTuple):
+    """The endpoints of one Service on one node."""
 
     service: str
     node: str
@@ -37,43 +42,45 @@ def count_endpoints(endpoints: Iterable[Endpoint]) -> dict[str, int]:
     return ready or Counter(endpoint.node_name for endpoint in known if endpoint.serving)
 
 
-class _Kind(NamedTuple):
-    """All that the shares of a VIP depend on, except the state of the nodes.  Most VIPs are of one kind."""
+class _VipClass(NamedTuple):
+    """All that the shares of a VIP depend on, except the state of the nodes.  Most VIPs are in one class."""
 
     group: int
+    """The index of the group of nodes that the VIP's L2Advertisements select."""
     only_on: tuple[str, ...] | None
+    """The nodes with endpoints, if the traffic policy is Local; otherwise None."""
     not_on: tuple[str, ...]
-    """For these three, see `GroupedVip`."""
+    """The nodes that are excluded for this VIP."""
     endpoints: frozenset[tuple[str, int]]
     """The number of endpoints on each node, if they decide about the shares."""
     is_local: bool
 
 
-class _Planned(NamedTuple):
+class _ServicePorts(NamedTuple):
     """The part of the plan for one Service that does not depend on the state of the nodes."""
 
     service: PlannedService
-    ports: tuple[tuple[Port, _Kind], ...] = ()
+    ports: tuple[tuple[Port, _VipClass], ...] = ()
 
 
 class SharePlanner:
-    """Plans the shares once for each kind of VIP, and reads only the Services again that have changed."""
+    """Plans the shares once for each class of VIPs, and rereads only the Services that have changed."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self._services: Mapping[str, PlannedService] = {}
-        self._known: dict[str, _Planned] = {}
-        self._possible: dict[_Kind, frozenset[str]] = {}
-        """For each kind, the nodes that would serve it if they were able."""
+        self._known: dict[str, _ServicePorts] = {}
+        self._eligible: dict[_VipClass, frozenset[str]] = {}
+        """The eligible nodes of each class."""
         self._weights: dict[Weights, Weights] = {}
-        """Equal weights stay the same object, because comparing others reads all nodes."""
+        """Interns equal weights, so that they can be compared by identity and not node by node."""
         self.shares: Shares = {}
 
-    def plan(self, plan: L2Plan, able: AbstractSet[str], waiting: AbstractSet[Place]) -> None:
-        """Plan the shares again.
+    def plan(self, plan: L2Plan, serving: AbstractSet[str], waiting: AbstractSet[ServiceOnNode]) -> None:
+        """Compute `shares` again.
 
-        `able`: the nodes that can serve flows that others pass on.  `waiting`: places that get no new
-        flows yet.
+        `serving`: the nodes that accept forwarded flows.  `waiting`: new endpoints that must get no flows
+        yet.
         """
         if plan.services is not self._services:
             self._services, before = plan.services, self._known
@@ -81,22 +88,22 @@ class SharePlanner:
                 key: before[key] if key in before and before[key].service is each else self._read(each)
                 for key, each in plan.services.items()
             }
-        kinds = {kind for each in self._known.values() for _, kind in each.ports}
-        self._possible = {kind: _find_possible(kind, plan.grouped) for kind in kinds}
+        vip_classes = {vip_class for each in self._known.values() for _, vip_class in each.ports}
+        self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}
 
         @cache
-        def share(kind: _Kind, new: frozenset[str], sticky: bool) -> Share:
-            weights = _divide(self._possible[kind], able, dict(kind.endpoints), new)
+        def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
+            weights = _divide(self._eligible[vip_class], serving, dict(vip_class.endpoints), new)
             return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky)
 
         new: dict[str, frozenset[str]] = defaultdict(frozenset)
-        for place in waiting:
-            new[place.service] |= {place.node}
+        for endpoint in waiting:
+            new[endpoint.service] |= {endpoint.node}
         self.shares = {
-            port: share(kind, new[key], each.service.service.session_affinity == "ClientIP")
+            port: share(vip_class, new[key], each.service.service.session_affinity == "ClientIP")
             for key, each in self._known.items()
-            for port, kind in each.ports
+            for port, vip_class in each.ports
         }
 
     def find_weights(self, service: str) -> Weights:
@@ -114,33 +121,35 @@ class SharePlanner:
         """
         groups: dict[frozenset[str], dict[str | None, list[Port]]] = defaultdict(dict)
         for planned in self._known.values():
-            for port, kind in () if planned.service.service.has_source_ranges else planned.ports:
+            for port, vip_class in () if planned.service.service.has_source_ranges else planned.ports:
                 if port.protocol == "TCP" and (":" in port.address) in versions:
-                    groups[self._possible[kind]].setdefault(owners.get(port.address), []).append(port)
-        ours: dict[str, list[Port]] = {}
-        others: dict[str, list[Port]] = {}
+                    groups[self._eligible[vip_class]].setdefault(owners.get(port.address), []).append(port)
+        on_own_vips: dict[str, list[Port]] = {}
+        on_other_vips: dict[str, list[Port]] = {}
         for nodes, by_owner in groups.items():
             for owner in dict.fromkeys((self._node, *islice(by_owner, MAX_TEST_PORTS + 1))):
-                found, ports = ours if owner == self._node else others, by_owner.get(owner, ())
+                found, ports = on_own_vips if owner == self._node else on_other_vips, by_owner.get(owner, ())
                 for node in nodes if ports else ():
                     if node != owner and len(known := found.setdefault(node, [])) < MAX_TEST_PORTS:
                         known += ports[: MAX_TEST_PORTS - len(known)]
-        return others | ours
+        return on_other_vips | on_own_vips
 
-    def find_places(self) -> dict[Place, int]:
-        """Return the places with endpoints whose kube-proxy can be asked, and the port for this question."""
+    def find_health_check_ports(self) -> dict[ServiceOnNode, int]:
+        """Return the `healthCheckNodePort` for each node with endpoints of a Service with the policy
+        Local.
+        """
         return {
-            Place(key, node): port
+            ServiceOnNode(key, node): port
             for key, each in self._known.items()
             if each.service.service.is_local and (port := each.service.service.health_check_node_port)
-            for kind in {kind for _, kind in each.ports}
-            for node in self._possible[kind]
+            for vip_class in {vip_class for _, vip_class in each.ports}
+            for node in self._eligible[vip_class]
         }
 
-    def _read(self, planned: PlannedService) -> _Planned:
+    def _read(self, planned: PlannedService) -> _ServicePorts:
         service = planned.service
         if service.refuses_balance:
-            return _Planned(planned)
+            return _ServicePorts(planned)
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
         counts = count_endpoints(endpoints)
         if not service.is_local and not service.prefers_same_node:
@@ -148,25 +157,27 @@ class SharePlanner:
             counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
         ports = tuple(
-            (Port(vip.address, each.protocol, each.port), kind)
+            (Port(vip.address, each.protocol, each.port), vip_class)
             for vip in planned.vips
-            for kind in [_Kind(vip.group, vip.only_on, vip.not_on, numbers, service.is_local)]
+            for vip_class in [_VipClass(vip.group, vip.only_on, vip.not_on, numbers, service.is_local)]
             for each in service.ports
             if each.protocol in PROTOCOLS
         )
-        return _Planned(planned, ports)
+        return _ServicePorts(planned, ports)
 
 
-def _find_possible(kind: _Kind, cluster: GroupedVips) -> frozenset[str]:
-    tiers = Candidates(cluster.groups[kind.group].tiers, "", "", kind.only_on, kind.not_on).tiers
+def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]:
+    tiers = Candidates(
+        cluster.groups[vip_class.group].tiers, "", "", vip_class.only_on, vip_class.not_on
+    ).tiers
     nodes = tiers[0] if len(tiers) == 1 else frozenset[str]().union(*tiers)
-    return nodes.intersection(dict(kind.endpoints)) if kind.is_local else nodes
+    return nodes.intersection(dict(vip_class.endpoints)) if vip_class.is_local else nodes
 
 
 def _divide(
-    nodes: frozenset[str], able: AbstractSet[str], endpoints: Mapping[str, int], new: AbstractSet[str]
+    nodes: frozenset[str], serving: AbstractSet[str], endpoints: Mapping[str, int], new: AbstractSet[str]
 ) -> Weights:
-    """Return the weights of the nodes that are able.  `new` ones get none, unless there are no others."""
-    weights = {node: count for node, count in endpoints.items() if node in nodes and node in able}
-    weights = weights or dict.fromkeys(nodes.intersection(able), 1)
+    """Return the weights of the serving nodes.  Those in `new` get none, unless no other node remains."""
+    weights = {node: count for node, count in endpoints.items() if node in nodes and node in serving}
+    weights = weights or dict.fromkeys(nodes.intersection(serving), 1)
     return weigh({node: weight for node, weight in weights.items() if node not in new} or weights)

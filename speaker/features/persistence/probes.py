@@ -1,4 +1,9 @@
-"""Sends the frames that test the paths to other nodes.  The program notes the answers."""
+"""Encodes and sends the frames with which connection persistence tests its paths to other nodes.
+
+There are two kinds: a test of the path itself, which the peer's BPF program returns, and with `--balance` a
+SYN for a Service, which the peer's kernel accepts.  The frame's TTL is a `Signal` for the peer's program.
+The local BPF program records the replies.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,7 @@ def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = 
     """Return the EtherType and the packet of a test.  `ends`: the reset after an accepted SYN.
 
     The connection is never complete, so the pod's program does not see it.  The test of a path is a reset,
-    because no host answers one.
+    because no host replies to one.
     """
     if probe.port is None:
         return _ETHER_TYPES[4], _encode_reset(probe.number, Signal.TEST)
@@ -50,7 +55,7 @@ def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = 
 
 
 def encode_own_test(mac: bytes, number: int) -> bytes:
-    """Return a frame that looks like the answer to a test, for the interface with this MAC address."""
+    """Return a frame that looks like the reply to a test, for the interface with this MAC address."""
     return mac + mac + _ETHER_TYPES[4] + _encode_reset(number, Signal.TESTED)
 
 
@@ -81,5 +86,5 @@ class ProbeSocket:
             self._socket.sendto(packet, (probe.link.name, int.from_bytes(kind), 0, 0, probe.mac))
 
     def _read_mtu(self, interface: str) -> int:
-        answer = fcntl.ioctl(self._socket, _SIOCGIFMTU, _MTU_REQUEST.pack(interface.encode(), 0))
-        return int(_MTU_REQUEST.unpack(answer)[1])
+        result = fcntl.ioctl(self._socket, _SIOCGIFMTU, _MTU_REQUEST.pack(interface.encode(), 0))
+        return int(_MTU_REQUEST.unpack(result)[1])

@@ -1,4 +1,4 @@
-"""Says how well the program works: the texts for `/status`, and the metrics."""
+"""Builds the `/status` texts and the metrics of connection persistence and `--balance`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Final
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.metrics import Family, Reported, reading
 from crier.ops.text import some
-from speaker.features.persistence.keeper import Keeper
 from speaker.features.persistence.kernel.layout import Counters
 from speaker.features.persistence.kernel.node_ids import node_id
+from speaker.features.persistence.manager import ProgramManager
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
@@ -30,15 +30,17 @@ SETS: Final = {
 class Report:
     """Builds the status and the metrics of connection persistence and of balancing."""
 
-    def __init__(self, settings: Settings, dataplane: DataPlaneState, keeper: Keeper) -> None:
+    def __init__(self, settings: Settings, dataplane: DataPlaneState, manager: ProgramManager) -> None:
         self._settings = settings
         self._dataplane = dataplane
-        self._keeper = keeper
+        self._manager = manager
 
-    def describe_keeping(self, connections: dict[str, int] | None = None) -> KeepingStatus:
+    def describe_persistence(self, connections: dict[str, int] | None = None) -> KeepingStatus:
         if not self._settings.keep_connections:
             return KeepingStatus(connections=connections)
-        problem, silent = (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_gap()
+        problem, silent = (
+            (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_partial_failure()
+        )
         return KeepingStatus(True, problem, connections, silent)
 
     def describe_balancing(self) -> BalancingStatus:
@@ -50,33 +52,34 @@ class Report:
 
     def _find_obstacle(self) -> str:
         """Return why the program does not work."""
-        keeper = self._keeper
+        manager = self._manager
         if not self._dataplane.hello.membership:
             return "gossip is turned off, so the speaker knows no other node"
-        if problem := keeper.error or keeper.hook_results.find_problem():
+        if problem := manager.error or manager.hook_results.find_problem():
             return problem
         if not self._dataplane.links:
             return "no interface leads to a LAN"
-        return "" if keeper.works else "the BPF program has not been tested yet"
+        return "" if manager.works else "the BPF program has not been tested yet"
 
-    def _find_gap(self) -> tuple[str, tuple[str, ...]]:
-        """Return why the program misses some connections, and the nodes that do not answer."""
-        keeper = self._keeper
-        if keeper.is_ready and (unreached := tuple(keeper.paths.find_unreached())):
+    def _find_partial_failure(self) -> tuple[str, tuple[str, ...]]:
+        """Return why the program misses some connections, and the nodes to which it has no path."""
+        manager = self._manager
+        if manager.is_ready and (unreached := tuple(manager.paths.find_unreached_nodes())):
             return (
                 f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it",
                 unreached,
             )
-        if keeper.program is not None and keeper.program.was_full():
+        if manager.program is not None and manager.program.was_full():
             return "the kernel's table of connections is full", ()
         return "", ()
 
     def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
+        """Return why some nodes get no new flows, and their names."""
         if self._dataplane.can_serve() is False:
             return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
-        if refusing := tuple(self._keeper.paths.find_refusing()):
+        if refusing := tuple(self._manager.paths.find_refusing()):
             return f"a connection that it passes on to {some(refusing)} gets no answer", refusing
-        return self._find_gap() if self._keeper.paths.find_unreached() else ("", ())
+        return self._find_partial_failure() if self._manager.paths.find_unreached_nodes() else ("", ())
 
     def metrics(self) -> Iterator[Family]:
         yield reading(
@@ -87,7 +90,7 @@ class Report:
         yield reading(
             "crier_keep_working",
             "1 if a test frame has gone through the BPF program that keeps connections.",
-            lambda: self._keeper.works,
+            lambda: self._manager.works,
         )
         yield reading(
             "crier_keep_questions_total",
@@ -122,7 +125,7 @@ class Report:
             "crier_keep_paths",
             "Paths from this node's interfaces to other nodes that it asks for connections.",
             "gauge",
-            lambda: zip([("answers",), ("silent",)], self._keeper.paths.count(), strict=True),
+            lambda: zip([("answers",), ("silent",)], self._manager.paths.count(), strict=True),
             ("state",),
         )
         for name, what in (("connections", "Connections to"), ("packets", "Packets for")):
@@ -136,14 +139,14 @@ class Report:
                 )
 
     def _read_counters(self) -> Counters:
-        return Counters() if self._keeper.program is None else self._keeper.program.read_counters()
+        return Counters() if self._manager.program is None else self._manager.program.read_counters()
 
     def _count_full(self) -> list[tuple[tuple[str], float]]:
         counters = self._read_counters()
         return [((name,), getattr(counters, f"{name}_full")) for name in SETS]
 
     def _list_limits(self) -> list[tuple[tuple[str], float]]:
-        program, tables = self._keeper.program, self._keeper.tables
+        program, tables = self._manager.program, self._manager.tables
         if program is None or tables is None:
             return [((name,), 0) for name in SETS]
         sizes = {name: each.max_entries for name, each in program.maps.items()} | {
@@ -153,10 +156,10 @@ class Report:
         return [((name,), sizes[table]) for name, table in SETS.items()]
 
     def _count_by_node(self, name: str) -> list[tuple[tuple[str], float]]:
-        if self._keeper.program is None:
+        if self._manager.program is None:
             return []
         names = {node_id(member.name): member.name for member in self._dataplane.member_statuses}
-        counted = self._keeper.program.read_traffic()
+        counted = self._manager.program.read_traffic()
         return [
             ((names[node],), getattr(traffic, name)) for node, traffic in counted.items() if node in names
         ]

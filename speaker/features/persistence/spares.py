@@ -1,7 +1,11 @@
-"""Holds the spare of each datagram that is searched for, and returns it to the program after `HOLD_TIME`.
+"""Resends UDP datagrams that connection persistence has lost on their way between nodes.
 
-The program decides what becomes of it (`kernel/bpf/spares.h`).  The datagram itself does not
-wait for this process.
+The BPF program *searches* for an unknown flow by forwarding its packet to the peers in turn.  A peer may drop
+it, and nobody retransmits a datagram.  A BPF program has no timer, so it sends a copy, the *spare*, to this
+process over the loopback interface.  This process returns each spare after `HOLD_TIME`.  The program drops it
+if the search has ended, and otherwise continues the search with it (`kernel/bpf/spares.h`).
+
+The datagram itself never waits for this process.
 """
 
 from __future__ import annotations
@@ -18,8 +22,8 @@ import trio
 from speaker.features.persistence.kernel.layout import Bound
 
 HOLD_TIME: Final = 0.1
-"""Seconds for which a node may take to answer."""
-PAUSE: Final = 0.02
+"""Seconds for which a node may take to reply."""
+READ_INTERVAL: Final = 0.02
 """Seconds between two reads, so that many spares need one wake-up."""
 MAX_AT_ONCE: Final = 256
 MAX_HELD_BYTES: Final = 4 << 20
@@ -32,6 +36,8 @@ _HEAD: Final = struct.Struct("!10s6s2sI2x")
 
 
 class Spare(NamedTuple):
+    """The copy of one datagram."""
+
     hook: int
     """The index of the interface on which the datagram has come."""
     ether_type: int
@@ -88,7 +94,7 @@ class SpareHolder:
     """The task that delays the copy of a datagram while the BPF program searches for the flow's node."""
 
     def __init__(self, find_hooks: Callable[[], Container[int]]) -> None:
-        """`find_hooks` returns the interfaces that have the program."""
+        """Create an idle task.  `find_hooks` returns the interfaces that have the BPF program."""
         self._find_hooks = find_hooks
         self._held_bytes = 0
 
@@ -100,7 +106,7 @@ class SpareHolder:
                     await trio.lowlevel.wait_readable(sock)
                     spares = receive(sock) if self._held_bytes < MAX_HELD_BYTES else []
                     nursery.start_soon(self._hold, sock, spares)
-                    await trio.sleep(0 if len(spares) == MAX_AT_ONCE else PAUSE)
+                    await trio.sleep(0 if len(spares) == MAX_AT_ONCE else READ_INTERVAL)
 
     async def _hold(self, sock: socket.socket, spares: list[Spare]) -> None:
         size = sum(len(spare.data) for spare in spares)

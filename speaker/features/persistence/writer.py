@@ -1,7 +1,8 @@
-"""Keeps the maps of the BPF program up to date.  `contents.py` says what they must contain.
+"""Keeps the BPF maps of connection persistence up to date.  `contents.py` says what they must contain.
 
-No decision of the data plane waits for a write.  The kernel is prepared for a take-over of a VIP before it
-happens.
+The maps list the interfaces, the VIPs, and the *paths*: the tested MAC addresses of the peers to which the
+program may forward packets.  No failover waits for a write, because all nodes have all VIPs in their maps
+before one moves.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from crier.ops.text import some
 from speaker.controlplane.l2.plan import L2Plan
+from speaker.features.persistence.balancer import Balancer
 from speaker.features.persistence.contents import Steering, WantedContents, list_hooks
-from speaker.features.persistence.duties import Duties
 from speaker.features.persistence.kernel.node_ids import node_id
-from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.kernel.program import PersistenceProgram
 from speaker.features.persistence.kernel.state_file import StateFile
 from speaker.features.persistence.path_tests import PathTests
 from speaker.features.persistence.paths import Paths
-from speaker.features.persistence.spreading import Spreading
+from speaker.features.persistence.scope import TrafficScope
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import LanLink, Members
 from speaker.settings import Settings
@@ -41,27 +42,30 @@ class MapWriter:
         *,
         find_routed: Callable[[], Iterable[str]],
         takes_new: Callable[[], bool],
-        sees_answers: Callable[[], bool],
+        sees_replies: Callable[[], bool],
     ) -> None:
-        """`find_routed` returns the VIPs that this node announces by BGP.
+        """Create the writer, the path tests and, with `--balance`, the balancer.
 
-        `takes_new` returns whether this node may get shares of the new flows.  `sees_answers` returns False
-        if a flow may seem unanswered although its pod works.
+        `find_routed` returns the VIPs that this node announces by BGP.  `takes_new` returns whether this node
+        may get new flows from `--balance`.  `sees_replies` returns False if a network plugin may hide the
+        pods' replies from the program.
         """
         self._dataplane = dataplane
         self._state_file = state_file
         self._find_routed = find_routed
         self._takes_new = takes_new
-        self._sees_answers = sees_answers
+        self._sees_replies = sees_replies
         self._due = Wakeup()
         self.paths = Paths(dataplane.hello.node, settings.connection_wait, random.SystemRandom())
         self.path_tests = PathTests(self.paths, dataplane, self.wake)
-        self.spreading = Spreading(dataplane, self.paths, self.wake) if settings.balance else None
-        self._wanted = WantedContents(self.paths, dataplane, answers_pings=settings.answer_pings)
+        self.balancer = Balancer(dataplane, self.paths, self.wake) if settings.balance else None
+        self._wanted = WantedContents(self.paths, dataplane, replies_to_pings=settings.answer_pings)
         self._plan: L2Plan | None = None
         self._steering = None if settings.egress else Steering()
-        """None until it is known.  Without it, the program must not replace one that has it."""
-        self._duties: Duties | None = None
+        """The entries for `--egress`; None until they are known.  Without them, the program must not take
+        over from the previous speaker's.
+        """
+        self._scope: TrafficScope | None = None
         self._members: Members | None = None
         self._reached: set[bytes] = set()
         self.links: tuple[LanLink, ...] = ()
@@ -80,21 +84,21 @@ class MapWriter:
             self._steering = steering
             self.wake()
 
-    def set_duties(self, duties: Duties) -> None:
-        if duties.interfaces == frozenset() and self._duties is not None and not self._duties.may_need_more:
+    def set_scope(self, scope: TrafficScope) -> None:
+        if scope.interfaces == frozenset() and self._scope is not None and not self._scope.is_incomplete:
             # The last advertisement is gone, but clients still send the packets of open connections.
-            duties = duties._replace(interfaces=self._duties.interfaces)
-        if duties != self._duties:
-            self._duties = duties
+            scope = scope._replace(interfaces=self._scope.interfaces)
+        if scope != self._scope:
+            self._scope = scope
             self._choose_interfaces()
             self.wake()
             self.path_tests.wake()
 
     def _choose_interfaces(self) -> None:
-        if self._duties is None:
+        if self._scope is None:
             return
-        chosen = self._duties.choose_interfaces(link.name for link in self.links)
-        if chosen is not None and self._duties.may_need_more:
+        chosen = self._scope.choose_interfaces(link.name for link in self.links)
+        if chosen is not None and self._scope.is_incomplete:
             chosen |= self._list_earlier_interfaces()
         self.paths.use_only(chosen)
 
@@ -104,9 +108,9 @@ class MapWriter:
         return {link.name for link in self.links if link.index in indexes}
 
     def restore_paths(self) -> None:
-        """Go on with the last control plane's paths, and with its interfaces until the duties are known."""
+        """Go on with the last control plane's paths, and with its interfaces until the scope is known."""
         known = self._state_file.state.paths
-        if known and self._duties is None:
+        if known and self._scope is None:
             self.paths.use_only(self._list_earlier_interfaces() or None)
         self.paths.restore(known)
 
@@ -133,11 +137,11 @@ class MapWriter:
     @property
     def reaches_all(self) -> bool:
         """True if the wanted entries name a path to each other node."""
-        if self._duties is not None and self._duties.may_need_more:
+        if self._scope is not None and self._scope.is_incomplete:
             return False
-        return self._wanted.has_paths and not self.paths.find_unreached()
+        return self._wanted.has_paths and not self.paths.find_unreached_nodes()
 
-    def has_written(self, program: KeepingProgram, name: str) -> bool:
+    def has_written(self, program: PersistenceProgram, name: str) -> bool:
         """Return whether the map with this name has the wanted entries."""
         return name in self._wanted.maps and program.has({name: self._wanted.maps[name]})
 
@@ -145,7 +149,7 @@ class MapWriter:
 
     async def run(
         self,
-        program: KeepingProgram,
+        program: PersistenceProgram,
         *,
         links_written: Callable[[dict[int, LanLink]], None],
         done: Callable[[OSError | None], None],
@@ -171,23 +175,23 @@ class MapWriter:
     async def _list_services(self, plan: L2Plan, steering: Steering) -> None:
         version = self.paths.version
         await self._wanted.update_services(plan)
-        spread = {port.address for port in steering.ports}
-        if self.spreading is not None:
-            spread.update(each.address for each in plan.grouped.vips)
+        balanced = {port.address for port in steering.ports}
+        if self.balancer is not None:
+            balanced.update(each.address for each in plan.grouped.vips)
         routed = frozenset(self._find_routed())
-        duties = self._duties
-        if duties is not None and not self._sees_answers():
-            duties = duties._replace(drained=frozenset())
-        await self._wanted.update_vips(routed, spread, duties, trio.current_time())
-        if self.spreading is None:
+        scope = self._scope
+        if scope is not None and not self._sees_replies():
+            scope = scope._replace(drained=frozenset())
+        await self._wanted.update_vips(routed, balanced, scope, trio.current_time())
+        if self.balancer is None:
             await self._wanted.update_ports({}, trio.current_time(), steering)
         elif self.knows_members:
-            shares = self.spreading.plan(plan, serves=self._takes_new())
+            shares = self.balancer.plan(plan, serves=self._takes_new())
             await self._wanted.update_ports(shares, trio.current_time(), steering)
         if self.paths.version != version:
             self.path_tests.wake()
 
-    async def _write(self, program: KeepingProgram) -> dict[int, LanLink]:
+    async def _write(self, program: PersistenceProgram) -> dict[int, LanLink]:
         """Write the newest interfaces and nodes, and all other changes.  Return the program's interfaces."""
         hooks = list_hooks(self.links)
         self._wanted.update_links()
@@ -195,10 +199,10 @@ class MapWriter:
             self._wanted.update_nodes()
         if not program.has(self._wanted.maps):
             await trio.to_thread.run_sync(program.write, dict(self._wanted.maps))
-            self._save(hooks)
+            self._update_state_file(hooks)
         return hooks
 
-    def _save(self, hooks: Iterable[int]) -> None:
+    def _update_state_file(self, hooks: Iterable[int]) -> None:
         state = self._state_file.state
         interfaces, paths = state.interfaces.union(hooks), self.paths.list_known()
         if (interfaces, paths) != (state.interfaces, state.paths):
@@ -207,7 +211,7 @@ class MapWriter:
             self._log_changes({each.node for each in paths})
 
     def _log_changes(self, reached: set[bytes]) -> None:
-        """Say which nodes a search asks from now on.  That explains a reset connection afterwards."""
+        """Log which nodes have gained or lost their path.  That explains a reset connection afterwards."""
         before, self._reached = self._reached, reached
         if reached != before:
             names = {node_id(each.name): each.name for each in self._dataplane.member_statuses}

@@ -13,7 +13,7 @@ from lab.nemesis.history import Start
 from lab.nemesis.limits import LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
-DOCUMENT = Path(__file__).parents[3] / "docs/keeping.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/persistence-internals.md"
 ASK = 10
 
 

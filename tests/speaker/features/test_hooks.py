@@ -28,9 +28,9 @@ from speaker.features.egress import cleanup
 from speaker.features.egress import feature as egress
 from speaker.features.egress.lease import ClaimsWriter
 from speaker.features.persistence.feature import ConnectionPersistence
-from speaker.features.persistence.keeper import Keeper
 from speaker.features.persistence.kernel import leftovers
 from speaker.features.persistence.kernel.layout import Signal
+from speaker.features.persistence.manager import ProgramManager
 from speaker.features.pod_failover.feature import PodFailover
 from speaker.features.pod_failover.report_writer import NodeReportWriter
 from speaker.features.symmetric_routing import feature as symmetric_routing
@@ -135,10 +135,10 @@ async def test_connection_persistence(cluster, monkeypatch):
         return {VIP: 7}
 
     hooks = HookRecorder(monkeypatch, ConnectionPersistence)
-    hooks.watch(Keeper, "set_plan", "set_duties", "update")
-    monkeypatch.setattr(Keeper, "count_connections", count_connections)
+    hooks.watch(ProgramManager, "set_plan", "set_scope", "update")
+    monkeypatch.setattr(ProgramManager, "count_connections", count_connections)
     async with after_each_input(cluster, "--balance") as speaker:
-        spreading = speaker.find_feature(ConnectionPersistence).keeper.spreading
+        spreading = speaker.find_feature(ConnectionPersistence).manager.balancer
         monkeypatch.setattr(spreading, "find_weights", lambda _: (("iris1", 1), ("iris2", 3)))
         status = await read_status(speaker, "?connections=all")
         assert status["keeping"]["connections"] == {VIP: 7}
@@ -148,19 +148,19 @@ async def test_connection_persistence(cluster, monkeypatch):
         assert b"\ncrier_keep_enabled 1\n" in (await speaker.fetch("/metrics"))[1]
         await until(lambda: leftovers.remove_tables.called)  # only its task does that
     hooks.check(
-        handle_plan=[Keeper.set_plan, Keeper.set_duties],
-        handle_members=[Keeper.update],
-        handle_interfaces=[Keeper.update],
-        handle_vip_statuses=[Keeper.update],
+        handle_plan=[ProgramManager.set_plan, ProgramManager.set_scope],
+        handle_members=[ProgramManager.update],
+        handle_interfaces=[ProgramManager.update],
+        handle_vip_statuses=[ProgramManager.update],
     )
 
 
 async def test_routes_wait_until_connection_persistence_is_ready(cluster, monkeypatch):
-    monkeypatch.setattr(Keeper, "is_ready", False)
+    monkeypatch.setattr(ProgramManager, "is_ready", False)
     monkeypatch.setattr(BgpController, "replan", MagicMock())
     async with after_each_input(cluster):
         assert not BgpController.replan.called
-        monkeypatch.setattr(Keeper, "is_ready", True)
+        monkeypatch.setattr(ProgramManager, "is_ready", True)
         await cluster.make_service("db", "10.20.30.3")
         await until(lambda: BgpController.replan.called)
 
@@ -181,11 +181,11 @@ async def test_egress(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, egress.Egress)
     hooks.watch(Wakeup, "set")
     hooks.watch(ClaimsWriter, "wake")
-    monkeypatch.setattr(Keeper, "set_steering", MagicMock())
+    monkeypatch.setattr(ProgramManager, "set_steering", MagicMock())
     await add_gateway(cluster)
     async with after_each_input(cluster, "--egress") as speaker:
         await until(lambda: read_lease(cluster), lambda found: EGRESS_PORTS_ANNOTATION in found)
-        await until(lambda: Keeper.set_steering.called)
+        await until(lambda: ProgramManager.set_steering.called)
         await until(lambda: speaker.find_feature(egress.Egress)._return_paths == ["a return path"])
         assert (await read_status(speaker))["egress"]["enabled"]
         assert b"\ncrier_egress_" in (await speaker.fetch("/metrics"))[1]

@@ -1,4 +1,9 @@
-"""Keeps the program first at the ingress and the egress of interfaces.  Call the methods in a thread."""
+"""Attaches the BPF program of connection persistence to the tc ingress and egress of interfaces.
+
+The program must be the first, because a network plugin's program would reset connections that it does not
+know.  It is loaded twice: to move to the front without a gap, one *copy* is attached before the other is
+detached.  The methods block, so call them in a thread.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +27,11 @@ class Position(enum.Enum):
     OVERTAKEN = enum.auto()
     """Another program was in front of it.  Now it is first."""
     BEHIND = enum.auto()
-    """Another program is in front of it, and there is no place before that one."""
+    """Another program is in front of it, and there is no earlier position."""
     WITHOUT_EGRESS = enum.auto()
-    """It is first, but cannot be attached to the egress.  So strays are not dropped, and no spare returns."""
+    """It is first, but cannot be attached to the egress.  So packets for unused ports can loop back to the
+    LAN, and a datagram that is lost between nodes is not resent.
+    """
 
 
 class Attachments:
@@ -36,8 +43,10 @@ class Attachments:
         self.uses_tcx = use_tcx
         self._open_hook: Callable[[int, Direction], Hook] = Tcx if use_tcx else ClassicTc
         self.ids = frozenset(program.id for copy in copies for program in copy)
-        self.shares_egress: dict[int, bool] = {}
-        """For each interface: True if another program may change the frames that leave, after this one."""
+        self.has_foreign_egress: dict[int, bool] = {}
+        """For each interface: True if another program may change outgoing frames after Crier's has seen
+        them.
+        """
 
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""
@@ -46,8 +55,8 @@ class Attachments:
         try:
             egress = self._open_hook(interface, Direction.EGRESS)
             self._put_first(egress, [copy.egress for copy in self._copies])
-            self.shares_egress[interface] = bool(self._find_foreign(egress.list_programs()))
-        except OSError:  # the program keeps connections all the same
+            self.has_foreign_egress[interface] = bool(self._find_foreign(egress.list_programs()))
+        except OSError:  # persistence works with the ingress alone
             position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
         if (
             not self.uses_tcx
@@ -59,28 +68,28 @@ class Attachments:
 
     def _put_first(self, hook: Hook, copies: Sequence[Program]) -> Position:
         listed = hook.list_programs()
-        ours = [each for each in listed if each.id in self.ids]
-        for extra in ours[1:]:  # a control plane has ended in the middle of a move
+        own = [each for each in listed if each.id in self.ids]
+        for extra in own[1:]:  # a control plane has ended in the middle of a move
             hook.detach(extra)
-        if not ours:
+        if not own:
             hook.attach(copies[0], self._installation.name)
             return Position.BEHIND if self._find_ahead(hook.list_programs()) else Position.MISSING
         if not (ahead := self._find_ahead(listed)):
             return Position.FIRST
-        if ahead[0].priority < ours[0].priority:  # it has taken the priority for another kind of filter
+        if ahead[0].priority < own[0].priority:  # it has taken the priority for another kind of filter
             return Position.BEHIND
         # The new copy comes before the old one goes, so no frame misses both.
-        hook.attach(next(copy for copy in copies if copy.id != ours[0].id), self._installation.name)
-        hook.detach(ours[0])
+        hook.attach(next(copy for copy in copies if copy.id != own[0].id), self._installation.name)
+        hook.detach(own[0])
         return Position.OVERTAKEN
 
     def _find_ahead(self, listed: Sequence[Attached]) -> list[Attached]:
-        """Return the programs of other software that get a frame before this one."""
-        place = next((at for at, each in enumerate(listed) if each.id in self.ids), len(listed))
-        return self._find_foreign(listed[:place])
+        """Return the programs of other software that get a frame before Crier's."""
+        own_index = next((at for at, each in enumerate(listed) if each.id in self.ids), len(listed))
+        return self._find_foreign(listed[:own_index])
 
     def _find_foreign(self, listed: Sequence[Attached]) -> list[Attached]:
-        """Leave out all programs of Crier.  Two installations would overtake each other again and again."""
+        """Return the programs that are not Crier's.  Two installations must not compete for the front."""
         others = [each for each in listed if not each.name.startswith(PREFIX)]
         if not others:
             return []
@@ -90,7 +99,7 @@ class Attachments:
 
     def detach(self, interface: int) -> None:
         """Remove the program from an interface, which may be gone."""
-        self.shares_egress.pop(interface, None)
+        self.has_foreign_egress.pop(interface, None)
         for direction in Direction:
             with suppress(OSError):
                 hook = self._open_hook(interface, direction)

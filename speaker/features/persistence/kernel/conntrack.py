@@ -1,6 +1,6 @@
-"""Finds in conntrack the flows that this node serves, in the form of the BPF program's keys.
+"""Finds the open flows to VIPs in conntrack, as keys for the BPF program of connection persistence.
 
-A new BPF program learns from them which connections were open before it was loaded.
+A newly loaded program learns from them which connections this node already serves.
 """
 
 from __future__ import annotations

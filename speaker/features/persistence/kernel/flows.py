@@ -1,4 +1,9 @@
-"""Cleans, grows, fills and counts the tables of flows.
+"""Maintains the BPF tables in which connection persistence tracks flows: cleans, grows, fills and counts
+them.
+
+`connections` has the TCP and SCTP flows, and `streams` the UDP flows.  An entry says that this node serves
+the flow, or names the node that does.  A flow is *adopted* if it was copied from conntrack, and the program
+has seen none of its packets yet.
 
 A method may take a second for a million flows, so call it in a thread.  All raise OSError.
 """
@@ -41,7 +46,7 @@ _CLOSED_FLAGS: Final = frozenset(
     if FlowFlag.SERVER_FIN in FlowFlag(flags)
     or (FlowFlag.CLIENT_FIN in FlowFlag(flags) and FlowFlag.ANSWERED not in FlowFlag(flags))
 )
-"""The flags of connections that need this node no longer: the last FIN that can be seen has been seen."""
+"""All combinations of flags that mean a closed connection: the last visible FIN has passed."""
 
 
 def _read_clock() -> int:
@@ -51,52 +56,54 @@ def _read_clock() -> int:
 class GrowingTable:
     """A table of flows, and a second one that is added when the first is half full."""
 
-    def __init__(self, maps: Mapping[str, Map], name: str, pin_dir: Path, more_size: int) -> None:
+    def __init__(self, maps: Mapping[str, Map], name: str, pin_dir: Path, second_size: int) -> None:
         self.first, self._overflow, self._pin_dir = maps[name], maps["overflow"], pin_dir
         slot, self._name = _SECOND_TABLES[name]
         self._slot = number(slot)
         # A map `overflow` that an earlier release has pinned has only one slot, beside a large `streams`.
-        self._more_size = more_size if slot < self._overflow.max_entries else 0
-        self._more: Map | None = None
+        self._second_size = second_size if slot < self._overflow.max_entries else 0
+        self._second: Map | None = None
 
     def open(self) -> None:
         """Find the second table, if an earlier control plane has added it."""
-        if self._more is not None or (slot := self._overflow.get(self._slot)) is None:
+        if self._second is not None or (slot := self._overflow.get(self._slot)) is None:
             return
         if (fd := pins.find(self._pin_dir, self._name)) is not None:
             if (found := Map(fd)).id == int.from_bytes(slot, "little"):
-                self._more = found
+                self._second = found
                 return
             os.close(fd)
         # A table that cannot be cleaned would fill up.  `adopt` finds its flows again.
         self._overflow.delete(self._slot)
 
     def close(self) -> None:
-        if self._more is not None:
-            os.close(self._more.fd)
-            self._more = None
+        if self._second is not None:
+            os.close(self._second.fd)
+            self._second = None
 
     @property
     def parts(self) -> list[Map]:
-        return [self.first] if self._more is None else [self.first, self._more]
+        return [self.first] if self._second is None else [self.first, self._second]
 
     @property
     def full_size(self) -> int:
-        return self.first.max_entries + (self._more_size if self._more is None else self._more.max_entries)
+        return self.first.max_entries + (
+            self._second_size if self._second is None else self._second.max_entries
+        )
 
     @property
     def can_grow(self) -> bool:
-        return self._more is None and self._more_size > 0
+        return self._second is None and self._second_size > 0
 
     def grow(self) -> None:
         if self.can_grow:
-            more = Map.create_hash(self._name, FLOW_KEY.size, FLOW.size, self._more_size)
-            pins.pin(self._pin_dir, self._name, more.fd)
-            self._overflow.put(self._slot, number(more.fd))
-            self._more = more
+            second = Map.create_hash(self._name, FLOW_KEY.size, FLOW.size, self._second_size)
+            pins.pin(self._pin_dir, self._name, second.fd)
+            self._overflow.put(self._slot, number(second.fd))
+            self._second = second
 
     def make_room(self, flows: int) -> bool:
-        """Grow if so many flows fill half of the first table.  Return whether it has grown."""
+        """Grow if `flows` entries fill half of the first table.  Return whether it has grown."""
         must_grow = self.can_grow and flows >= self.first.max_entries // 2
         if must_grow:
             self.grow()
@@ -107,7 +114,7 @@ class GrowingTable:
         return next((Flow.unpack(value) for value in values if value is not None), None)
 
     def sweep(self) -> int:
-        """Delete the flows that have expired.  Return the number of the others."""
+        """Delete the flows that have expired.  Return the number that remain."""
         return sum(map(_sweep, self.parts))
 
 
@@ -117,7 +124,11 @@ class FlowTables:
     def __init__(
         self, maps: Mapping[str, Map], pin_dir: Path, overflow_size: int, all_streams: int = 0
     ) -> None:
-        """`overflow_size`: of the second table of connections.  `all_streams`: of both tables for UDP."""
+        """Wrap the loaded maps.
+
+        `overflow_size`: the size of the second table of connections.  `all_streams`: of both UDP tables
+        together.
+        """
         self._maps = maps
         self.connections = GrowingTable(maps, "connections", pin_dir, overflow_size)
         self.streams = GrowingTable(
@@ -137,8 +148,8 @@ class FlowTables:
         return self.connections.full_size
 
     @property
-    def unseen_limit(self) -> float:
-        """The number of new flows between two sweeps: a quarter of a table that can still grow."""
+    def flows_between_sweeps(self) -> float:
+        """The number of new flows after which a sweep is due: a quarter of a table that can still grow."""
         small = (each for each in (self.connections, self.streams) if each.can_grow)
         return min((each.first.max_entries // 4 for each in small), default=math.inf)
 
@@ -154,14 +165,14 @@ class FlowTables:
         self.streams.make_room(self.streams.sweep())
         return self.connections.sweep()
 
-    def adopt(self, most: int | None = None) -> bool:
+    def adopt(self, max_flows: int | None = None) -> bool:
         """Add the flows to VIPs that conntrack knows.  They may be older than the program.
 
-        Return False if it has stopped because it has added `most` flows.
+        Return False if it has stopped because it has added `max_flows` flows.
         """
         now, added, seen = _read_clock(), 0, Counter[GrowingTable]()
         for key, seconds_left in conntrack.find_flows(self._maps["vips"].read().keys()):
-            if added == most:
+            if added == max_flows:
                 return False
             flow = Flow(expires=now + seconds_left, flags=_ADOPTED).pack()
             table = self.streams if key.protocol == PROTOCOLS["UDP"] else self.connections
@@ -206,12 +217,13 @@ class FlowTables:
                 yield key
 
     def _is_gone(self, key: PortKey) -> bool:
+        """Return whether a port needs a pod on this node, and has none any more."""
         value = self._maps["ports"].get(key.pack())
         return value is not None and bool(Port.unpack(value).flags & PortFlag.GONE)
 
 
 def _sweep(table: Map) -> int:
-    """Delete the expired entries of a table.  Return the number of the others."""
+    """Delete the expired entries of a table.  Return the number that remain."""
     now, remaining = _read_clock(), 0
     for keys, values in table.read_batches():
         times = memoryview(values).cast("I")[_EXPIRES::_WORDS]

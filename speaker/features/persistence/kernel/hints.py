@@ -1,4 +1,8 @@
-"""Builds the array that spares most frames the hash tables.  `bpf/hints.h` reads it."""
+"""Builds the map `hints` of connection persistence's BPF program, a prefilter like a Bloom filter.
+
+It has one byte of flags for each hash of an IP address.  With it, the program sees that most frames are for
+no VIP without a look-up in a hash table.  `bpf/hints.h` reads it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Converts addresses and ports to the bytes that the maps have."""
+"""Converts addresses and ports to keys for the BPF maps of connection persistence, and back."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Removes what earlier speakers of this installation have left in the kernel.  Call it in a thread."""
+"""Removes the BPF programs, pins and nftables tables that earlier speakers have left in the kernel.
+
+It touches only those of one *installation* of Crier: one namespace and loadBalancerClass.  The functions
+block, so call them in a thread.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from speaker.features.persistence.kernel import pins, state_file
 from speaker.installation import Installation
 
 _TABLES: Final = ((NFPROTO_NETDEV, "crier"), (NFPROTO_INET, "crier"), (NFPROTO_NETDEV, "crier-balance"))
-"""The family and the name of each nftables table with which releases up to 400494e kept connections."""
+"""The family and the name of each nftables table that implemented persistence before the BPF program."""
 
 
 def remove_tables(tables: Iterable[tuple[int, str]] = _TABLES) -> None:

@@ -1,8 +1,9 @@
-"""Loads the program, and passes its file descriptors to each control plane.
+"""Loads the BPF program of connection persistence, and passes its file descriptors to each control plane.
 
 The kernel's verifier needs the capability PERFMON, which also lets a process read the kernel's memory.  So
-the speaker's first process loads the program before it does anything else, and then drops that capability for
-itself and its children.  It keeps the descriptors open, so the maps outlive a control plane.
+the speaker's first process, the data plane, loads the program before it does anything else, and then drops
+that capability for itself and its children.  It keeps the descriptors open, so the maps outlive a restart of
+its child, the control plane.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from speaker.features.persistence.kernel.memory import Sizes
 from speaker.installation import Installation
 from speaker.settings import Settings
 
-OBJECT: Final = Path(__file__).parent / "bpf" / "keep.bpf.o"
+OBJECT: Final = Path(__file__).parent / "bpf" / "persistence.bpf.o"
 VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
 _FOR_BALANCE: Final = ("clients", "shares", "sharing")
@@ -53,11 +54,11 @@ class Descriptors(NamedTuple):
 
 
 class NotLoaded(Exception):
-    """The text says what the node or the pod lacks."""
+    """There is no program.  The text says what the node or the pod lacks."""
 
 
 def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool = True) -> Descriptors:
-    """Load the program with the flows of its predecessor, if they are pinned.  Raises NotLoaded."""
+    """Load the program.  Reuse the previous speaker's flow tables if they are pinned.  Raises NotLoaded."""
     chosen = {"connections": sizes.connections, "streams": sizes.first_streams, "clients": sizes.clients}
     if not balances:
         chosen |= dict.fromkeys(_FOR_BALANCE, _UNUSED_SIZE)
@@ -80,7 +81,7 @@ def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool
     _close(second.maps)
     if not earlier:
         pins.remove(pin_dir)
-    for name in pins.PASSED_ON:
+    for name in pins.PINNED_MAPS:
         if name not in earlier and not pins.pin(pin_dir, name, first.maps[name]):
             break  # the node has no bpffs
     return Descriptors(first.maps, [first.programs, second.programs])
@@ -93,8 +94,8 @@ def _close(named: Mapping[str, int]) -> None:
 
 def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
     """Return the pinned maps if all are there, and their program has followed the flows until now."""
-    found = {name: fd for name in pins.PASSED_ON if (fd := pins.find(pin_dir, name)) is not None}
-    if len(found) == len(pins.PASSED_ON):
+    found = {name: fd for name in pins.PINNED_MAPS if (fd := pins.find(pin_dir, name)) is not None}
+    if len(found) == len(pins.PINNED_MAPS):
         lease = Map(found["lease"]).get(bytes(4)) or b""
         if int.from_bytes(lease, "little") > time.monotonic_ns():
             return found
@@ -121,7 +122,7 @@ def load_for_children(settings: Settings) -> None:
     """Load the program if the speaker needs it, and put the result into this process's environment."""
     installation = Installation.of(settings)
     os.environ.pop(VARIABLE, None)
-    # With keeping turned off, the program takes over only to serve the connections that have moved.
+    # With persistence turned off, the program is still needed for the connections that it already forwards.
     if settings.membership and (settings.keep_connections or installation.state_file.exists()):
         try:
             sizes = memory.choose_sizes(memory.read_limit())

@@ -1,4 +1,7 @@
-"""Names nodes in the maps.  Both processes of the speaker do that, so this module imports no layout."""
+"""The IDs that stand for nodes in the BPF maps of connection persistence: a hash of the node's name.
+
+The data plane needs them too, so this module imports nothing else of the program.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Passes the tables of flows to the next speaker, as files in a bpffs.
+"""Pins the flow tables of connection persistence in a bpffs, so that the next speaker can reuse them.
 
 Without the capability SYS_ADMIN, a process has no other way to the maps of a program that it has not loaded.
-A node may have no bpffs.  Then all functions do nothing, and the next speaker asks conntrack.
+A node may have no bpffs.  Then all functions do nothing, and the next speaker reads the flows from conntrack.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from crier.net.ebpf import calls
 
 FORMAT: Final = 1
 """The version of `struct flow_key` and `struct flow`.  A speaker uses only pins of its own version."""
-PASSED_ON: Final = ("lease", "connections", "overflow", "streams", "clients", "recent", "fragments")
-"""The maps that the next speaker's program shares with this one."""
+PINNED_MAPS: Final = ("lease", "connections", "overflow", "streams", "clients", "recent", "fragments")
+"""The maps that the next speaker's program shares with the present one."""
 MORE_CONNECTIONS: Final = "more_connections"
 MORE_STREAMS: Final = "more_streams"
-"""The tables in the map `overflow`."""
+"""The names of the second tables for TCP and UDP flows, which are added when the first ones fill up."""
 
 
 def _locate(directory: Path, name: str) -> Path:

@@ -1,4 +1,11 @@
-"""Reads and writes the maps of the loaded program.  The methods raise OSError if the kernel refuses."""
+"""The speaker's access to the loaded BPF program of connection persistence: reads and writes its maps.
+
+The program forwards packets to the node that has their flow.  The speaker writes its settings, the VIPs and
+the peers, and renews its *lease*: the time at which the program stops working without a speaker.  The speaker
+also sends numbered *test* frames, whose replies the program records in the map `tests`.
+
+`bpf/shared.h` defines the entries.  The methods raise OSError if the kernel refuses.
+"""
 
 from __future__ import annotations
 
@@ -24,25 +31,28 @@ from speaker.features.persistence.kernel.node_ids import node_id
 
 SECOND: Final = 1_000_000_000
 """The program counts in nanoseconds."""
-SPEAKER_TIME: Final = 3
-"""Seconds after the last `renew` at which the program begins to test the other nodes by itself."""
-WRITTEN: Final = (
+SPEAKER_TIMEOUT: Final = 3
+"""Seconds after the last `renew` at which the program assumes that the speaker is down, and begins to test
+the other nodes by itself.
+"""
+WRITE_ORDER: Final = (
     *("members", "listening", "peers", "orders", "traffic", "links"),
     *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips"),
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
-_ONLY: Final = number(0)
+_ONLY_KEY: Final = number(0)
 """The key in a map with one entry."""
 
 
 def limit_rate(per_second: float, at_once: int) -> bytes:
+    """Return an encoded rate limit with a burst of `at_once` events."""
     interval = round(SECOND / per_second)
     return Rate(interval, interval * at_once).pack()
 
 
 def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
-    """Return the settings of a program in standby.  docs/keeping.md explains the limits."""
+    """Return the settings of a program in standby.  docs/persistence-internals.md explains the limits."""
     return layout.Settings(
         node=node_id(node),
         questions=limit_rate(20_000, 250_000),
@@ -64,8 +74,11 @@ class Copy(NamedTuple):
     egress: Program
 
 
-class KeepingProgram:
-    """`write` may take a second, so call it in a thread.  The other methods take microseconds."""
+class PersistenceProgram:
+    """The maps and the two copies of the loaded program.
+
+    `write` may take a second, so call it in a thread.  The other methods take microseconds.
+    """
 
     def __init__(self, descriptors: Descriptors) -> None:
         self.maps = {name: Map(fd) for name, fd in descriptors.maps.items()}
@@ -81,16 +94,16 @@ class KeepingProgram:
         return layout.Settings.unpack(self._read_only_entry("settings"))
 
     def write_settings(self, settings: layout.Settings) -> None:
-        self.maps["settings"].put(_ONLY, settings.pack())
+        self.maps["settings"].put(_ONLY_KEY, settings.pack())
 
     def renew(self, settings: layout.Settings, lease: int) -> None:
         """Say that the speaker runs, and let the program work for `lease` seconds from now."""
         now = time.monotonic_ns()
-        self.write_settings(settings._replace(speaker_until=now + SPEAKER_TIME * SECOND))
-        self.maps["lease"].put(_ONLY, (now + lease * SECOND).to_bytes(8, "little"))
+        self.write_settings(settings._replace(speaker_until=now + SPEAKER_TIMEOUT * SECOND))
+        self.maps["lease"].put(_ONLY_KEY, (now + lease * SECOND).to_bytes(8, "little"))
 
     def end_lease(self) -> None:
-        self.maps["lease"].put(_ONLY, bytes(8))
+        self.maps["lease"].put(_ONLY_KEY, bytes(8))
 
     def has(self, contents: Mapping[str, Entries]) -> bool:
         """Return whether `write` has written these entries last."""
@@ -102,7 +115,7 @@ class KeepingProgram:
         All additions come before all deletions, so no entry refers to a missing one.
         """
         names = [
-            name for name in WRITTEN if name in contents and contents[name] is not self._written.get(name)
+            name for name in WRITE_ORDER if name in contents and contents[name] is not self._written.get(name)
         ]
         before = {name: self._take_written(name) for name in names}
         for name in names:
@@ -118,7 +131,7 @@ class KeepingProgram:
         entries = {
             name: contents[name] if name in contents else self.maps[name].read() for name in _WITH_HINTS
         }
-        self.maps["hints"].put(_ONLY, hints.build(**entries))
+        self.maps["hints"].put(_ONLY_KEY, hints.build(**entries))
 
     def _take_written(self, name: str) -> Entries:
         """Return the entries of a map.  They are read from the kernel at first, and after an error."""
@@ -136,21 +149,21 @@ class KeepingProgram:
 
     # ------------------------------------------------------------------------------------------------- tests
 
-    def expect_answer(self, test: int) -> None:
-        """Let the program note the answer to the test with this number."""
+    def expect_reply(self, test: int) -> None:
+        """Make the program record the reply to the test frame with this number."""
         self.maps["tests"].put(test.to_bytes(4), b"\0")
 
-    def read_answers(self) -> dict[int, Answer]:
-        """Return the answers that have come, by the numbers of their tests."""
+    def read_replies(self) -> dict[int, Answer]:
+        """Return the replies that have arrived, by the numbers of their tests."""
         return {
-            int.from_bytes(keys[4 * at : 4 * at + 4]): Answer(answer)
+            int.from_bytes(keys[4 * at : 4 * at + 4]): Answer(reply)
             for keys, values in self.maps["tests"].read_batches()
-            for at, answer in enumerate(values)
-            if answer != Answer.NONE
+            for at, reply in enumerate(values)
+            if reply != Answer.NONE
         }
 
-    def find_answered(self) -> set[int]:
-        return set(self.read_answers())
+    def find_replied_tests(self) -> set[int]:
+        return set(self.read_replies())
 
     def forget_tests(self, tests: Iterable[int]) -> None:
         for test in tests:
@@ -167,7 +180,7 @@ class KeepingProgram:
     # ------------------------------------------------------------------------------------------------- reads
 
     def _read_only_entry(self, name: str) -> bytes:
-        value = self.maps[name].get(_ONLY)
+        value = self.maps[name].get(_ONLY_KEY)
         assert value is not None, "an array has all its entries"
         return value
 
@@ -176,7 +189,7 @@ class KeepingProgram:
         return Counters(*map(sum, zip(*of_cpus, strict=True)))
 
     def read_traffic(self) -> dict[bytes, Traffic]:
-        """Return what this node has given to each node."""
+        """Return the connections and packets that `--balance` has given to each node."""
         counters = self.read_counters()
         others = {
             node: Traffic(*map(sum, zip(*layout.TRAFFIC.iter_unpack(value), strict=True)))
@@ -185,7 +198,8 @@ class KeepingProgram:
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
 
     def take_untranslated(self) -> dict[bytes, FlowKey]:
-        """Return the pods that have sent from their own address since the last call, each with one flow.
+        """Return the pods whose packets have left without egress SNAT since the last call, each with one
+        flow.
 
         The pod is the `client` of that flow, and its destination the `vip`.
         """

@@ -1,12 +1,12 @@
-"""Decides which node gets which flows of a Service.  Does no I/O.
+"""Builds the hash tables with which `--balance` chooses the node for a new flow.  Does no I/O.
 
-Each flow has a hash below the size of its table of shares.  For each hash, the table names the node that
-gets its flows, and a second one for the case that the first has failed.  All speakers compute the same
-tables from the same nodes.
+The BPF program hashes each flow to a row of its port's *table of shares*. The row names the node that gets
+the flow, and a second node for the case that the first has failed.  A node's *share* is its part of the rows.
+All speakers compute the same tables from the same nodes and weights.
 
-The method is weighted rendezvous hashing: for each hash, every node draws a number, and the largest
-wins.  So if a node comes or goes, only its own share moves.  The numbers of a node are evenly distributed
-over the hashes, which makes the shares more even than random numbers would.
+The method is weighted rendezvous hashing: for each row, every node draws a number, and the largest wins.  So
+if a node comes or goes, only its own share moves.  The numbers of a node are evenly distributed over the
+rows, which makes the shares more even than random numbers would.
 """
 
 from __future__ import annotations
@@ -24,12 +24,14 @@ from speaker.features.persistence.kernel.layout import Block, BlockKey, Bound, S
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 
 SIZES: Final = (1024, 256, 64, 16)
-"""Numbers of hashes in a table.  With 1024, the shares of three equal nodes differ by 7 % at most."""
+"""The possible numbers of rows in a table.  With 1024, the shares of three equal nodes differ by 7 % at
+most.
+"""
 MAX_ELEMENTS: Final = 1 << 18
 """Largest number of rows of all tables together, unless all have the smallest size."""
 MAX_BLOCKS: Final = 32768
 MAX_SHARING: Final = 16384
-"""The sizes of the maps `shares` and `sharing`.  The owner serves a port whose table does not fit."""
+"""The sizes of the maps `shares` and `sharing`.  The VIP's owner serves a port whose table does not fit."""
 
 
 class Weights(tuple[tuple[str, int], ...]):  # noqa: SLOT001 - it keeps `table`
@@ -37,7 +39,7 @@ class Weights(tuple[tuple[str, int], ...]):  # noqa: SLOT001 - it keeps `table`
 
     @functools.cached_property
     def table(self) -> bytes:
-        """The number of their table of shares."""
+        """The ID of their table of shares."""
         return node_id(repr(self))
 
 
@@ -61,7 +63,7 @@ Shares: TypeAlias = Mapping[Port, Share]
 
 
 class Table(NamedTuple):
-    """Names a table of shares."""
+    """The ID and the size of a table of shares."""
 
     number: bytes
     rows: int
@@ -72,14 +74,16 @@ class Tables:
 
     def __init__(self) -> None:
         self.of_ports: dict[Port, Table] = {}
-        self.losers: set[bytes] = set()
-        """The nodes that have lost a hash with the last change, but not the connections with this hash."""
+        self.nodes_losing_rows: set[bytes] = set()
+        """The nodes that have lost a row with the last change, but still serve that row's open
+        connections.
+        """
         self._blocks: dict[Table, Entries] = {}
         self._owners: dict[Table, list[bytes]] = {}
         """The first node of each row."""
 
     def list_entries(self, shares: Shares) -> Contents:
-        """Return the entries of `shares` and `sharing`, and update `of_ports` and `losers`."""
+        """Return the entries of `shares` and `sharing`, and update `of_ports` and `nodes_losing_rows`."""
         weights = {share.weights.table: share.weights for share in shares.values()}
         tables = {number: Table(number, rows) for number, rows in choose_sizes(weights).items()}
         for table in tables.values():
@@ -88,7 +92,9 @@ class Tables:
         before = self.of_ports
         self.of_ports = {port: tables[share.weights.table] for port, share in shares.items()}
         changes = {(before[port], table) for port, table in self.of_ports.items() if port in before}
-        self.losers = {node for old, new in changes if old != new for node in self._find_losers(old, new)}
+        self.nodes_losing_rows = {
+            node for old, new in changes if old != new for node in self._find_nodes_losing_rows(old, new)
+        }
         self._blocks = {table: self._blocks[table] for table in tables.values()}
         self._owners = {table: self._owners[table] for table in tables.values()}
         blocks = (entry for entries in self._blocks.values() for entry in entries.items())
@@ -106,7 +112,7 @@ class Tables:
         self._blocks[table] = blocks
         self._owners[table] = first
 
-    def _find_losers(self, old: Table, new: Table) -> set[bytes]:
+    def _find_nodes_losing_rows(self, old: Table, new: Table) -> set[bytes]:
         before, after = self._owners[old], self._owners[new]
         if len(before) != len(after):
             return set(before)
@@ -114,6 +120,7 @@ class Tables:
 
 
 def _list_sharing(shares: Shares) -> Entries:
+    """Return the map `sharing`, which lists the nodes of each table that has session affinity."""
     sticky = {share.weights.table: share.weights for share in shares.values() if share.sticky}
     keys = (SharingKey(table, node_id(node)).pack() for table in sticky for node, _ in sticky[table])
     return dict.fromkeys(islice(keys, MAX_SHARING), b"")
@@ -132,11 +139,12 @@ def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
 
 
 def weigh(nodes: Mapping[str, int]) -> Weights:
+    """Return the weights of these nodes in their canonical form, without those of weight 0."""
     return Weights(sorted((name, weight) for name, weight in nodes.items() if weight > 0))
 
 
 def divide(weights: Weights, size: int) -> list[tuple[str, str]]:
-    """Return for each hash the node that gets its flows, and the second choice; "" if there is none."""
+    """Return for each row the node that gets its flows, and the second choice; "" if there is none."""
     if len(weights) < 2:
         return [(weights[0][0], "")] * size if weights else []
     scores = _scores(size)

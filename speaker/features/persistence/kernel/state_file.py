@@ -1,6 +1,7 @@
-"""Tells the next speaker on this node what it cannot ask the kernel.
+"""A file on the node in which a speaker tells the next one about connection persistence's BPF program.
 
-tcx names a program only by its id, and without a bpffs the next speaker cannot read the maps.
+It has what the next speaker cannot get from the kernel: tcx names a program only by its id, and without a
+bpffs the maps are not readable.
 """
 
 from __future__ import annotations
@@ -16,15 +17,20 @@ _Number = Annotated[int, msgspec.Meta(ge=1, lt=1 << 31)]
 
 
 class KnownPath(msgspec.Struct, frozen=True, array_like=True):
-    """Leads from an interface of this node to another node."""
+    """A tested layer 2 path from an interface of this node to another node's MAC address."""
 
     link: _Number
+    """The index of the local interface."""
     node: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
+    """The hash of the other node's name."""
     mac: Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)]
     serves: bool
+    """True if the node has accepted a test SYN, and so may get new flows with `--balance`."""
 
 
 class State(msgspec.Struct, frozen=True):
+    """The content of the file."""
+
     programs: frozenset[_Number] = frozenset()
     """The ids of this installation's programs that may be attached."""
     interfaces: frozenset[_Number] = frozenset()

@@ -12,10 +12,10 @@ from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.layout import Flow, FlowKey, Mode, PortFlag, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
-from speaker.features.persistence.kernel.program import KeepingProgram, make_settings
+from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
 from speaker.features.persistence.kernel.shares import Port, Share, weigh
 from speaker.features.persistence.paths import Paths
-from speaker.features.persistence.vips import KeptServices
+from speaker.features.persistence.vips import ServiceFacts
 from speaker.ipc.messages import MemberStatus
 
 VIPS = ("10.77.0.200", "fd77::200")
@@ -36,10 +36,10 @@ class Loaded:
     def __init__(self, name, link, sizes=SMALL, pin_dir=NO_BPFFS):
         self.name, self.link, self.mac = name, link, link.mac
         self.descriptors = loader.load(pin_dir, sizes)
-        self.program = KeepingProgram(self.descriptors)
+        self.program = PersistenceProgram(self.descriptors)
         self.tables = FlowTables(self.program.maps, pin_dir, sizes.overflow, sizes.streams)
         self.settings = make_settings(name, 5, spreads=False)
-        self.kept = KeptServices()
+        self.kept = ServiceFacts()
         self._shares = {}
 
     def close(self):
@@ -64,7 +64,7 @@ class Loaded:
         self.choose(mode=Mode.ACTIVE, extra_time=EXTRA_TIME, speaker_until=1 << 62)
         self.program.maps["lease"].put(bytes(4), (1 << 62).to_bytes(8, "little"))
         udp_ports = {Port(vip, "UDP", port): PortFlag(0) for vip in VIPS for port in (PORT, PORT + 1)}
-        self.kept = KeptServices(dict.fromkeys(VIPS + IDLE_VIPS, VipFlag(0)), udp_ports)
+        self.kept = ServiceFacts(dict.fromkeys(VIPS + IDLE_VIPS, VipFlag(0)), udp_ports)
         self.program.write({"links": contents.list_links([self.link])})
         self.write_vips()
         self.write_shares({})
@@ -74,9 +74,9 @@ class Loaded:
         self.settings = self.settings._replace(**settings)
         self.program.write_settings(self.settings)
 
-    def write_vips(self, former="", settled=(), announced=None, duties=None):
+    def write_vips(self, former="", settled=(), announced=None, scope=None):
         owners = dict.fromkeys(VIPS, node_id(former)) if former else {}
-        self.program.write({"vips": contents.list_vips(self.kept, owners, set(settled), announced, duties)})
+        self.program.write({"vips": contents.list_vips(self.kept, owners, set(settled), announced, scope)})
 
     def write_shares(self, wanted):
         tables = shares.Tables()

@@ -218,18 +218,18 @@ def test_a_burst_of_new_flows_fits_before_any_table_has_grown():
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB, 4096 * MIB])
 def test_full_tables_leave_the_speaker_its_part_of_the_memory_limit(limit):
     sizes = memory.choose_sizes(limit)
-    assert limit - memory.ENTRY * sum(sizes) >= max(limit // 2, memory.FOR_SPEAKER)
+    assert limit - memory.ENTRY * sum(sizes) >= max(limit // 2, memory.RESERVED_FOR_SPEAKER)
     assert (sizes.connections + sizes.overflow == 1 << 20) is (limit >= 512 * MIB)
 
 
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB])
 def test_a_restart_beside_full_tables_leaves_room_for_a_speaker_that_starts(limit):
-    flows = sum(memory.choose_sizes(limit)) + memory.count_spare_flows(limit)
+    flows = sum(memory.choose_sizes(limit)) + memory.count_flows_beside_predecessor(limit)
     assert limit - memory.ENTRY * flows >= 110 * MIB
 
 
 def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_take_over():
-    assert memory.count_spare_flows(512 * MIB) > 1 << 20
+    assert memory.count_flows_beside_predecessor(512 * MIB) > 1 << 20
 
 
 def test_a_tiny_memory_limit_still_keeps_some_connections():

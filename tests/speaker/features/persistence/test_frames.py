@@ -220,16 +220,16 @@ def test_a_test_frame_returns_and_only_an_expected_answer_is_noted(played):
         kind, packet = probes.encode(probes.Probe(number, played["a"].link, MACS["b"]), ())
         return played.follow(MACS["b"] + MACS["a"] + kind + packet)
 
-    played["a"].program.expect_answer(1)
+    played["a"].program.expect_reply(1)
     assert send(1)[:2] == ("dropped", [("a", Signal.TESTED)])
     assert send(2).end == "a", "another speaker on the node may wait for it"
-    assert played["a"].program.find_answered() == {1}
+    assert played["a"].program.find_replied_tests() == {1}
 
 
 @both_versions
 def test_only_the_answer_to_a_test_is_taken_from_the_syn_acks_of_a_vip(played, vip):
     played["a"].share({"b": 1})
-    played["a"].program.expect_answer(1)
+    played["a"].program.expect_reply(1)
     ends = [played.send(back(vip) / TCP(sport=PORT, dport=0xFF01, flags="SA", ack=n)).end for n in (1, 2)]
     assert ends == ["dropped", "a"]
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from speaker.features.persistence.kernel.layout import Mode
-from speaker.features.persistence.lifecycle import PATH_TIME, START_TIME, Attract, Lifecycle
+from speaker.features.persistence.lifecycle import PATH_TEST_TIMEOUT, START_TIMEOUT, BecomeReady, Lifecycle
 from speaker.ipc.messages import ConnectionRules
 
 WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)
@@ -22,15 +22,15 @@ def start(*, balances: bool = False) -> Lifecycle:
 def test_a_node_attracts_packets_when_its_program_decides_and_says_so_once():
     lifecycle = start()
     assert lifecycle.review(1.0, is_tested=True, has_failed=False) == []
-    lifecycle.begin_take_over()
-    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == [Attract(), READY]
+    lifecycle.begin_takeover()
+    assert lifecycle.review(1.0, is_tested=True, has_failed=False) == [BecomeReady(), READY]
     lifecycle.note_predecessor_removed()
     assert lifecycle.review(2.0, is_tested=True, has_failed=False) == []
 
 
 def test_a_program_that_fails_or_takes_too_long_delays_no_service():
-    assert start().review(0.0, is_tested=False, has_failed=True) == [Attract(), WITHOUT_KEEPING]
-    assert start().review(START_TIME, is_tested=True, has_failed=False) == [Attract(), WITHOUT_KEEPING]
+    assert start().review(0.0, is_tested=False, has_failed=True) == [BecomeReady(), WITHOUT_KEEPING]
+    assert start().review(START_TIMEOUT, is_tested=True, has_failed=False) == [BecomeReady(), WITHOUT_KEEPING]
 
 
 def test_a_program_takes_over_when_it_can_ask_the_other_nodes():
@@ -38,8 +38,8 @@ def test_a_program_takes_over_when_it_can_ask_the_other_nodes():
     lifecycle.note_tests(1.0)
     assert lifecycle.may_take_over(1.0, reaches_all=True, has_nodes=True)
     assert not lifecycle.may_take_over(1.0, reaches_all=False, has_nodes=True)
-    assert lifecycle.may_take_over(1.0 + PATH_TIME, reaches_all=False, has_nodes=True)
-    assert not lifecycle.may_take_over(1.0 + PATH_TIME, reaches_all=True, has_nodes=False)
+    assert lifecycle.may_take_over(1.0 + PATH_TEST_TIMEOUT, reaches_all=False, has_nodes=True)
+    assert not lifecycle.may_take_over(1.0 + PATH_TEST_TIMEOUT, reaches_all=True, has_nodes=False)
 
 
 def test_a_new_control_plane_keeps_the_shares_until_the_data_plane_has_judged_the_node():

@@ -16,7 +16,7 @@ from crier.net.ebpf import libbpf
 from speaker.features.egress import steering
 from speaker.features.persistence import contents, paths, vips
 from speaker.features.persistence.kernel import layout, loader, memory, pins, shares
-from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.kernel.program import PersistenceProgram
 from speaker.ipc.messages import LanLink
 from tests.speaker.features.persistence.bpffs import open_bpffs
 from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, Loaded
@@ -105,7 +105,7 @@ def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
             descriptors = loader.load(bpffs / "crier", SMALL, balances=balances)
             for fd in descriptors.list_all():
                 stack.callback(os.close, fd)
-            program = KeepingProgram(descriptors)
+            program = PersistenceProgram(descriptors)
             program.renew(program.read_settings(), 3600)
             return program.maps
 
@@ -132,7 +132,9 @@ def test_the_memory_for_a_flow_follows_its_structures():
     """The kernel adds a header to key and value, and allocates blocks of a few sizes."""
     needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16
     block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
-    assert block + bucket == memory.ENTRY, "change ENTRY in memory.py, and the figures in docs/keeping.md"
+    assert block + bucket == memory.ENTRY, (
+        "change ENTRY in memory.py, and the figures in docs/persistence-internals.md"
+    )
 
 
 @pytest.mark.root

@@ -13,7 +13,7 @@ from speaker.features.persistence.kernel.keys import number
 from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
-from speaker.features.persistence.paths import MAX_ASKED, MAX_TESTS, RATE, RETRY, Paths
+from speaker.features.persistence.paths import MAX_ASKED, MAX_TEST_RATE, MAX_TESTS, RETRY_INTERVAL, Paths
 from speaker.ipc.messages import LanLink, MemberStatus
 
 ETH0 = LanLink(2, "eth0", b"a:eth0")
@@ -64,7 +64,9 @@ class Lan:
         end = self.now + seconds
         while (due := max(self.now, self.paths.next_deadline())) <= end:
             self.now, before = due, (self.paths.version, self.elements())
-            tests = self.paths.tick(due, {link.index: self.frames for link in self.paths.find_doubted()})
+            tests = self.paths.tick(
+                due, {link.index: self.frames for link in self.paths.find_links_with_silent_paths()}
+            )
             self.frames += self.hears_lan
             self.sent += tests
             heard = (
@@ -73,7 +75,7 @@ class Lan:
                 if (t.link.index, t.mac) in self.answering and (t.mac, t.port) not in self.refused
             )
             confirming = {test.number for test in tests if test.mac in self.confirming}
-            self.paths.answered([test.number for test in heard], due, confirming)
+            self.paths.handle_replies([test.number for test in heard], due, confirming)
             assert self.paths.version != before[0] or self.elements() == before[1]
         self.now = end
 
@@ -105,17 +107,17 @@ def test_a_node_is_asked_only_after_it_has_answered():
     lan.cut("c")
     assert lan.order() == []
     lan.run(1.0)
-    assert (lan.order(), lan.paths.find_unreached()) == (["b"], ["c"])
+    assert (lan.order(), lan.paths.find_unreached_nodes()) == (["b"], ["c"])
     lan.heal("c")
     lan.run(2.0)
-    assert (sorted(lan.order()), lan.paths.find_unreached()) == (["b", "c"], [])
+    assert (sorted(lan.order()), lan.paths.find_unreached_nodes()) == (["b", "c"], [])
 
 
 def test_a_speaker_without_the_program_gets_no_test():
     lan = Lan()
     lan.gossip(keeps=False)
     lan.run(60.0)
-    assert (lan.sent, lan.paths.find_unreached()) == ([], [])
+    assert (lan.sent, lan.paths.find_unreached_nodes()) == ([], [])
 
 
 def test_each_interface_finds_its_own_mac_address_of_a_node():
@@ -166,10 +168,10 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
     lan.cut(silent)
     lan.gossip(unreachable=silent)
     other = "bc".replace(silent, "")
-    for seconds in (0.0, WAIT - 2 * RETRY):
+    for seconds in (0.0, WAIT - 2 * RETRY_INTERVAL):
         lan.run(seconds)
         assert (lan.order(), lan.among("answers"), lan.paths.count()) == ([other, silent], other, (1, 1))
-    lan.run(3 * RETRY)
+    lan.run(3 * RETRY_INTERVAL)
     assert (lan.order(), lan.among("mac")) == ([other], other)
     lan.heal(silent)
     lan.gossip()
@@ -213,9 +215,9 @@ def test_a_node_that_hears_nothing_declares_no_node_dead():
     lan.run(600.0)
     lan.heal("c")
     lan.hears_lan = True
-    lan.run(WAIT - 3 * RETRY)
+    lan.run(WAIT - 3 * RETRY_INTERVAL)
     assert lan.order() == ["c", "b"]
-    lan.run(5 * RETRY)
+    lan.run(5 * RETRY_INTERVAL)
     assert lan.order() == ["c"]
 
 
@@ -280,7 +282,7 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     lan.run(1.0)
     lan.sent.clear()
     lan.run(200.0)
-    assert 1000 <= len(lan.sent) <= 200 * RATE
+    assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE
     lan.paths.prefer([node_id("n500")], lan.now)
     lan.gossip(unreachable=["n7"])
     order = lan.order()
@@ -310,7 +312,7 @@ def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     lan = Lan(links=(ETH0, ETH1))
     lan.paths.use_only({"eth1"})
     lan.run(30.0)
-    assert ({test.link for test in lan.sent}, lan.paths.find_unreached()) == ({ETH1}, [])
+    assert ({test.link for test in lan.sent}, lan.paths.find_unreached_nodes()) == ({ETH1}, [])
     lan.paths.use_only(None)
     lan.run(1.0)
     assert sorted(lan.order(ETH0)) == ["b", "c"]
@@ -357,11 +359,11 @@ def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sig
     lan.cut("c")
     lan.hears_lan = False
     lan.run(70.0)
-    assert lan.paths.find_unreached() == ["b"]
+    assert lan.paths.find_unreached_nodes() == ["b"]
     for name in "bc":
         lan.heal(name)
     if sign == "its own state changes":
         own = MemberStatus("a", "", 0, "alive", True, unable=(7,), keeps=True)
         lan.paths.set_members([own, MemberStatus("b", "", 0, "alive", True, keeps=True)], lan.macs, lan.now)
     lan.run(1.0)
-    assert lan.paths.find_unreached() == []
+    assert lan.paths.find_unreached_nodes() == []

@@ -14,8 +14,8 @@ from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port, Share
-from speaker.features.persistence.new_places import READY_TIMEOUT, NewPlaces
-from speaker.features.persistence.plan import Place, SharePlanner
+from speaker.features.persistence.new_endpoints import READY_TIMEOUT, NewEndpoints
+from speaker.features.persistence.plan import ServiceOnNode, SharePlanner
 from speaker.ipc.messages import VipStatus
 from tests.speaker.controlplane.builders import (
     ad_object,
@@ -116,37 +116,37 @@ def test_client_affinity_is_kept():
 
 def test_a_new_endpoint_waits_for_its_kube_proxy():
     planned = make_plan(endpoint("a"), endpoint("b"), local=True, check_port=30123)
-    planner, new = SharePlanner("a"), NewPlaces()
+    planner, new = SharePlanner("a"), NewEndpoints()
     planner.plan(planned, ALL, frozenset())
-    new.update(planner.find_places().keys(), 0.0)
+    new.update(planner.find_health_check_ports().keys(), 0.0)
     assert not new.waiting  # older than this speaker
 
     more = make_plan(endpoint("a"), endpoint("b"), endpoint("c"), local=True, check_port=30123)
     planner.plan(more, ALL, new.waiting)
-    assert planner.find_places()[Place("default/web", "c")] == 30123
-    new.update(planner.find_places().keys(), 1.0)
-    assert new.waiting == {Place("default/web", "c")}
+    assert planner.find_health_check_ports()[ServiceOnNode("default/web", "c")] == 30123
+    new.update(planner.find_health_check_ports().keys(), 1.0)
+    assert new.waiting == {ServiceOnNode("default/web", "c")}
     planner.plan(more, ALL, new.waiting)
     assert planner.shares[HTTP].weights == (("a", 1), ("b", 1))
 
-    new.answered({Place("default/web", "c"): False}, 1.1)
+    new.handle_health_checks({ServiceOnNode("default/web", "c"): False}, 1.1)
     assert new.waiting
-    new.answered({Place("default/web", "c"): True}, 1.2)
+    new.handle_health_checks({ServiceOnNode("default/web", "c"): True}, 1.2)
     planner.plan(more, ALL, new.waiting)
     assert planner.shares[HTTP].weights == (("a", 1), ("b", 1), ("c", 1))
 
 
 def test_a_kube_proxy_that_cannot_be_asked_delays_an_endpoint_only_for_a_while():
-    new = NewPlaces()
+    new = NewEndpoints()
     new.update(frozenset(), 0.0)
-    new.update({Place("default/web", "a")}, 1.0)
-    new.answered({}, 1.0 + READY_TIMEOUT)
+    new.update({ServiceOnNode("default/web", "a")}, 1.0)
+    new.handle_health_checks({}, 1.0 + READY_TIMEOUT)
     assert not new.waiting
 
 
 def test_new_endpoints_serve_at_once_if_there_is_no_other():
     planned = make_plan(endpoint("c"), local=True, check_port=30123)
-    waiting = frozenset({Place("default/web", "c")})
+    waiting = frozenset({ServiceOnNode("default/web", "c")})
     assert shares(planned, waiting=waiting)[HTTP].weights == (("c", 1),)
 
 
@@ -169,7 +169,7 @@ def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone
     planned = make_plan(
         endpoint("b"), *here, local=local, ports=(ServicePort("TCP", 80), ServicePort("UDP", 80))
     )
-    ports = vips.read_services(planned, "a", answers_pings=True).ports
+    ports = vips.read_services(planned, "a", replies_to_pings=True).ports
     assert {port.protocol for port, flags in ports.items() if PortFlag.GONE in flags} == gone
     assert Port(IP, "UDP", 80) in ports
 
@@ -214,15 +214,15 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
     ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
 )
 def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
-    kept = vips.read_services(planned, "a", answers_pings=True).vips
+    kept = vips.read_services(planned, "a", replies_to_pings=True).vips
     assert (IP in kept, kept.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
-    assert not any(vips.read_services(planned, "a", answers_pings=False).vips.values())
+    assert not any(vips.read_services(planned, "a", replies_to_pings=False).vips.values())
 
 
 def test_only_the_clients_that_a_service_admits_may_ping_it():
     ranges = ("192.0.2.7/24", "2001:db8::/32", "no range")
     planned = make_plan(endpoint("a"), has_source_ranges=True, source_ranges=ranges)
-    kept = vips.read_services(planned, "a", answers_pings=True)
+    kept = vips.read_services(planned, "a", replies_to_pings=True)
     assert kept.vips == {IP: VipFlag.PINGS_OF_SOME}
     assert [*kept.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
 
@@ -230,9 +230,9 @@ def test_only_the_clients_that_a_service_admits_may_ping_it():
 def test_the_owner_of_a_vip_remembers_the_one_before():
     former = {}
     for owner, wanted in (("b", "b"), (None, "b"), ("a", "b"), ("c", "c")):
-        former = vips.find_former(former, [VipStatus(IP, owner, False, (), False, 0, 0, 0)], "a")
+        former = vips.find_former_owners(former, [VipStatus(IP, owner, False, (), False, 0, 0, 0)], "a")
         assert former == {IP: node_id(wanted)}
-    assert vips.find_former(former, [], "a") == {}
+    assert vips.find_former_owners(former, [], "a") == {}
 
 
 def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():

@@ -63,7 +63,7 @@ def test_a_new_node_among_hundreds_takes_hashes_from_so_few_that_a_search_asks_t
     tables.list_entries(share(200))
     assert tables.list_entries(share(201)) == Tables().list_entries(share(201))
     before, after = (divide(*[each.weights for each in share(count).values()], 1024) for count in (200, 201))
-    assert tables.losers == {
+    assert tables.nodes_losing_rows == {
         node_id(old) for (old, _), (new, _) in zip(before, after, strict=True) if old != new
     }
-    assert 0 < len(tables.losers) < 16
+    assert 0 < len(tables.nodes_losing_rows) < 16

@@ -8,8 +8,8 @@ import threading
 import pytest
 from scapy.layers.inet import TCP, UDP
 
-from speaker.features.persistence.duties import Duties
 from speaker.features.persistence.kernel.layout import Flow, FlowFlag
+from speaker.features.persistence.scope import TrafficScope
 from tests.speaker.features.persistence.packets import PORTS, back, both_versions, to
 from tests.speaker.features.persistence.played import CLIENT_MAC, MACS, make_frame
 from tests.speaker.features.persistence.programs import PORT, VIPS
@@ -75,7 +75,7 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(played):
 def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(played, answers, drained, end):
     played.connect(VIPS[0], "b")  # the program sees the answers of other flows
     stream = Stream(played, VIPS[0], is_answered=False)
-    played["b"].write_vips(duties=Duties(drained=frozenset(drained)))
+    played["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
     if answers == "rarely":
         stream.answer()
@@ -87,7 +87,7 @@ def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(played, seen):
     for sees_server in seen:
         played.connect(VIPS[0], "b", sees_server=sees_server)
     stream = Stream(played, VIPS[0], is_answered=False)
-    played["b"].write_vips(duties=Duties(drained=frozenset("*")))
+    played["b"].write_vips(scope=TrafficScope(drained=frozenset("*")))
     assert stream.try_for(9) == "b"
 
 

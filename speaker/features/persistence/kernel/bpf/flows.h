@@ -1,4 +1,4 @@
-/* Stores flows: those that this node serves, and where it has found others. */
+/* The tables of flows.  An entry says that this node serves the flow, or names the node that does. */
 #pragma once
 
 #include <linux/errno.h>
@@ -31,7 +31,7 @@ static __always_inline struct flow *find_in(void *map, const struct flow_key *ke
     return flow && flow->expires >= frame->second ? flow : NULL;
 }
 
-/* Returns the second table of the key's protocol, if the speaker has added it. */
+/* Returns the overflow table of the key's protocol, if the speaker has added it. */
 static __always_inline void *find_more(const struct flow_key *key)
 {
     __u32 slot = key->protocol == IPPROTO_UDP;
@@ -95,7 +95,7 @@ static __always_inline void clear_flags(struct flow *flow, __u16 flags)
         __sync_fetch_and_and((__u32 *)(void *)&flow->repeats, ~((__u32)flags << FLAGS_SHIFT));
 }
 
-/* After a table was full, an unknown connection may be this node's own. */
+/* Returns true for a while after a table was full: an unknown connection may then be this node's own. */
 static __always_inline bool is_in_doubt(const struct frame *frame)
 {
     return frame->now < frame->limits->full_until || frame->now < frame->limits->flood_until;

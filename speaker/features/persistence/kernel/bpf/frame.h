@@ -1,4 +1,4 @@
-/* A frame with all that the steps of the program need to know about it. */
+/* The context of one run of the program: the parsed packet, the settings, and the entries of its VIP and port. */
 #pragma once
 
 #include <linux/if_packet.h>
@@ -24,14 +24,14 @@ struct frame {
 
     /* A packet of a flow that this node serves does not need these. */
     struct ethhdr ethernet;
-    bool has_spare; /* see spares.h */
+    bool has_spare; /* the speaker holds a copy of this datagram (spares.h) */
     __u64 datagram; /* the key of its spare */
     const struct link *link;
     const struct vip *vip;
     struct port *port; /* NULL if the port has no entry */
 };
 
-/* Fills in the first part.  Returns false if the program must leave the frame alone. */
+/* Fills in the packet, the settings and the time.  Returns false if the program must leave the frame alone. */
 static __always_inline bool open_frame(struct frame *frame, struct __sk_buff *skb)
 {
     const __u64 *lease_ends = only_entry(&lease);

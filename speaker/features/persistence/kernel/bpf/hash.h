@@ -1,4 +1,5 @@
-/* Bob Jenkins's lookup3 (public domain), with the seed 0.  Nodes of all releases use it to choose a share. */
+/* The flow hash with which --balance chooses a node: Bob Jenkins's lookup3 (public domain), with the seed 0.  Nodes
+ * of all releases must compute the same hash. */
 #pragma once
 
 #include "maps.h"

@@ -1,7 +1,8 @@
-/* Spares most frames the hash tables.
+/* A prefilter, like a Bloom filter, with which most frames need no look-up in a hash table.
  *
- * A look-up in a hash table takes longer than all else that the program does with a frame.  An array tells at once
- * that an address is certainly no VIP, or that none of its ports has lost its pods.  ../hints.py fills it.
+ * Such a look-up takes longer than all else that the program does with a frame.  An array of flags, indexed by a
+ * hash of the address, tells at once that an address is certainly no VIP, or that none of its ports has lost its
+ * pods. ../hints.py fills it.
  */
 #pragma once
 

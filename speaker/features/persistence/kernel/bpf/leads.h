@@ -1,6 +1,7 @@
-/* Remembers where this node has sent a flow that it does not serve.
+/* A *lead* is the cached result of a search: the node to which this node has last forwarded a flow.
  *
- * A node that has the flow says nothing, but so does one that has lost the frame.  So a lead is only a belief.
+ * A node that has a TCP flow sends no confirmation, and neither does one that has lost the frame.  So a lead can be
+ * wrong, and repeated retransmissions of the client start a new search.
  */
 #pragma once
 
@@ -13,13 +14,13 @@
 
 /* An entry of `connections` or `streams` whose `node` is not 0.  Earlier releases read only the first two fields. */
 struct lead {
-    node_t node;    /* the node that was asked last */
+    node_t node;    /* the node that got the last packet */
     __u32 expires;
     __u32 since;    /* the time at which the client has first sent the segment in `sequence` */
     __u32 sequence; /* of the client's last large segment */
     __u16 version;  /* of the order in which the last round of the search has begun */
-    /* 1 if this round may have missed a node, or for UDP if the node has not said yes.  It has the place of a flag
-     * that means nothing here. */
+    /* 1 if this round may have missed a node, or for UDP if the node has not confirmed the flow.  The byte overlaps
+     * a flag of `struct flow` that means nothing here. */
     __u8 is_stale;
     __u8 repeats;   /* how often the client has sent that segment again */
 };
@@ -77,7 +78,8 @@ static __always_inline __u8 count_repeats(const struct frame *frame, struct lead
     return lead->repeats;
 }
 
-/* A client doubles its pauses.  So by now, it has also tried after `connection_wait`. */
+/* Returns true if the client has retransmitted for too long.  It doubles its pauses, so by now it has also tried
+ * once after `connection_wait`. */
 static __always_inline bool has_waited_in_vain(const struct frame *frame, const struct lead *lead)
 {
     return lead->repeats >= REPEATS_UNTIL_END && frame->second - lead->since > 2 * frame->settings->connection_wait;

@@ -1,4 +1,5 @@
-/* The maps.  The loader (../loader.py) gives the tables of flows the sizes that the pod's memory allows. */
+/* The BPF maps of connection persistence. shared.h defines their entries.  The loader (../loader.py) gives the
+ * tables of flows the sizes that the pod's memory allows. */
 #pragma once
 
 #include <stdbool.h>
@@ -30,13 +31,13 @@ struct hints {
     __u8 of_hash[1 << HINT_BITS]; /* enum hint_flag */
 };
 
-/* See spares.h. */
+/* The state of the search for one UDP datagram, of which the speaker holds a copy.  See spares.h. */
 struct spare {
-    node_t asked;  /* the node that was asked last */
-    __u32 second;  /* the time of this question */
+    node_t asked;  /* the node that got the datagram last */
+    __u32 second;  /* when it was sent there */
     __u32 waiting; /* how many datagrams with these bytes other nodes have at the moment */
-    __u16 version; /* of the order in which the nodes are asked */
-    __u8 begins_again; /* 1 if the question was a guess */
+    __u16 version; /* of the order in which the nodes are searched */
+    __u8 begins_again; /* 1 if that node was only a guess */
     __u8 rounds;
 };
 
@@ -49,7 +50,7 @@ TABLE(struct address, struct vip, 65536) vips SEC(".maps");
 TABLE(struct port_key, struct port, 65536) ports SEC(".maps");
 MAP(BPF_MAP_TYPE_LPM_TRIE, BPF_F_NO_PREALLOC, struct ping_range, __u8, 65536) ping_ranges SEC(".maps");
 TABLE(struct mac, node_t, 16384) members SEC(".maps"); /* all MAC addresses of other speakers' nodes */
-TABLE(struct mac, __u8, 4096) listening SEC(".maps");  /* those that answer tests, but are in no entry of `peers` */
+TABLE(struct mac, __u8, 4096) listening SEC(".maps");  /* those that reply to tests, but are not in `peers` */
 TABLE(struct peer_key, struct peer, 16384) peers SEC(".maps");
 TABLE(__u32, struct order, 4096) orders SEC(".maps"); /* for each LAN interface */
 TABLE(struct block_key, struct block, 32768) shares SEC(".maps");

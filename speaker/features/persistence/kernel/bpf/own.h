@@ -1,9 +1,10 @@
-/* Follows the flows that this node serves, from their first packet to their end.
+/* Connection tracking for the flows that this node serves, from their first packet to their end.
  *
  *     first packet    second packet of the client      both FINs
  *    --------------> recent ------------------> connections ----------> recent
  *
- * The client's packets alone are enough, because a network plugin may hide those of the server.
+ * `recent` and `connections` are maps.  The client's packets alone are enough, because a network plugin may hide the
+ * server's replies (*answers* in the code).  A node *claims* a packet if it has the packet's flow.
  */
 #pragma once
 
@@ -66,8 +67,8 @@ static __always_inline void expect(struct frame *frame, __u32 next_byte, __u16 f
     bpf_map_update_elem(&recent, &frame->packet.key, &flow, BPF_ANY);
 }
 
-/* Returns true if the client has repeated its data for so long that the pod must be gone.  A pod that lives answers
- * each segment, even if it has no room for the data. */
+/* Returns true if the client has retransmitted its data for so long that the pod must be gone.  A live pod
+ * acknowledges each segment, even if it has no room for the data. */
 static __always_inline bool has_stalled(const struct frame *frame, struct flow *flow)
 {
     const struct packet *packet = &frame->packet;
@@ -98,9 +99,10 @@ static __always_inline bool sees_all_answers(const struct frame *frame)
     return frame->limits->sees_answers && frame->now > frame->limits->hides_until;
 }
 
-/* Returns true if a UDP flow that has moved should leave this node, because the pod does not answer.
+/* Returns true if a forwarded UDP flow should leave this node, because the pod does not reply.
  *
- * Not each datagram needs an answer.  So a flow leaves only if it has always got one in time, or if the node is drained.
+ * Not each datagram needs a reply.  So a flow leaves only if it has always got one in time, or if the node is
+ * drained.
  */
 static __always_inline bool has_stalled_udp(const struct frame *frame, struct flow *flow)
 {
@@ -144,7 +146,7 @@ static __always_inline bool follow_client(struct frame *frame, struct flow *flow
 static __always_inline void establish(struct frame *frame, const struct flow *opening)
 {
     struct flow flow = *opening;
-    /* The client has got an answer to its SYN, and the program has not seen it. */
+    /* The client has got a SYN-ACK, and the program has not seen it: a network plugin hides the replies. */
     if ((flow.flags & (FLOW_AFTER_SYN | FLOW_ANSWERED)) == FLOW_AFTER_SYN)
         frame->limits->hides_until = frame->now + HIDING_TIME * SECOND;
     flow.flags &= ~FLOW_AFTER_SYN;
@@ -203,7 +205,7 @@ static __always_inline enum claim claim(struct frame *frame, struct flow *flow)
     return is_udp(frame) ? CLAIM_NO : claim_recent(frame);
 }
 
-/* Returns false if a UDP port gets so many new flows, as DNS does, that they would harm those of other ports. */
+/* Returns false if a UDP port exceeds its rate of new flows, as DNS may.  They would displace those of other ports. */
 static __always_inline bool is_quiet_port(struct frame *frame)
 {
     return frame->port && is_within_rate(&frame->port->paid_until, &frame->settings->udp_port, frame->now);
@@ -249,8 +251,8 @@ static __always_inline void note_answer(struct frame *frame, struct flow *flow)
     set_flags(flow, flags);
 }
 
-/* Follows a packet that this node sends from a VIP, if it is a usual one of a flow that the node serves.  Its key has
- * been turned. */
+/* Tracks a packet that this node sends from a VIP, if it is an ordinary one of a flow that the node serves.  Its key
+ * has been reversed to the client's direction. */
 static __always_inline bool follow_server(struct frame *frame)
 {
     struct flow *flow = frame->packet.tcp_flags & (RST | SYN) ? NULL : find_flow(frame);

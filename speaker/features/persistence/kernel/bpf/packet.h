@@ -1,4 +1,4 @@
-/* Reads the headers of a packet.  Any host can send any bytes, so each read may fail. */
+/* Parses the IP and transport headers of a packet.  Any host can send any bytes, so each read may fail. */
 #pragma once
 
 #include <stdbool.h>
@@ -39,7 +39,7 @@ enum kind {
     KIND_DATAGRAM, /* UDP */
     KIND_ERROR,    /* an ICMP error about a packet of a flow */
     KIND_PING,
-    KIND_PONG,     /* the answer to a ping from a VIP, or an error about it.  Its identifier counts as its port */
+    KIND_PONG,     /* an echo reply to a VIP, or an error about the request.  Its identifier is its port */
 };
 
 /* The fields that IPv4 and IPv6 have in common. */

@@ -1,4 +1,9 @@
-/* Says which other nodes can be asked.  The speaker tests them.  While it is away, the program does. */
+/* The other nodes to which packets can be forwarded, and the order in which a search visits them.
+ *
+ * The speaker tests these peers and writes the results.  While the speaker is down, the program tests them itself.
+ * A peer's *reach* is one of three: it replies to tests, it is silent, or it has been silent for so long that it is
+ * dead.
+ */
 #pragma once
 
 #include "frame.h"
@@ -45,7 +50,7 @@ __noinline enum reach find_reach(__u32 link, node_t node)
     const struct peer *peer = find_peer(link, node);
     if (!chosen || !peer)
         return REACH_DEAD;
-    /* Its answer would count as that of another node, and the search could go backwards. */
+    /* Its reply would count as that of another node, and the search could go backwards. */
     if (find_member(peer->mac) != node)
         return REACH_DEAD;
     __u64 now = bpf_ktime_get_coarse_ns();
@@ -103,7 +108,7 @@ static __always_inline bool begin_test(const struct frame *frame, struct peer *p
     return true;
 }
 
-/* Any frame of a node shows that it lives. */
+/* Any frame from a node shows that it is alive. */
 static __always_inline void note_life(const struct frame *frame, node_t node)
 {
     struct peer *peer = find_peer(frame->link->interface, node);

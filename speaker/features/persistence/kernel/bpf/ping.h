@@ -1,4 +1,4 @@
-/* Answers pings for a VIP.  No kernel has the address, so none would. */
+/* Replies to ICMP echo requests for a VIP.  No kernel has the address, so none would. */
 #pragma once
 
 #include "send.h"
@@ -8,11 +8,11 @@
 static __always_inline bool may_answer_ping(struct frame *frame)
 {
     const struct ip_header *ip = &frame->packet.ip;
-    /* The answer would need other options or extension headers than the request. */
+    /* The reply would need other options or extension headers than the request. */
     if (ip->transport != ETH_HLEN + (frame->packet.is_ipv6 ? sizeof(struct ipv6hdr) : sizeof(struct iphdr)))
         return false;
     if (!(frame->vip->flags & VIP_PINGS)) {
-        /* A client that the Service keeps away must not learn that it exists. */
+        /* A client outside of `loadBalancerSourceRanges` must not learn that the Service exists. */
         struct ping_range client = {.bits = 256, .vip = ip->target, .client = ip->source};
         if (!(frame->vip->flags & VIP_PINGS_OF_SOME) || !bpf_map_lookup_elem(&ping_ranges, &client))
             return false;

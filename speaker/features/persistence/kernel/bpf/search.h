@@ -1,10 +1,14 @@
-/* Decides where a packet goes whose flow this node does not have.
+/* The *search*: finds the node that has a flow, by forwarding the flow's packet to the peers in turn.
  *
- * Only the node that has got the packet from the client searches.  It begins with a guess and asks the nodes after
- * it (ASK).  Then it asks the whole list once (ASK_LAST).  If no node has the flow, the packet goes where a first
+ * Each such frame, a *question*, has a signal in its TTL (shared.h).  A peer serves the packet if it has the flow,
+ * and otherwise returns it with the signal NO.  The *lead* of a flow is the node that got its last packet (leads.h),
+ * and its *share* the node that --balance would choose for a new flow (shares.h).
+ *
+ * Only the node that has got the packet from the client searches.  It begins with a guess and tries the nodes after
+ * it (ASK).  Then it tries the whole list once (ASK_LAST).  If no node has the flow, the packet goes where a first
  * packet would go.  That resets a connection, so the last round counts only if the list has not changed meanwhile.
  *
- * For a datagram, each question is a CONFIRM, and a spare replaces a frame that gets lost (spares.h).
+ * For a datagram, each question is a CONFIRM, and a copy, the *spare*, replaces a frame that gets lost (spares.h).
  */
 #pragma once
 
@@ -92,7 +96,7 @@ static __always_inline struct step find_first_question(const struct frame *frame
 
 /* ----------------------------------------------------------------------------------------- how to ask */
 
-/* The node that has the flow does not answer.  So this node remembers whom it has asked last. */
+/* A node that has the flow sends no confirmation.  So the lead is the node that got the last question. */
 static __always_inline void remember_question(struct frame *frame, struct flow *flow, const struct step *question)
 {
     if (frame->packet.kind == KIND_ERROR) /* it may be forged, and is too rare to be worth an entry */
@@ -106,7 +110,7 @@ static __always_inline void remember_question(struct frame *frame, struct flow *
         lead->is_stale |= is_udp(frame);
 }
 
-/* The node that has the flow will say so, and only that changes the lead. */
+/* For a datagram, the node that has the flow sends a confirmation, and only that changes the lead. */
 static __noinline void prepare_spare(struct frame *frame, struct step *question)
 {
     struct spare *spare = begin_waiting(frame, question->node);
@@ -186,7 +190,7 @@ static __always_inline struct step continue_search(struct frame *frame, struct f
 /* Returns false if a search cannot find the flow, or would harm it. */
 static __always_inline bool is_worth_a_search(const struct frame *frame)
 {
-    /* It answers a SYN that a pod has just sent from its VIP. */
+    /* A SYN-ACK replies to a SYN that a pod has just sent from its VIP. */
     if (frame->packet.tcp_flags & SYN)
         return false;
     if (!is_udp(frame))
@@ -198,7 +202,7 @@ static __always_inline bool is_worth_a_search(const struct frame *frame)
     return frame->port && (frame->port->rows || !(frame->vip->flags & VIP_SETTLED));
 }
 
-/* Sends a packet to the node that is believed to have its flow.  It is still a question, so a wrong belief corrects
+/* Sends a packet to the node that probably has its flow.  The receiver may still return it, so a wrong lead corrects
  * itself. */
 static __always_inline struct step pass_on(struct frame *frame, node_t node)
 {
@@ -222,7 +226,7 @@ static __always_inline struct step place_connection(struct frame *frame, const s
     return make_step(share, SIGNAL_TAKE);
 }
 
-/* Returns false if a new search might end before it comes to a node.  That would reset a connection of this node. */
+/* Returns false if a new search might end before it comes to `node`.  That would reset a connection that `node` has. */
 static __always_inline bool would_reach(const struct frame *frame, node_t node)
 {
     bool has_half_of_limit = frame->limits->questions < frame->now + frame->settings->questions.burst / 2;
@@ -234,7 +238,7 @@ static __always_inline bool would_reach(const struct frame *frame, node_t node)
 static __always_inline struct step follow_lead(struct frame *frame, struct flow *flow, enum reach reach, node_t share)
 {
     struct lead *lead = (struct lead *)flow;
-    /* Nodes with nftables rules do not look into an error, and would say NO. */
+    /* Nodes of earlier releases, which use nftables, do not look into an ICMP error, and would return it with NO. */
     if (frame->packet.kind == KIND_ERROR)
         return make_step(lead->node, SIGNAL_TAKE);
     lead->expires = after(frame, MOVED_TIME);

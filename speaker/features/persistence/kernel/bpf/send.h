@@ -1,4 +1,5 @@
-/* Changes the MAC addresses and the TTL of a frame, and sends it out of the interface on which it has come. */
+/* Forwards a frame to another node: changes its MAC addresses, puts a signal into its TTL (shared.h), and sends it
+ * out of the interface on which it has arrived. */
 #pragma once
 
 #include "flows.h"
@@ -19,8 +20,8 @@ static __noinline void set_ttl(struct frame *frame, __u8 ttl)
     frame->packet.ip.ttl = ttl;
 }
 
-/* The source is the MAC address to which the frame has come.  So the switch learns nothing wrong, and a node gets
- * its answer from the address that it has asked.  Returns false if the kernel has no memory for the change. */
+/* The source is the MAC address to which the frame has come.  So the switch learns nothing wrong, and a returned
+ * frame comes from the address to which it was sent.  Returns false if the kernel has no memory for the change. */
 static __always_inline bool readdress(struct frame *frame, const __u8 *mac)
 {
     struct mac addresses[2];

@@ -1,6 +1,6 @@
-/* With --egress: pods send from a VIP, and each node has source ports of its own (docs/egress.md).
+/* For --egress: pods are SNATed to a VIP, and each node has source ports of its own (docs/egress.md).
  *
- * The port alone says where an answer belongs.  So such a flow needs no entry and no search.
+ * So the destination port of a reply says which node must get it.  Such a flow needs no entry and no search.
  */
 #pragma once
 

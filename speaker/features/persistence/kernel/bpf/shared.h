@@ -24,19 +24,20 @@ enum bound {
     SPARE_ETHER_TYPE = 0x88B5, /* of a spare on its way to the speaker; IEEE 802 reserves it for local use */
 };
 
-/* The TTL of a frame between two nodes.  Speakers of all releases agree on these numbers. */
+/* The TTL of a frame between two nodes, which tells the receiver what to do.  A node *searches* for an unknown flow
+ * by sending its packet to the peers in turn; each such frame is a *question*. All releases agree on these numbers. */
 enum signal {
     SIGNAL_TAKE = 9,      /* Serve this packet. */
     SIGNAL_ASK = 10,      /* Serve it if you have its flow.  Otherwise return it with NO. */
     SIGNAL_NO = 11,       /* The sender does not have the flow. */
     SIGNAL_ASK_LAST = 12, /* ASK on the way through the whole list.  The first way begins at a guess. */
-    SIGNAL_NO_LAST = 13,  /* The answer to ASK_LAST. */
+    SIGNAL_NO_LAST = 13,  /* The NO to ASK_LAST. */
     SIGNAL_TEST = 14,     /* Return this frame with TESTED. */
-    SIGNAL_TESTED = 15,   /* The answer to TEST, and the yes to CONFIRM. */
+    SIGNAL_TESTED = 15,   /* The reply to TEST, and the yes to CONFIRM. */
     SIGNAL_CONFIRM = 16,  /* ASK_LAST for a datagram.  If you serve it, also return a copy with TESTED. */
 };
 
-/* The values of the map `tests`. */
+/* The values of the map `tests`: whether a test frame has got a reply. */
 enum answer {
     ANSWER_NONE = 0,
     ANSWER_PLAIN = 1,
@@ -83,12 +84,12 @@ struct link {
 };
 
 enum vip_flag {
-    VIP_PINGS = 1,         /* answers pings of all clients */
-    VIP_PINGS_OF_SOME = 2, /* answers pings of the clients in `ping_ranges` */
+    VIP_PINGS = 1,         /* replies to pings of all clients */
+    VIP_PINGS_OF_SOME = 2, /* replies to pings of the clients in `ping_ranges` */
     VIP_SETTLED = 4,       /* this node has had it for so long that no other has UDP flows that it lacks */
     VIP_FOR_TESTS = 8,     /* is no Service's address, but the target of test frames */
     VIP_ELSEWHERE = 16,    /* this node does not announce it, so a client that sends here wants a router */
-    VIP_DRAINED = 32,      /* this node is drained of it, and the program would see each answer of a pod */
+    VIP_DRAINED = 32,      /* this node is drained of it, and the program would see each reply of a pod */
 };
 
 struct vip {
@@ -173,7 +174,7 @@ struct peer {
     __u64 unanswered;
 };
 
-/* The nodes that a search asks, in their order.  Unused places have 0. */
+/* The nodes that a search visits, in their order.  Unused places have 0. */
 struct order {
     node_t nodes[MAX_ASKED];
     __u16 version; /* a hash of `nodes` */
@@ -209,18 +210,18 @@ enum flow_flag {
     FLOW_ANSWERED = 2, /* the program sees the server's packets; a network plugin may hide them */
     FLOW_CLIENT_FIN = 4,
     FLOW_SERVER_FIN = 8,
-    FLOW_STALLED = 16, /* the server has not answered for longer than `connection_wait` */
+    FLOW_STALLED = 16, /* the server has not replied for longer than `connection_wait` */
     FLOW_ADOPTED = 32, /* comes from conntrack, and the program has seen none of its packets */
-    FLOW_RARELY_ANSWERED = 64, /* UDP: an answer has come after the flow had stalled */
-    FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps its answer */
+    FLOW_RARELY_ANSWERED = 64, /* UDP: a reply has come after the flow had stalled */
+    FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps the SYN-ACK */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
 struct flow {
-    node_t node;     /* 0 if this node serves the flow; otherwise the node that was asked last */
+    node_t node;     /* 0 if this node serves the flow; otherwise the node that got its last packet */
     __u32 expires;   /* CLOCK_MONOTONIC in seconds */
-    __u32 since;     /* UDP: the time of the first packet.  TCP: since then the server has not answered */
-    __u32 next_byte; /* TCP: the sequence number that the server expects.  UDP: since then it has not answered */
+    __u32 since;     /* UDP: the time of the first packet.  TCP: since then the server has not replied */
+    __u32 next_byte; /* TCP: the sequence number that the server expects.  UDP: since then it has not replied */
     __u16 repeats;   /* TCP: how often the client has sent this byte in vain.  UDP: in how many seconds it has sent */
     __u16 flags;     /* enum flow_flag */
 };
@@ -231,10 +232,10 @@ struct limits {
     __u64 udp_questions;
     __u64 handshakes;
     __u64 pings;
-    __u64 flood_until; /* so long, `recent` may lack connections of this node */
-    __u64 full_until;  /* so long, `connections` may lack some */
+    __u64 flood_until; /* until then, `recent` may lack connections of this node */
+    __u64 full_until;  /* until then, `connections` may lack some */
     __u64 sees_answers; /* 1 if any server's packet has passed the program */
-    __u64 hides_until;  /* so long, a network plugin is known to hide some of them */
+    __u64 hides_until;  /* until then, a network plugin is known to hide some of them */
 };
 
 /* Each CPU has its own. */

@@ -1,11 +1,12 @@
-/* With --balance: chooses the node for a new flow, from the tables of ../shares.py. */
+/* For --balance: chooses the node for a new flow.  The flow's hash selects a row in its port's *table of shares*,
+ * and the row names a first and a second node. ../shares.py builds the tables. */
 #pragma once
 
 #include "flows.h"
 #include "hash.h"
 #include "peers.h"
 
-/* Returns true if a node, which may be this one, can get new flows now. */
+/* Returns true if a node, which may be the local one, can get new flows now. */
 __noinline int is_ready(__u32 link, node_t node)
 {
     const struct settings *chosen = only_entry(&settings);
@@ -60,7 +61,7 @@ static __always_inline node_t choose_share(struct frame *frame)
     const struct port *port = frame->port;
     if (!port)
         return 0;
-    if (!port->rows) /* a datagram may answer one that a pod has sent from this port */
+    if (!port->rows) /* a datagram may be the reply to one that a pod has sent from this port */
         return port->table && find_reach(frame->link->interface, port->table) == REACH_ANSWERS ? port->table : 0;
     node_t node = port->flags & PORT_STICKY ? choose_for_client(frame, port) : look_up_share(frame, port);
     return node == frame->settings->node ? 0 : node;

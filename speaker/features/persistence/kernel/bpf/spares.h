@@ -1,8 +1,9 @@
-/* Keeps a copy of each datagram that is searched for, so that no other node can lose it.
+/* Keeps a copy of a UDP datagram, its *spare*, while this node searches the peers for the datagram's flow.
  *
- * A TCP client repeats a lost segment, but nobody repeats a datagram.  A BPF program has no timer and no queue, so the
- * copy goes to the speaker, which returns it after 0.1 s (../../spares.py).  Nearly always,
- * the search has ended by then, and the spare is dropped.  Otherwise it counts as the NO of the node that was asked.
+ * A peer may lose the frame.  A TCP client would retransmit, but nobody retransmits a datagram.  A BPF program has
+ * no timer and no queue, so the copy goes to the speaker, which returns it after 0.1 s (../../spares.py).  Nearly
+ * always, the search has ended by then, and the spare is dropped.  Otherwise it counts as the peer's NO, the signal
+ * that the peer does not have the flow, and the search goes on.
  *
  *     program --- loopback, SPARE_ETHER_TYPE ---> speaker --- egress of the interface ---> its ingress
  */

@@ -1,8 +1,8 @@
-/* Drops a packet for a VIP that no Service has taken, before it returns to the LAN from which it has come.
+/* Drops a *stray*: a packet for a VIP that no Service has taken, and that the kernel would route back to the LAN.
  *
- * The kernel would route it to the VIP's owner or to the router, and these would send it back.  The drop comes last,
- * so the firewall and kube-proxy can refuse the packet first.  A node can still forward a port to a VIP, and route to
- * one.  A packet that it has routed is a stray if it comes back.
+ * The VIP's owner or the router would send it here again, in a loop.  The drop happens at the egress, so the
+ * firewall and kube-proxy can refuse the packet first.  A node can still forward a port to a VIP, and route to one.
+ * A packet that it has routed is a stray if it comes back.
  */
 #pragma once
 
@@ -18,7 +18,7 @@ static __always_inline bool has_come_back(const struct frame *frame, const struc
 static __always_inline void note_unclaimed(const struct frame *frame, node_t sender)
 {
     __u8 ttl = frame->packet.ip.ttl;
-    /* One less would be a signal, and this node's own questions would look like the packet's return. */
+    /* One less would be a signal, and this node's own search frames would look like the packet's return. */
     if (ttl > SIGNAL_TAKE && may_be_signal(ttl - 1))
         return;
     const struct arrival *first = bpf_map_lookup_elem(&unclaimed, &frame->packet.key);

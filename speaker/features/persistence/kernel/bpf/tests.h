@@ -1,5 +1,8 @@
-/* Answers the tests of other speakers, and notes the answers to the own ones.  A speaker tests paths with frames of
- * its own, and Services with SYNs. */
+/* Replies to the test frames of other nodes, and records the replies to this node's tests for the speaker.
+ *
+ * A speaker tests the layer 2 path to each peer with a frame whose TTL is the signal TEST.  With --balance, it also
+ * tests with a SYN that the peer serves a Service.
+ */
 #pragma once
 
 #include "hints.h"

@@ -1,4 +1,10 @@
-"""Leads the speaker's BPF program through its life: from the take-over from its predecessor to its removal.
+"""Runs the BPF program of connection persistence, from replacing its predecessor to its removal.
+
+The program forwards packets of open connections to the node that has them.  It stays attached when a speaker
+ends, so a new speaker finds the *predecessor*, the program of the previous speaker, still at work.  The new
+program starts in standby, adopts the open flows from conntrack, tests the paths to its peers, and only then
+*takes over*. The speaker renews the program's *lease*, an expiry time, every second, so that the program
+stops by itself some minutes after the last speaker.
 
 `lifecycle.py` decides when each step is due, and `writer.py` fills the maps meanwhile.
 """
@@ -20,7 +26,6 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.persistence import cleaning
 from speaker.features.persistence.contents import Steering, list_hooks
-from speaker.features.persistence.duties import Duties
 from speaker.features.persistence.hook_results import HookResults
 from speaker.features.persistence.hook_watch import HookWatch
 from speaker.features.persistence.kernel import conntrack, layout, leftovers, loader, memory
@@ -28,9 +33,10 @@ from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.flows import FlowTables
 from speaker.features.persistence.kernel.keys import address_text
 from speaker.features.persistence.kernel.layout import Mode
-from speaker.features.persistence.kernel.program import KeepingProgram, make_settings
+from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
 from speaker.features.persistence.kernel.state_file import StateFile
-from speaker.features.persistence.lifecycle import Attract, Lifecycle
+from speaker.features.persistence.lifecycle import BecomeReady, Lifecycle
+from speaker.features.persistence.scope import TrafficScope
 from speaker.features.persistence.spares import SpareHolder
 from speaker.features.persistence.writer import MapWriter
 from speaker.installation import Installation
@@ -43,11 +49,11 @@ log = logs.get(__name__)
 RENEW_INTERVAL: Final = 1.0
 """Seconds between two renewals of the program's lease."""
 LEASE_MARGIN: Final = 120
-"""Without a speaker, the program works so many seconds longer than its node keeps its VIPs."""
+"""Without a speaker, the program works this many seconds longer than its node keeps its VIPs."""
 
 
-class Keeper:
-    """Does nothing until the data plane has reported an interface."""
+class ProgramManager:
+    """Drives the BPF program and its tasks.  It does nothing until the data plane reports an interface."""
 
     def __init__(
         self,
@@ -59,9 +65,10 @@ class Keeper:
         record: Callable[[events.Event], None],
         on_ready: Callable[[], None],
     ) -> None:
-        """`find_routed` returns the VIPs that this node announces by BGP.
+        """Open the program that the data plane has loaded.
 
-        `send` passes a message to the data plane.  `record` sends a Kubernetes Event.
+        `find_routed` returns the VIPs that this node announces by BGP.  `send` passes a message to the data
+        plane, and `record` writes a Kubernetes Event.  `on_ready` is called when `is_ready` becomes True.
         """
         self._settings = settings
         self._dataplane = dataplane
@@ -77,24 +84,24 @@ class Keeper:
             self._state_file,
             find_routed=find_routed,
             takes_new=lambda: self._lifecycle.takes_new,
-            sees_answers=lambda: self._hooks is not None and self._hooks.sees_answers,
+            sees_replies=lambda: self._hooks is not None and self._hooks.sees_replies,
         )
         self.paths = self._writer.paths
-        self.spreading = self._writer.spreading
+        self.balancer = self._writer.balancer
         self._changed = Wakeup()
-        """Wakes the steps of `_live` that wait for something."""
-        self.program: KeepingProgram | None = None
+        """Wakes the steps of `_run_lifecycle` that wait for something."""
+        self.program: PersistenceProgram | None = None
         self.tables: FlowTables | None = None
         self._hooks: HookWatch | None = None
         self.error: str | None = None
         """The reason why there is no program, or why its maps cannot be written."""
-        self._has_begun = False
+        self._has_interface = False
         """True once the data plane has reported an interface."""
         self._open_program()
 
     def _open_program(self) -> None:
         try:
-            self.program = KeepingProgram(loader.inherit(os.environ))
+            self.program = PersistenceProgram(loader.inherit(os.environ))
         except loader.NotLoaded as problem:
             self._fail(str(problem))
             return
@@ -118,8 +125,8 @@ class Keeper:
         self._lifecycle.note_plan(trio.current_time())
         self._writer.set_plan(plan)
 
-    def set_duties(self, duties: Duties) -> None:
-        self._writer.set_duties(duties)
+    def set_scope(self, scope: TrafficScope) -> None:
+        self._writer.set_scope(scope)
 
     def set_steering(self, steering: Steering) -> None:
         self._writer.set_steering(steering)
@@ -127,17 +134,17 @@ class Keeper:
     def update(self) -> None:
         """Apply the newest reports of the data plane."""
         self._writer.update_links()
-        if self._writer.links and not self._has_begun:
-            self._begin()
+        if self._writer.links and not self._has_interface:
+            self._handle_first_interface()
         self._writer.update_members()
         self._changed.set()
 
-    def _begin(self) -> None:
-        self._has_begun = True
+    def _handle_first_interface(self) -> None:
+        self._has_interface = True
         if self.program is not None:
             self._writer.restore_paths()
             self._lifecycle.note_first_interface()
-            self._tell()
+            self._publish_state()
 
     def _note_links(self, hooks: dict[int, LanLink]) -> None:
         if self._hooks is not None:
@@ -158,21 +165,23 @@ class Keeper:
 
     @property
     def is_ready(self) -> bool:
-        """False while this node must attract no packets, because it could not find their connections yet."""
+        """False while this node must take no VIPs and announce no routes: it could not find their flows
+        yet.
+        """
         return self._lifecycle.is_ready
 
     @property
     def works(self) -> bool:
-        """True if the program decides, and a test frame has gone through it."""
-        return self._lifecycle.decides and self.hook_results.works
+        """True if the program has taken over, and a test frame has gone through it."""
+        return self._lifecycle.is_forwarding and self.hook_results.works
 
-    def _tell(self) -> None:
+    def _publish_state(self) -> None:
         """Let the data plane, and through it the other speakers, know what the program does."""
         results = self.hook_results
         has_failed = self.error is not None or results.has_failed
         now = trio.current_time()
         for effect in self._lifecycle.review(now, is_tested=results.works, has_failed=has_failed):
-            if isinstance(effect, Attract):
+            if isinstance(effect, BecomeReady):
                 self._on_ready()
             else:
                 self._send(effect)
@@ -190,34 +199,37 @@ class Keeper:
     # --------------------------------------------------------------------------------- the program's life
 
     async def run(self) -> None:
-        """Run until cancelled, or until keeping is turned off.  The program outlives this process."""
-        await self._wait_until(lambda: self._has_begun)
+        """Run until cancelled, or until persistence is turned off.  The program outlives this process."""
+        await self._wait_until(lambda: self._has_interface)
         if (program := self.program) is None:
-            await trio.to_thread.run_sync(leftovers.remove_tables)  # they would go on with old nodes
+            # an earlier release's rules would get stale
+            await trio.to_thread.run_sync(leftovers.remove_tables)
             return
         sizes = memory.choose_sizes(memory.read_limit())
         tables = FlowTables(program.maps, self._installation.pin_dir, sizes.overflow, sizes.streams)
         with closing(tables) as self.tables:
             async with trio.open_nursery() as nursery:
-                await self._live(program, self.tables, nursery)
+                await self._run_lifecycle(program, self.tables, nursery)
                 nursery.cancel_scope.cancel()
         self.program = self.tables = self._hooks = None
         self._lifecycle.note_program_removed()
-        self._tell()
+        self._publish_state()
         program.end_lease()
         await trio.to_thread.run_sync(leftovers.remove_all, self._installation)
         log.info("bpf_program_removed")
 
-    async def _live(self, program: KeepingProgram, tables: FlowTables, nursery: trio.Nursery) -> None:
+    async def _run_lifecycle(
+        self, program: PersistenceProgram, tables: FlowTables, nursery: trio.Nursery
+    ) -> None:
         """Take each step from the first write to the program's end, and start the tasks on the way."""
         lifecycle, writer = self._lifecycle, self._writer
         attachments = self._prepare_attachments(program)
         nursery.start_soon(
             partial(writer.run, program, links_written=self._note_links, done=self._note_writes)
         )
-        nursery.start_soon(self._keep_renewing)
-        if self.spreading is not None:
-            nursery.start_soon(self.spreading.run)
+        nursery.start_soon(self._renew_regularly)
+        if self.balancer is not None:
+            nursery.start_soon(self.balancer.run)
         await self._wait_until(lambda: lifecycle.may_attach(has_vips=writer.has_written(program, "vips")))
 
         restored = partial(self._record, events.rules_restored(self._dataplane.hello.node))
@@ -229,37 +241,37 @@ class Keeper:
 
         nursery.start_soon(writer.path_tests.run, program)
         lifecycle.note_tests(trio.current_time())
-        has_all = await self._adopt_flows(tables, memory.count_spare_flows(memory.read_limit()))
+        has_all = await self._adopt_flows(tables, memory.count_flows_beside_predecessor(memory.read_limit()))
         await self._wait_until(partial(self._may_take_over, program))
         await self._take_over(attachments)
         if not has_all:  # the predecessor's tables have gone with it
             await self._adopt_flows(tables, None)
 
-        nursery.start_soon(cleaning.keep_clean, program, tables)
-        await self._wait_until(lambda: lifecycle.must_go(trio.current_time()))
+        nursery.start_soon(cleaning.sweep_regularly, program, tables)
+        await self._wait_until(lambda: lifecycle.must_be_removed(trio.current_time()))
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             await self._changed.wait()
 
-    def _prepare_attachments(self, program: KeepingProgram) -> Attachments:
+    def _prepare_attachments(self, program: PersistenceProgram) -> Attachments:
         """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
         ids = frozenset(each.id for copy in program.copies for each in copy)
-        is_noted = self._state_file.update(programs=self._state_file.state.programs | ids)
-        # Without the state file, only the name of a classic filter shows the next speaker which one is ours.
-        use_tcx = is_noted and self._settings.bpf_hook is BpfHook.AUTO and has_tcx()
+        is_recorded = self._state_file.update(programs=self._state_file.state.programs | ids)
+        # Without the state file, only the name of a classic filter shows the next speaker which is Crier's.
+        use_tcx = is_recorded and self._settings.bpf_hook is BpfHook.AUTO and has_tcx()
         return Attachments(self._installation, program.copies, use_tcx=use_tcx)
 
-    async def _adopt_flows(self, tables: FlowTables, most: int | None) -> bool:
-        """Add at most so many flows from conntrack.  Return False if it has more."""
+    async def _adopt_flows(self, tables: FlowTables, max_flows: int | None) -> bool:
+        """Add at most `max_flows` flows from conntrack.  Return False if conntrack has more."""
         try:
             await trio.to_thread.run_sync(tables.open)
-            return await trio.to_thread.run_sync(tables.adopt, most)
+            return await trio.to_thread.run_sync(tables.adopt, max_flows)
         except OSError as problem:
             log.warning("flows_not_adopted", error=problem)
             return True
 
-    def _may_take_over(self, program: KeepingProgram) -> bool:
+    def _may_take_over(self, program: PersistenceProgram) -> bool:
         return self._lifecycle.may_take_over(
             trio.current_time(),
             reaches_all=self._writer.reaches_all,
@@ -267,7 +279,8 @@ class Keeper:
         )
 
     async def _take_over(self, attachments: Attachments) -> None:
-        self._lifecycle.begin_take_over()
+        """Let the new program forward packets, and detach its predecessor."""
+        self._lifecycle.begin_takeover()
         self._renew()
         hooks = frozenset(list_hooks(self._writer.links))
         former = self._state_file.state.interfaces - hooks
@@ -284,15 +297,16 @@ class Keeper:
 
     # --------------------------------------------------------------------------------------------- the lease
 
-    async def _keep_renewing(self) -> None:
+    async def _renew_regularly(self) -> None:
         """Renew the lease, also while a long write is under way.  Never returns."""
         while True:
             self._renew()
-            self._writer.wake()  # VIPs settle with time, and a write that has failed is repeated
+            self._writer.wake()  # some flags of VIPs depend on the time, and a failed write is repeated
             now = trio.current_time()
             await trio.sleep_until(min(now + RENEW_INTERVAL, self._lifecycle.next_deadline(now)))
 
     def _renew(self) -> None:
+        """Extend the program's lease, write its settings, and publish its state."""
         if (program := self.program) is None:
             return
         lifecycle = self._lifecycle
@@ -300,7 +314,7 @@ class Keeper:
         if lifecycle.may_renew(is_attached=self._hooks is not None and self._hooks.is_attached):
             program.renew(self._list_settings(), self._settings.stand_in_time + LEASE_MARGIN)
         lifecycle.note_needed(program.read_counters().needed, trio.current_time())
-        self._tell()
+        self._publish_state()
         self._changed.set()
 
     def _list_settings(self) -> layout.Settings:

@@ -1,10 +1,15 @@
-/* Keeps each flow on the node that serves it.  docs/keeping.md explains the method.
+/* Connection persistence: a tc program that brings each packet for a VIP to the node that has its flow.
+ *
+ * It runs at the ingress and the egress of each LAN interface.  Between nodes, it changes only a frame's MAC
+ * addresses and TTL.  The TTL is then a *signal* for the receiver (`enum signal` in shared.h).  ASK, a *question* in
+ * the code, means: serve this packet if you have its flow, and otherwise return it with NO. docs/persistence-
+ * internals.md explains the method.
  *
  *     a frame for no VIP                               goes on unchanged
  *     a frame for a VIP, but for another MAC address   skips the network plugin, and the kernel ignores or bridges it
- *     an answer to a pod that sends from the VIP       goes to the node of its port
+ *     a reply to a pod that is SNATed to the VIP       goes to the node that has its source port (--egress)
  *     a packet of a flow that this node has            goes on to the network plugin and the kernel
- *     a first packet                                   the same, or with --balance to the node of its share
+ *     a first packet                                   the same, or with --balance to the node that its hash selects
  *     any other packet                                 goes to another node, which serves it or returns it
  *     no node has its flow, or in any doubt            as a first packet
  */
@@ -25,7 +30,8 @@ static __always_inline bool belongs_to_flow(const struct packet *packet)
 /* Gives the packet to this node's network plugin and kernel. */
 static __always_inline int serve(struct frame *frame, node_t sender)
 {
-    /* If the kernel routes the packet on, its TTL must be below all signals.  A predecessor must not decide again. */
+    /* If the kernel routes the packet on, its TTL must be below all signals.  And the previous speaker's program,
+     * which may still run after this program, must not forward it again. */
     bool must_lower = sender || frame->settings->mode == MODE_TAKING_OVER;
     if (must_lower && frame->packet.ip.ttl > SIGNAL_TAKE)
         set_ttl(frame, SIGNAL_TAKE);
@@ -48,7 +54,7 @@ static __always_inline node_t follow_fragments(const struct frame *frame)
     return way ? way->node : 0;
 }
 
-/* A client uses the same number again, also for other flows. */
+/* A client reuses a fragment ID, also for other flows. */
 static __always_inline void forget_fragments(const struct frame *frame)
 {
     struct flow_key key = make_fragment_key(&frame->packet.ip);
@@ -61,8 +67,8 @@ static __always_inline struct step decide(struct frame *frame, struct flow *flow
     const struct packet *packet = &frame->packet;
     const struct step here = make_step(0, SIGNAL_TAKE);
     bool is_no = sender && (packet->ip.ttl == SIGNAL_NO || packet->ip.ttl == SIGNAL_NO_LAST);
-    /* Another node may have passed it on already, and this node may not know that one yet.  A reset would then end
-     * the connection of a third node, and a router would send a NO back for ever. */
+    /* The packet may come from a node that this node does not know yet.  A reset would then end the connection of a
+     * third node, and a router would send a NO back for ever. */
     if (may_be_signal(packet->ip.ttl) && !is_no)
         return is_question(packet->ip.ttl) && packet->kind == KIND_SEGMENT ? make_step(0, DISCARD) : here;
     if (packet->ip.fragment == LATER_FRAGMENT && !is_no)
@@ -113,10 +119,10 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
 
-#define NO_ANSWER (-2) /* is no verdict of the kernel */
+#define NO_ANSWER (-2) /* the packet is no such reply; the kernel has no such verdict */
 
-/* Handles a packet if it answers a pod that sends from the VIP.  A node that knows no ports may have sent it as a
- * question. */
+/* Handles a reply to a pod that is SNATed to the VIP (--egress); returns NO_ANSWER for any other packet.  A node
+ * without the table of source ports may have sent the reply in a search. */
 static __noinline int handle_answer(struct frame *frame, node_t sender)
 {
     node_t node = find_sending_node(&frame->packet);
@@ -133,7 +139,7 @@ static __noinline int handle_answer(struct frame *frame, node_t sender)
     if (sender && frame->packet.ip.ttl == SIGNAL_CONFIRM && !confirm(frame, sender))
         return DROP;
     serve(frame, sender);
-    note_unclaimed(frame, sender); /* only conntrack knows whether a pod has asked for it */
+    note_unclaimed(frame, sender); /* only conntrack knows whether a pod expects it */
     return GO_ON;
 }
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from speaker.features.persistence.duties import find_duties
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.state_file import KnownPath, StateFile
+from speaker.features.persistence.scope import find_scope
 from speaker.features.persistence.writer import MapWriter
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, LanLink, NodeAddresses
@@ -28,16 +28,16 @@ INTERFACES = ("eth0", "eth1", "vrrp.51")
 )
 def test_only_the_interfaces_of_advertisements_are_used(lists, has_routers, chosen):
     ads = [ad_object(f"ad-{number}", interfaces=names) for number, names in enumerate(lists)]
-    duties = find_duties(configuration(*ads), node("a"), has_routers=has_routers)
-    assert duties.choose_interfaces(INTERFACES) == chosen
+    scope = find_scope(configuration(*ads), node("a"), has_routers=has_routers)
+    assert scope.choose_interfaces(INTERFACES) == chosen
 
 
 @pytest.mark.parametrize(
     ("drain", "drained"), [("", [False, False]), ("10.20.30.1", [True, False]), ("*", [True, True])]
 )
 def test_a_node_is_drained_of_some_vips_or_of_all(drain, drained):
-    duties = find_duties(configuration(ad_object()), node("a", drain=drain), has_routers=False)
-    assert [duties.is_drained_of(vip) for vip in ("10.20.30.1", "10.20.30.2")] == drained
+    scope = find_scope(configuration(ad_object()), node("a", drain=drain), has_routers=False)
+    assert [scope.is_drained_of(vip) for vip in ("10.20.30.1", "10.20.30.2")] == drained
 
 
 @pytest.mark.parametrize(("has_routers", "keeps_path"), [(True, True), (False, False)])
@@ -53,7 +53,7 @@ def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, ha
     writer.update_links()
     writer.restore_paths()
 
-    writer.set_duties(find_duties(configuration(), node("a"), has_routers=None))
+    writer.set_scope(find_scope(configuration(), node("a"), has_routers=None))
     assert writer.paths.list_known() == (path,)
-    writer.set_duties(find_duties(configuration(), node("a"), has_routers=has_routers))
+    writer.set_scope(find_scope(configuration(), node("a"), has_routers=has_routers))
     assert bool(writer.paths.list_known()) == keeps_path

@@ -1,4 +1,8 @@
-"""Says where packets for VIPs can reach this node, and which VIPs it must let go.  Does no I/O."""
+"""Decides on which interfaces packets for VIPs can reach this node, for connection persistence.  Does no I/O.
+
+Test frames for other nodes leave only by these interfaces, so that they do not disturb other networks.  The
+scope also lists the VIPs from which `crier drain` has drained this node.
+"""
 
 from __future__ import annotations
 
@@ -10,15 +14,15 @@ from crier.election.cluster_state import Configuration
 from crier.kube.model.node import ALL_ADDRESSES, Node
 
 
-class Duties(NamedTuple):
-    """The interfaces on which the BPF program must run, and the VIPs from which this node is drained."""
+class TrafficScope(NamedTuple):
+    """The interfaces that get packets for VIPs, and the VIPs from which this node is drained."""
 
     interfaces: frozenset[str] | None = None
     """The names and patterns in the L2Advertisements; None if packets can come on any interface."""
     drained: frozenset[str] = frozenset()
-    """The VIPs whose unanswered UDP flows must leave this node, or `ALL_ADDRESSES`."""
-    may_need_more: bool = False
-    """True while it is unknown whether there is a BGP peer."""
+    """The drained VIPs, or `ALL_ADDRESSES`.  Their UDP flows leave this node if the pod does not reply."""
+    is_incomplete: bool = False
+    """True while it is unknown whether there is a BGP peer, which would add all interfaces."""
 
     def choose_interfaces(self, names: Iterable[str]) -> frozenset[str] | None:
         """Return those of these interfaces on which packets for VIPs can come; None for all."""
@@ -32,12 +36,16 @@ class Duties(NamedTuple):
         return vip in self.drained or ALL_ADDRESSES in self.drained
 
 
-def find_duties(configuration: Configuration, node: Node | None, *, has_routers: bool | None) -> Duties:
-    """`has_routers`: there is a BGP peer, which may send on any interface.  None: that is unknown."""
+def find_scope(configuration: Configuration, node: Node | None, *, has_routers: bool | None) -> TrafficScope:
+    """Return the scope that follows from the L2Advertisements and the Node.
+
+    `has_routers` is True if the node has a BGP peer, which may send on any interface; None if that is
+    unknown.
+    """
     ads = [ad for of_pool in configuration.attached.values() for ad in of_pool]
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
-    return Duties(
+    return TrafficScope(
         frozenset(name for ad in ads for name in ad.interfaces) if is_limited else None,
         frozenset() if node is None else node.drained,
-        may_need_more=is_limited and has_routers is None,
+        is_incomplete=is_limited and has_routers is None,
     )

@@ -25,14 +25,14 @@ from lab.host import netns
 from speaker import settings
 from speaker.controlplane.l2.plan import plan
 from speaker.features.persistence import hook_watch, lifecycle
-from speaker.features.persistence.duties import Duties
-from speaker.features.persistence.keeper import Keeper
 from speaker.features.persistence.kernel import leftovers, loader, memory
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import Mode, Vip, VipFlag
-from speaker.features.persistence.kernel.program import KeepingProgram
+from speaker.features.persistence.kernel.program import PersistenceProgram
+from speaker.features.persistence.manager import ProgramManager
 from speaker.features.persistence.report import Report
+from speaker.features.persistence.scope import TrafficScope
 from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ConnectionRules, Hello, LanLink, Members, MemberStatus, NodeAddresses
@@ -72,7 +72,7 @@ class Speaker:
     def __init__(self, cluster, chosen):
         self.cluster, self.told, self.events = cluster, [], []
         self.state = DataPlaneState(Hello(1, "a", 0, True, 1))
-        self.keeper = Keeper(
+        self.manager = ProgramManager(
             chosen,
             self.state,
             find_routed=tuple,
@@ -80,11 +80,11 @@ class Speaker:
             record=self.events.append,
             on_ready=list,
         )
-        self.report = Report(chosen, self.state, self.keeper)
+        self.report = Report(chosen, self.state, self.manager)
 
     def hear(self, message):
         self.state.record(message)
-        self.keeper.update()
+        self.manager.update()
 
     def join(self, names="abc", **own):
         members = tuple(
@@ -95,12 +95,12 @@ class Speaker:
 
     async def take_over(self, names="abc"):
         self.join(names)
-        await until(lambda: self.keeper.program.read_settings().mode == Mode.ACTIVE)
+        await until(lambda: self.manager.program.read_settings().mode == Mode.ACTIVE)
         assert self.told[-1] == READY
 
     @property
     def problem(self):
-        return self.report.describe_keeping().problem
+        return self.report.describe_persistence().problem
 
     def metric(self, name):
         return dict(next(each for each in self.report.metrics() if each.name == name).samples())
@@ -141,10 +141,10 @@ class Node:
     async def control_plane(self, *flags, link=None, has_plan=True):
         speaker = Speaker(self.cluster, self.parse(*flags))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(speaker.keeper.run)
+            nursery.start_soon(speaker.manager.run)
             speaker.hear(NodeAddresses((), links=(link or self.link,)))
             if has_plan:
-                speaker.keeper.set_plan(make_plan())
+                speaker.manager.set_plan(make_plan())
             yield speaker
             nursery.cancel_scope.cancel()
 
@@ -214,12 +214,12 @@ async def test_a_node_without_a_path_waits_only_for_a_moment_and_says_so(node, c
     with cluster.silence("b"):
         async with node.speaker() as speaker:
             speaker.join()
-            await trio.sleep(lifecycle.PATH_TIME - 0.1)
+            await trio.sleep(lifecycle.PATH_TEST_TIMEOUT - 0.1)
             assert speaker.told == [WAITING]
             await trio.sleep(0.3)
             assert speaker.told[-1] == READY
             await until(lambda: "no test frame returns from b:" in speaker.problem)
-            assert speaker.report.describe_keeping().silent == ("b",)
+            assert speaker.report.describe_persistence().silent == ("b",)
 
 
 @on_node_a
@@ -244,7 +244,7 @@ async def check_upgrade(node, cluster):
         await second.take_over("ab")
         assert len(node.list_programs()) == len(node.list_programs(Direction.EGRESS)) == 1
         assert node.list_programs() != before
-        assert await second.keeper.count_connections() == dict.fromkeys(VIPS, 2)
+        assert await second.manager.count_connections() == dict.fromkeys(VIPS, 2)
         for name in "ba":
             cluster.move(name)
             assert ask(opened) == ["a"] * 4 + ["c"] * 4
@@ -269,11 +269,11 @@ async def test_beside_the_tables_of_its_predecessor_a_speaker_adopts_only_the_fl
     async with node.speaker() as first:
         await first.take_over()
         opened = cluster.connect(5)
-    node.monkeypatch.setattr(memory, "count_spare_flows", lambda _: 3)
+    node.monkeypatch.setattr(memory, "count_flows_beside_predecessor", lambda _: 3)
     remove_programs, beside_predecessor = leftovers.remove_programs, []
 
     def count_and_remove(*arguments, **options):
-        beside_predecessor.append(second.keeper.tables.count().total())
+        beside_predecessor.append(second.manager.tables.count().total())
         remove_programs(*arguments, **options)
 
     node.monkeypatch.setattr(leftovers, "remove_programs", count_and_remove)
@@ -281,7 +281,7 @@ async def test_beside_the_tables_of_its_predecessor_a_speaker_adopts_only_the_fl
         await second.take_over()
         await trio.sleep(1.0)
         assert beside_predecessor[0] == 3
-        assert await second.keeper.count_connections() == dict.fromkeys(VIPS, 5)
+        assert await second.manager.count_connections() == dict.fromkeys(VIPS, 5)
         cluster.move("b")
         assert ask(opened) == ["a"] * 10
     node.monkeypatch.setattr(leftovers, "remove_programs", remove_programs)
@@ -318,7 +318,7 @@ async def test_at_rest_no_map_but_the_lease_and_the_tests_is_written(node, clust
     async with node.speaker() as speaker:
         await speaker.take_over()
         await trio.sleep(5.0)
-        names = {each.id: name for name, each in speaker.keeper.program.maps.items()}
+        names = {each.id: name for name, each in speaker.manager.program.maps.items()}
         written, put = set(), Map.put
         node.monkeypatch.setattr(
             Map, "put", lambda self, *entry: (written.add(names[self.id]), put(self, *entry))
@@ -357,7 +357,7 @@ async def test_a_new_classic_filter_is_overtaken_at_once(node, cluster):
 
 @on_node_a
 async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_program(node, cluster):
-    manual = (CHECKOUT / "docs/keeping.md").read_text("utf-8")
+    manual = (CHECKOUT / "docs/persistence-internals.md").read_text("utf-8")
     commands = re.findall(r"^tc .*", manual, re.MULTILINE)
     assert len(commands) == 3
     async with node.speaker("--bpf-hook=tc") as speaker:
@@ -373,10 +373,10 @@ async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_answer
     async with node.speaker() as speaker:
 
         def is_drained():
-            vip = Vip.unpack(speaker.keeper.program.maps["vips"].get(address_key(VIPS[0])))
+            vip = Vip.unpack(speaker.manager.program.maps["vips"].get(address_key(VIPS[0])))
             return bool(vip.flags & VipFlag.DRAINED.value)
 
-        speaker.keeper.set_duties(Duties(drained=frozenset("*")))
+        speaker.manager.set_scope(TrafficScope(drained=frozenset("*")))
         await speaker.take_over()
         await until(is_drained)
         is_tcx = node.environ["CRIER_BPF_HOOK"] == "auto" and has_tcx()
@@ -403,7 +403,7 @@ async def test_a_node_says_that_the_older_qdisc_hides_the_egress(node, cluster):
 @on_node_a
 async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has_lost(node, cluster):
     async with node.speaker() as speaker:
-        speaker.keeper.set_plan(make_plan("UDP"))
+        speaker.manager.set_plan(make_plan("UDP"))
         await speaker.take_over()
         await trio.sleep(1.0)
         with cluster.silence("bc"):
@@ -416,7 +416,7 @@ async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has
 @on_node_a
 async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node, cluster):
     node.environ["CRIER_BPFFS_DIR"] = str(node.bpffs)
-    node.monkeypatch.setattr(lifecycle, "NEEDED_TIME", 20.0)
+    node.monkeypatch.setattr(lifecycle, "IDLE_TIMEOUT", 20.0)
     async with node.speaker() as first:
         await first.take_over()
         opened = cluster.connect()
@@ -432,7 +432,7 @@ async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node
         assert "clsact" not in node.station.run("tc", "qdisc")
         assert [*node.directory.iterdir(), *node.bpffs.glob("crier*")] == []
     async with node.speaker("--keep-connections=false") as speaker:
-        assert speaker.keeper.program is None
+        assert speaker.manager.program is None
 
 
 @on_node_a
@@ -441,7 +441,7 @@ async def test_without_a_program_nothing_waits_and_old_tables_go(node, cluster):
     node.monkeypatch.setenv(loader.VARIABLE, json.dumps("libbpf.so.1 is missing"))
     async with node.control_plane() as speaker:
         await trio.sleep(0.1)
-        assert (speaker.keeper.is_ready, speaker.told, speaker.problem) == (
+        assert (speaker.manager.is_ready, speaker.told, speaker.problem) == (
             True,
             [],
             "libbpf.so.1 is missing",
@@ -464,7 +464,7 @@ async def test_a_refusal_of_the_verifier_is_loud_and_no_control_plane_tries_agai
     for _ in range(2):  # another try would find the good file
         async with node.control_plane() as speaker:
             await trio.sleep(600)
-            assert (speaker.problem, speaker.keeper.is_ready) == (why, True)
+            assert (speaker.problem, speaker.manager.is_ready) == (why, True)
             assert (speaker.metric("crier_keep_enabled"), speaker.metric("crier_keep_working")) == (
                 {(): 1},
                 {(): 0},
@@ -489,10 +489,10 @@ async def test_a_program_that_cannot_be_attached_delays_nothing(node, cluster):
 
 @on_node_a
 async def test_a_node_says_that_it_keeps_connections_only_after_a_test(node, cluster):
-    node.monkeypatch.setattr(KeepingProgram, "inject", lambda *_: None)
+    node.monkeypatch.setattr(PersistenceProgram, "inject", lambda *_: None)
     async with node.speaker() as speaker:
         speaker.join()
-        await trio.sleep(lifecycle.START_TIME + 1.0)
+        await trio.sleep(lifecycle.START_TIMEOUT + 1.0)
         assert speaker.told == [WAITING, WITHOUT_KEEPING]
         assert speaker.problem == "a test frame does not reach the BPF program on eth0"
 
@@ -524,4 +524,4 @@ async def test_the_table_of_connections_grows_before_it_is_full(node, cluster):
         assert not any(speaker.metric("crier_keep_set_full_total").values())
     async with node.speaker() as speaker:
         await speaker.take_over()
-        assert await speaker.keeper.count_connections() == dict.fromkeys(VIPS, 10)
+        assert await speaker.manager.count_connections() == dict.fromkeys(VIPS, 10)

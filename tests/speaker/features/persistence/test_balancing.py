@@ -236,11 +236,11 @@ def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip)
         with closing(node.inside(ProbeSocket)) as probes:
             tests = [Probe(1, node.link, cluster["b"].mac, port), Probe(2, node.link, cluster["c"].mac, port)]
             for test in tests:
-                node.program.expect_answer(test.number)
+                node.program.expect_reply(test.number)
             node.inside(lambda: [probes.send(test, own) for test in tests])
             for attempt in eventually():
                 with attempt:
-                    assert node.program.find_answered() == {2}
+                    assert node.program.find_replied_tests() == {2}
             node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
     finally:
         netns.nft(cluster.client.lan.bridge, "delete table bridge guard")
