@@ -223,29 +223,38 @@ class Paths:
 
         `confirming`: the tests whose replies say that the peer knows the signal CONFIRM.
         """
-        heard, accepted, returned = set(numbers), [], set()
-        for test, path, sent_at in [each for key, each in self._sent.items() if key in heard]:
+        replied = set(numbers)
+        accepted_syns: list[Probe] = []
+        recovered_links: set[int] = set()
+        for test, path, sent_at in [each for key, each in self._sent.items() if key in replied]:
             del self._sent[test.number]
             if test.port is not None:
-                if not path.serves:
-                    self.version += 1
-                path.serves, path.syn = True, _TestSchedule(self._next_test_at(now, SHORT_TEST_INTERVAL))
-                accepted.append(test)
-            elif path.silent_since is None or sent_at >= path.silent_since:
+                self._handle_accepted_syn(path, now)
+                accepted_syns.append(test)
+            elif path.silent_since is None or sent_at >= path.silent_since:  # an older reply proves nothing
                 if path.silent_since is not None:
-                    returned.add(test.link.index)
-                if not path.is_up:
-                    path.mac, path.silent_since, path.frames = test.mac, None, 0
-                    self.version += 1
-                if test.mac not in path.listening or path.confirms != (test.number in confirming):
-                    path.listening |= {test.mac}
-                    path.confirms = test.number in confirming
-                    self.version += 1
+                    recovered_links.add(test.link.index)
+                self._handle_returned_frame(path, test.mac, confirms=test.number in confirming)
                 if test.mac == path.mac:
                     path.frame = _TestSchedule(self._next_test_at(now, TEST_INTERVAL), sent_at=sent_at)
-        if returned:
-            self._retest_missing_paths(returned)
-        return accepted
+        if recovered_links:
+            self._retest_missing_paths(recovered_links)
+        return accepted_syns
+
+    def _handle_accepted_syn(self, path: _Path, now: float) -> None:
+        if not path.serves:
+            self.version += 1
+        path.serves, path.syn = True, _TestSchedule(self._next_test_at(now, SHORT_TEST_INTERVAL))
+
+    def _handle_returned_frame(self, path: _Path, mac: bytes, *, confirms: bool) -> None:
+        """Mark the path as up, and note that its peer receives at this MAC address."""
+        if not path.is_up:
+            path.mac, path.silent_since, path.frames = mac, None, 0
+            self.version += 1
+        if mac not in path.listening or path.confirms != confirms:
+            path.listening |= {mac}
+            path.confirms = confirms
+            self.version += 1
 
     def _next_test_at(self, now: float, interval: float) -> float:
         return math.ceil(now + max(interval, len(self._paths) / MAX_TEST_RATE))  # many tests for one wake-up

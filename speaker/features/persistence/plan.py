@@ -119,20 +119,27 @@ class SharePlanner:
         A switch may let only the owner of a VIP send from it.  So a node is never tested with a VIP of its
         own, and if possible only with those of this node, whose connections it would get.
         """
-        groups: dict[frozenset[str], dict[str | None, list[Port]]] = defaultdict(dict)
-        for planned in self._known.values():
-            for port, vip_class in () if planned.service.service.has_source_ranges else planned.ports:
-                if port.protocol == "TCP" and (":" in port.address) in versions:
-                    groups[self._eligible[vip_class]].setdefault(owners.get(port.address), []).append(port)
         on_own_vips: dict[str, list[Port]] = {}
         on_other_vips: dict[str, list[Port]] = {}
-        for nodes, by_owner in groups.items():
-            for owner in dict.fromkeys((self._node, *islice(by_owner, MAX_TEST_PORTS + 1))):
-                found, ports = on_own_vips if owner == self._node else on_other_vips, by_owner.get(owner, ())
-                for node in nodes if ports else ():
-                    if node != owner and len(known := found.setdefault(node, [])) < MAX_TEST_PORTS:
-                        known += ports[: MAX_TEST_PORTS - len(known)]
+        for nodes, ports_by_owner in self._group_testable_ports(versions, owners).items():
+            for owner in dict.fromkeys((self._node, *islice(ports_by_owner, MAX_TEST_PORTS + 1))):
+                if ports := ports_by_owner.get(owner):
+                    ports_by_node = on_own_vips if owner == self._node else on_other_vips
+                    _add_test_ports(ports_by_node, (node for node in nodes if node != owner), ports)
         return on_other_vips | on_own_vips
+
+    def _group_testable_ports(
+        self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
+    ) -> dict[frozenset[str], dict[str | None, list[Port]]]:
+        """Return the TCP ports that any address may connect to, by eligible nodes and by the VIP's owner."""
+        groups: dict[frozenset[str], dict[str | None, list[Port]]] = defaultdict(dict)
+        for planned in self._known.values():
+            if planned.service.service.has_source_ranges:
+                continue
+            for port, vip_class in planned.ports:
+                if port.protocol == "TCP" and (":" in port.address) in versions:
+                    groups[self._eligible[vip_class]].setdefault(owners.get(port.address), []).append(port)
+        return groups
 
     def find_health_check_ports(self) -> dict[ServiceOnNode, int]:
         """Return the `healthCheckNodePort` for each node with endpoints of a Service with the policy
@@ -164,6 +171,13 @@ class SharePlanner:
             if each.protocol in PROTOCOLS
         )
         return _ServicePorts(planned, ports)
+
+
+def _add_test_ports(ports_by_node: dict[str, list[Port]], nodes: Iterable[str], ports: list[Port]) -> None:
+    """Give these ports to each of these nodes, up to `MAX_TEST_PORTS` in all."""
+    for node in nodes:
+        chosen = ports_by_node.setdefault(node, [])
+        chosen += ports[: MAX_TEST_PORTS - len(chosen)]
 
 
 def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]:
