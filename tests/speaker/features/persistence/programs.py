@@ -120,7 +120,7 @@ class Loaded:
 
         paths.set_members(members(()), macs, 0.0)
         tests = {test.number for test in paths.tick(0.0, {})}
-        paths.answered(tests, 0.0, tests if confirm else set())
+        paths.handle_replies(tests, 0.0, tests if confirm else set())
         for at, name in enumerate(first):
             paths.prefer([node_id(name)], -at)
         paths.set_members(members(silent), macs, 1.0)
