@@ -56,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     warn_of_mistakes(settings, os.environ)
     gc.set_threshold(GC_THRESHOLD)
     try:
-        api = Api.connect(kubeconfig=settings.kubeconfig).with_patience(SHORT_CONNECTION_TIMEOUT)
+        api = Api.connect(kubeconfig=settings.kubeconfig).with_dead_timeout(SHORT_CONNECTION_TIMEOUT)
     except NoCluster as problem:
         _exit_with_error(str(problem))
     try:
@@ -76,7 +76,7 @@ async def run(api: Api, settings: Settings) -> None:
     only_webhook = settings.webhook_mode == "onlywebhook"
     failover = None
     if settings.pod_failover and not only_webhook:
-        failover = PodFailover(api.with_patience(SHORT_CONNECTION_TIMEOUT), settings)
+        failover = PodFailover(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings)
     terms = Terms(api, settings, failover=failover)
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
     routes = documents | PROBES

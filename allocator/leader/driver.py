@@ -56,7 +56,7 @@ class LeaderElector:
         self.candidate = LeaseCandidate(identity, rng=random.Random(), now=now())
         self.elected = trio.Event()
         # Use connections of its own: the controller's other ones may all lead to one dead API server.
-        self._api = api.with_patience(SHORT_CONNECTION_TIMEOUT)
+        self._api = api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT)
         self._fence = fence
         self._namespace = namespace
         self._now = now

@@ -1,1 +1,5 @@
-"""Requests to the Kubernetes API, and models of its objects."""
+"""A small client for the Kubernetes API, which the controller, the speakers and the command `crier` share.
+
+`client.py` sends requests, `watch.py` keeps a local copy of objects up to date, and `events.py` writes
+Events. `model/` decodes and validates the objects.
+"""

@@ -29,7 +29,7 @@ POOL_SIZE: Final = 32
 DEAD_CONNECTION_TIMEOUT: Final = 20.0
 """Seconds without a packet from the API server after which the kernel closes a connection."""
 SHORT_CONNECTION_TIMEOUT: Final = 3.0
-"""The same for clients that must reach another API server soon, if there are several."""
+"""A shorter timeout, for clients that must switch to another API server quickly."""
 
 
 class NoCluster(Exception):
@@ -40,18 +40,18 @@ class NoCredentials(Exception):
     """The credentials cannot be read now. The caller can try again later."""
 
 
-def socket_options(patience: float) -> list[tuple[int, int, int]]:
-    """Return the options with which the kernel closes a connection to a dead API server.
+def socket_options(dead_timeout: float) -> list[tuple[int, int, int]]:
+    """Return the TCP keepalive options with which the kernel closes a connection to a dead API server.
 
-    `patience`: seconds without a packet from the server, at least 2.  An idle connection needs a packet in
-    half of this time.
+    `dead_timeout` is the time without a packet from the server, in seconds, and at least 2.  An idle
+    connection sends its first keepalive probe after half of this time.
     """
     return [
         (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, int(patience / 2)),
-        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(int(patience / 4), 1)),
-        (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(patience * 1000)),  # replaces TCP_KEEPCNT
+        (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, int(dead_timeout / 2)),
+        (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(int(dead_timeout / 4), 1)),
+        (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(dead_timeout * 1000)),  # replaces TCP_KEEPCNT
     ]
 
 
@@ -61,8 +61,8 @@ class Access(Protocol):
     host: str
     """URL of the API server, without a path."""
 
-    def open_pool(self, patience: float) -> urllib3.PoolManager:
-        """Return a pool that opens connections to the API.  For `patience`, see `socket_options`."""
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+        """Return a pool that opens connections to the API.  For `dead_timeout`, see `socket_options`."""
 
     def credentials(self) -> Mapping[str, str]:
         """Return the HTTP headers with the credentials. Can be called in any thread. Raises NoCredentials."""
@@ -74,8 +74,8 @@ class AnonymousAccess:
     def __init__(self, url: str) -> None:
         self.host = url.rstrip("/")
 
-    def open_pool(self, patience: float) -> urllib3.PoolManager:
-        options = socket_options(patience)
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+        options = socket_options(dead_timeout)
         return urllib3.PoolManager(retries=False, maxsize=POOL_SIZE, socket_options=options)
 
     def credentials(self) -> Mapping[str, str]:
@@ -141,13 +141,13 @@ class PodAccess:
         except NoCredentials as problem:
             raise NoCluster(str(problem)) from None
 
-    def open_pool(self, patience: float) -> urllib3.PoolManager:
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
         # Each connection reads the file again, because the kubelet replaces it when the cluster gets new
         # certificate authorities.
         return urllib3.PoolManager(
             retries=False,
             maxsize=POOL_SIZE,
-            socket_options=socket_options(patience),
+            socket_options=socket_options(dead_timeout),
             cert_reqs="CERT_REQUIRED",
             ca_certs=self._authorities,
         )

@@ -1,4 +1,7 @@
-"""Sends requests to the Kubernetes API. `Api` has a method for each kind of request."""
+"""Sends requests to the Kubernetes API for async code.  `Api` has a method for each kind of request.
+
+The HTTP library blocks, so each request runs in a worker thread.  `transport.py` does the HTTP.
+"""
 
 from __future__ import annotations
 
@@ -79,13 +82,12 @@ class Api:
         """Use the API at this URL without credentials. `kubectl proxy` provides such an API."""
         return cls(Transport(AnonymousAccess(url)), timeout=timeout)
 
-    def with_patience(self, patience: float) -> Api:
-        """Return a client that notices earlier that an API server died, for what cannot wait.
+    def with_dead_timeout(self, dead_timeout: float) -> Api:
+        """Return a client with its own connections, which notices sooner that an API server has died.
 
-        `patience`: seconds without a packet.  The client has its own connections, and each idle one needs a
-        packet in half of this time.
+        `dead_timeout` is the time without a packet from the server, in seconds.
         """
-        return Api(self.transport.with_patience(patience), timeout=self._timeout)
+        return Api(self.transport.with_dead_timeout(dead_timeout), timeout=self._timeout)
 
     @contextmanager
     def restartable(self) -> Iterator[None]:
@@ -100,8 +102,8 @@ class Api:
     def restart_watches(self) -> None:
         """Let all watches start again with new connections.  Call this when the network has returned.
 
-        On the old connections, the API server repeats what was lost only after a pause.  This pause can be as
-        long as the interruption (RFC 6298 section 5.5).
+        On the old connections, TCP retransmits what was lost only after its backoff, which can be as long as
+        the interruption (RFC 6298 section 5.5).
         """
         for scope in self._watches:
             scope.cancel()

@@ -37,7 +37,9 @@ class ClientAccess:
         headers: urllib3.HTTPHeaderDict | None = None,
         token: TokenFile | None = None,
     ) -> None:
-        """`headers`: further headers for each request. `token`: the file that the kubeconfig names."""
+        """Wrap a configuration.  `headers` are added to each request; `token` is the kubeconfig's
+        `tokenFile`.
+        """
         configuration.retries = False  # only the caller knows if a request may be repeated
         configuration.connection_pool_maxsize = POOL_SIZE
         self.host: str = configuration.host.rstrip("/")
@@ -46,8 +48,8 @@ class ClientAccess:
         self._token = token
         self._refreshing = threading.Lock()
 
-    def open_pool(self, patience: float) -> urllib3.PoolManager:
-        self._configuration.socket_options = socket_options(patience)
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
+        self._configuration.socket_options = socket_options(dead_timeout)
         return RESTClientObject(self._configuration).pool_manager
 
     def credentials(self) -> Mapping[str, str]:

@@ -28,16 +28,15 @@ from crier.ops.settings.common import CommonSettings
 log = logs.get(__name__)
 
 MAX_REMEMBERED: Final = 256
-"""Limit for the tokens for which the Kubernetes API's answer is remembered."""
+"""Limit for the tokens whose access decision is cached."""
 MAX_CLIENTS: Final = 1024
 """Limit for the clients whose refused tokens are counted."""
 CHALLENGE: Final = (("www-authenticate", "Bearer"),)
 PROXIED_TOKEN: Final = "x-crier-authorization"  # noqa: S105 - the name of a header
 """Header for the token in requests that go through the API server's proxy. The proxy removes the usual header
 `Authorization`."""
-REMEMBER: Final = 60.0
-"""Seconds for which the Kubernetes API's answer is remembered: if the client with this token may read a
-page."""
+DECISION_LIFETIME: Final = 60.0
+"""Seconds for which the decision is cached whether a token may read a path."""
 MAX_REFUSALS: Final = 20
 """Number of invalid tokens that one client may send in quick succession. Further tokens are refused without
 asking the API, so that no client can flood it."""
@@ -121,42 +120,45 @@ _REVIEW: Final = msgspec.json.Decoder(_ReviewWire)
 
 
 class Reviewer:
-    """Asks the Kubernetes API if a client may read a page, and remembers the answer for each token.
+    """Lets the Kubernetes API decide whether a client may read a path, and caches the decision for each
+    token.
 
     It stores only hashes of the tokens.
     """
 
     def __init__(self, api: Api) -> None:
         self._api = api
-        self._answers: OrderedDict[bytes, tuple[Response | None, float]] = OrderedDict()
+        self._decisions: OrderedDict[bytes, tuple[Response | None, float]] = OrderedDict()
         self._refusals = RateLimit(MAX_REFUSALS, REFUSAL_INTERVAL, MAX_CLIENTS)
 
     async def review(self, request: Request) -> Response | None:
         """Return None to accept a request, or the response that refuses it."""
-        shown = request.headers.get("authorization") or request.headers.get(PROXIED_TOKEN, "")
-        scheme, _, token = shown.partition(" ")
+        header = request.headers.get("authorization") or request.headers.get(PROXIED_TOKEN, "")
+        scheme, _, token = header.partition(" ")
         if scheme.lower() != "bearer" or not token.strip():
             return Response.text("a bearer token is needed\n", 401, CHALLENGE)
         key = hashlib.sha256(f"{request.path} {token.strip()}".encode()).digest()
-        known = self._answers.get(key)
-        if known is not None and known[1] > trio.current_time():
-            return known[0]
-        # Count the token before the API answers. Otherwise many requests at the same time would not count.
+        cached = self._decisions.get(key)
+        if cached is not None and cached[1] > trio.current_time():
+            return cached[0]
+        # Count the token as refused until the API responds.  Otherwise concurrent requests would bypass the
+        # limit.
         if not self._refusals.take(request.client, trio.current_time()):
             return Response.text(f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n", 429)
         try:
-            answer = await self._ask(token.strip(), request.path)
+            refusal = await self._authorize(token.strip(), request.path)
         except (ApiError, msgspec.MsgspecError) as problem:
             log.warning("scrape_not_reviewed", error=problem)
             return Response.text("the Kubernetes API could not be asked\n", 503)
-        if answer is None:
+        if refusal is None:
             self._refusals.give_back(request.client)
-        self._answers[key] = (answer, trio.current_time() + REMEMBER)
-        while len(self._answers) > MAX_REMEMBERED:
-            self._answers.popitem(last=False)
-        return answer
+        self._decisions[key] = (refusal, trio.current_time() + DECISION_LIFETIME)
+        while len(self._decisions) > MAX_REMEMBERED:
+            self._decisions.popitem(last=False)
+        return refusal
 
-    async def _ask(self, token: str, path: str) -> Response | None:
+    async def _authorize(self, token: str, path: str) -> Response | None:
+        """Return None if the token's user may get the path, or else the response that refuses the request."""
         kind = resources.TOKEN_REVIEWS
         user = (await self._post(kind, {"token": token})).user
         if not user.username:

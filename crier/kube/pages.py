@@ -53,7 +53,7 @@ def decode_page(data: bytes) -> Page:
 
 
 class Pager:
-    """Fetches the pages of one list. Its size of a page follows the size of the objects."""
+    """Fetches the pages of one list.  It requests fewer objects in a page if the objects are large."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Pager:
         field_selector: str = "",
         limit: int = PAGE,
     ) -> None:
-        """`limit`: the largest number of objects in a page."""
+        """Prepare the list at `path`.  `limit` is the largest number of objects in a page."""
         self.path = path
         self.selection = {
             **({"labelSelector": label_selector} if label_selector else {}),

@@ -1,6 +1,7 @@
-"""Keeps only those labels of objects that selectors use.
+"""Saves memory in the local copies (mirrors) of API objects, by keeping only the labels that selectors use.
 
-Users can write more than a MiB of labels into one object.
+Users can write more than a MiB of labels into one object, and Crier's pod on every node has a copy of each
+Service.  When a pool or advertisement gets a selector with a new label key, the objects are listed again.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ T = TypeVar("T")
 
 
 class SelectedLabels:
-    """The labels that selectors use, and the mirrors whose objects have them."""
+    """Tracks the label keys that selectors use, and the mirrors whose objects must keep these labels."""
 
     def __init__(self) -> None:
         self._keys: frozenset[str] = frozenset()

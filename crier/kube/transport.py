@@ -99,17 +99,19 @@ class _ConnectionPool(urllib3.HTTPSConnectionPool):
 class Transport:
     """Sends requests to one API server. Several threads can use it at the same time."""
 
-    def __init__(self, access: Access, *, patience: float = DEAD_CONNECTION_TIMEOUT) -> None:
-        """`patience`: seconds after which a silent API server counts as dead (see `socket_options`)."""
+    def __init__(self, access: Access, *, dead_timeout: float = DEAD_CONNECTION_TIMEOUT) -> None:
+        """Open a pool.  A silent API server counts as dead after `dead_timeout` seconds (see
+        `socket_options`).
+        """
         self.host = access.host
         self._access = access
-        self._pool = access.open_pool(patience)
+        self._pool = access.open_pool(dead_timeout)
         self._pool.pool_classes_by_scheme = {"http": urllib3.HTTPConnectionPool, "https": _ConnectionPool}
-        self._connect_timeout = min(CONNECT_TIMEOUT, patience / 2)
+        self._connect_timeout = min(CONNECT_TIMEOUT, dead_timeout / 2)
 
-    def with_patience(self, patience: float) -> Transport:
+    def with_dead_timeout(self, dead_timeout: float) -> Transport:
         """Return a transport with connections of its own, which notices earlier that an API server died."""
-        return Transport(self._access, patience=patience)
+        return Transport(self._access, dead_timeout=dead_timeout)
 
     def request(
         self,

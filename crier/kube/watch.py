@@ -145,12 +145,12 @@ class Mirror(Generic[T]):
             self._changes.setdefault(change.key, received_at)
         return True
 
-    def record_answer(self, answer: bytes) -> None:
+    def record_response(self, response: bytes) -> None:
         """Apply the object that the API has returned for a write of this program.
 
-        So the program decides nothing on older versions of it while the watch has not reported the write.
+        Otherwise the program would act on the old version until the watch reports the write.
         """
-        if change := EventDecoder(self.decode).decode_object(msgspec.Raw(answer)):
+        if change := EventDecoder(self.decode).decode_object(msgspec.Raw(response)):
             self.apply(change, received_at=monotonic())
 
     def _accept_version(self, change: Change[T], *, listed: bool) -> bool:
@@ -232,6 +232,8 @@ async def watch(
 
 
 class _Watcher(Generic[T]):
+    """Lists and watches the objects of one kind, and applies the changes to a `Mirror`."""
+
     def __init__(
         self,
         api: Api,

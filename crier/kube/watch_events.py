@@ -1,4 +1,7 @@
-"""Decodes the events of a watch, and the objects of a list."""
+"""Decodes the lines of a Kubernetes watch, and the objects of a list, into changes of single objects.
+
+`watch.py` calls this in its worker threads, and applies the changes to its local copy of the objects.
+"""
 
 from __future__ import annotations
 

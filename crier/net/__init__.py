@@ -1,1 +1,3 @@
-"""Frames, packet filters, netlink and BPF programs, without knowledge of Kubernetes."""
+"""Linux networking without knowledge of Kubernetes: ARP and NDP frames, socket filters, netlink, nftables and
+BPF.
+"""

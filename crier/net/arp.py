@@ -91,8 +91,8 @@ def gratuitous(mac: bytes, address: bytes) -> tuple[bytes, bytes]:
     Some receivers update their table on requests only, others on replies only.  The target MAC address
     is the broadcast address, as in MetalLB.
     """
-    request, answer = (
+    request, reply_frame = (
         encode(Arp(BROADCAST, mac, ETHERNET_IPV4, operation, mac, address, BROADCAST, address))
         for operation in (Operation.REQUEST, Operation.REPLY)
     )
-    return request, answer
+    return request, reply_frame

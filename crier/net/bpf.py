@@ -1,7 +1,9 @@
-"""Creates filters for packet sockets, so that the kernel drops frames that are not about VIPs.
+"""Builds classic BPF filters for packet and netlink sockets, so that the kernel drops what Crier does not
+need.
 
-The filters are classic BPF programs (see SO_ATTACH_FILTER in socket(7)).  An offset in a program counts bytes
-from the start of the Ethernet frame, or selects the kernel's data about the frame.
+The main use is to receive only the ARP and NDP frames about VIPs, the addresses of Services.  See
+SO_ATTACH_FILTER in socket(7).  An offset in a program counts bytes from the start of the Ethernet frame, or
+selects the kernel's data about the frame.
 """
 
 from __future__ import annotations
@@ -25,8 +27,9 @@ _INTERFACE: Final = _ANCILLARY + 8
 _PACKET_OTHERHOST, _PACKET_OUTGOING = 3, 4
 _SO_ATTACH_FILTER: Final = 26
 _MULTIPART: Final = 2
-"""Flag of each netlink message that is a part of an answer (NLM_F_MULTI)."""
+"""Flag of each netlink message that is a part of a dump (NLM_F_MULTI)."""
 _WHOLE: Final = 0x40000
+"""The return value that accepts a frame in full: a length above that of any frame."""
 
 BLOCK: Final = 8
 """Number of addresses in a block.  The filter accepts whole blocks, so it changes rarely."""
@@ -60,11 +63,14 @@ def ranges(blocks: Iterable[int]) -> Ranges:
 
 def arp(interface: int, addresses: Ranges) -> bytes:
     """Return a program that accepts ARP messages with one of these addresses as target or sender."""
+    # The operation is at offset 20, the target address at 38, and the sender address at 28.
     return _program(interface, [(LOAD_HALF, 20, (1, 2))], [38, 28], addresses)
 
 
 def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
     """Return a program that accepts neighbor messages with one of these addresses as target or source."""
+    # The next header must be ICMPv6, and its type a solicitation or advertisement.  The last 32 bits of the
+    # target are at offset 74, and those of the source at 34.
     tests = [(LOAD_BYTE, 20, (58,)), (LOAD_BYTE, 54, (135, 136))]
     return _program(interface, tests, [74, 34], addresses)
 
@@ -80,10 +86,10 @@ def tcp_from(interface: int, address: bytes) -> bytes:
 
 
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
-    """Return a program for a netlink socket that drops the events about other routes than these.
+    """Return a program for a netlink socket that passes only the events about some routes.
 
-    `new`, `deleted`: the types of the messages about routes.  `kind`, `protocols`: the type and the origins
-    of the routes to keep.  The program keeps all other messages, and all answers to requests.
+    `new` and `deleted` are the types of the route messages.  A route passes if it has the type `kind` and one
+    of the `protocols`.  All other messages pass, and so do the replies to dump requests.
     """
     code: list[Instruction] = [
         (LOAD_HALF, 4, None, None),  # the message's type

@@ -1,4 +1,7 @@
-"""Reads how many frames this node's interfaces have received."""
+"""Reads from /proc/net/dev how many frames this node's interfaces have received.
+
+A counter that grows shows that the switch still forwards to the node, even if no other node replies.
+"""
 
 from __future__ import annotations
 

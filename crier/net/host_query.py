@@ -1,4 +1,8 @@
-"""Asks one host on the LAN which of some IP addresses are its own."""
+"""Finds out which of some IP addresses belong to the host with a given MAC address, by unicast ARP probes or
+NDP.
+
+Crier uses this to name the node behind an unknown MAC address that has replied for a Service's address.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
 from crier.net.lan_client import TIMEOUT, decode_owner, hardware_address, own_address, receive
 
 
-async def ask_host(
+async def probe_host(
     interface: str, mac: str, addresses: Collection[IPv4Address | IPv6Address]
 ) -> set[IPv4Address | IPv6Address]:
     """Return those of the addresses, all of one family, for which the host with this MAC address replies.
@@ -27,18 +31,18 @@ async def ask_host(
     endings = [int.from_bytes(each.packed[-4:]) for each in addresses]
     wanted = ((min(endings), max(endings)),)
     if first.version == 4:
-        queries = [arp.probe(own_mac, each.packed, receiver) for each in addresses]
+        requests = [arp.probe(own_mac, each.packed, receiver) for each in addresses]
         sock = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, wanted))
     else:
         source = own_address(interface, first).packed
-        queries = [
+        requests = [
             receiver + ndp.solicit(own_mac, source, each.packed)[len(receiver) :] for each in addresses
         ]
         sock = bpf.open_socket(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, wanted))
     found: set[IPv4Address | IPv6Address] = set()
     with closing(sock):
-        for query in queries:
-            sock.send(query)
+        for request in requests:
+            sock.send(request)
         with trio.move_on_after(TIMEOUT):
             while True:
                 frame = await receive(sock)

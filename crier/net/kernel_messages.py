@@ -1,7 +1,8 @@
-"""Asks the kernel over netlink, with the message classes of pyroute2.  All functions raise OSError.
+"""Sends netlink requests to the kernel, encoded with the message classes of pyroute2.  All functions raise
+OSError.
 
-These classes take 0.6 MiB.  pyroute2's own sockets would bring asyncio and much else, 10 MiB for good.  Its
-`__init__.py` imports all of that, so the image has an empty one (hack/rootfs.py).  Outside the image the
+These classes take 0.6 MiB.  pyroute2's own sockets would import asyncio and much else, which takes 10 MiB.
+Its `__init__.py` imports all of that, so the image has an empty one (hack/rootfs.py).  Outside the image the
 import takes 0.2 s, so import this module only where it is used.
 
 The classes here are those that pyroute2 defines only in modules with such imports.
@@ -24,7 +25,9 @@ ROUTING, SOCK_DIAG = 0, 4
 _SOL_NETLINK, _STRICT_CHECK = 270, 12
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
-"""pyroute2 prepares each class when it is first used, and several threads may use it."""
+"""A lock, because pyroute2 prepares each class when it is first used, and several threads may do that at
+once.
+"""
 
 
 class TcMessage(nlmsg):  # type: ignore[misc]
@@ -74,18 +77,18 @@ def dump(
     protocol: int,
     request: int,
     body: bytes,
-    answer: Any,
+    message_class: Any,
     keep: Callable[[bytes], bool],
     most: int | None = None,
 ) -> list[Any]:
-    """Return at most `most` entries of a table, as messages of the class `answer`.
+    """Return at most `most` entries of a kernel table, decoded as `message_class`.
 
-    `keep` chooses them by their bodies.  The kernel selects, too, by the fields in `body`.
+    The kernel filters by the fields in `body`, and `keep` then filters by each entry's undecoded bytes.
     """
     with _open(protocol) as kernel:
         kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
         found = netlink.dump(kernel, request, body, lambda each: keep(each.body), most)
-    return [_decode(answer, each) for each in found]
+    return [_decode(message_class, each) for each in found]
 
 
 def change(request: int, flags: int, body: bytes) -> None:

@@ -1,7 +1,7 @@
 """Reads the kernel's routes, neighbors and TCP sockets with pyroute2.
 
 All functions raise OSError.  They may take a second, so call them in a thread.  They import pyroute2 only
-when they are called (`kernel_messages.py`).  The data plane has `rtnetlink.py` instead.
+when they are called (`kernel_messages.py`).  Code that must not block uses `rtnetlink.py` instead.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ def list_routes() -> list[Route]:
 
     names = dict(socket.if_nameindex())
     routes = []
-    for family, everything in _FAMILIES.items():
+    for family, default_network in _FAMILIES.items():
         for message in _dump(RTM_GETROUTE, rtmsg, family=family, table=_MAIN_TABLE, type=_UNICAST):
-            network = ip_network((message.get("dst") or everything, message["dst_len"]))
+            network = ip_network((message.get("dst") or default_network, message["dst_len"]))
             hop = (message.get("multipath") or [message])[0]
             gateway = hop.get("gateway") or hop.get(("via", "addr")) or ""
             routes.append(Route(network, names.get(hop.get("oif"), ""), gateway))
@@ -84,6 +84,6 @@ def _dump(request: int, kind: Any, **wanted: int) -> list[Any]:
     from crier.net.kernel_messages import ROUTING, dump, encode
 
     def has_family(body: bytes) -> bool:
-        return body[0] == wanted["family"]  # a kernel without IPv6 answers with all others
+        return body[0] == wanted["family"]  # a kernel without IPv6 returns all other families
 
     return dump(ROUTING, request, encode(kind, (), **wanted), kind, has_family, MAX_ENTRIES)

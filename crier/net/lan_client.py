@@ -1,7 +1,8 @@
-"""Connects to a VIP like another host on the LAN, although this machine is a node.
+"""Connects to a VIP (an address of a Service) like another host on the LAN, although this machine is a node.
 
 A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
-sends its own frames instead: an ARP or NDP query, and a TCP SYN to the MAC address that answered.
+sends raw frames instead: an ARP request or neighbor solicitation, and a TCP SYN to the MAC address that
+replied. `crier verify` and the tests for `crier why` use these classes.
 """
 
 from __future__ import annotations
@@ -24,25 +25,28 @@ from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, HEADER, MAX_FRA
 from crier.net.packets import ACK, RST, SYN, Segment
 
 TIMEOUT: Final = 0.2
-"""Seconds to wait for each answer."""
+"""Seconds to wait for each reply."""
 ETH_P_IP: Final = 0x0800
 USUAL_TTL: Final = 64
 _PORTS: Final = range(20000, 60000)
 
 
 @dataclass(frozen=True, slots=True)
-class LanAnswer:
+class LanAttempt:
+    """The result of one attempt to reach a VIP over the LAN."""
+
     macs: tuple[str, ...]
-    """MAC addresses of the hosts that answered the ARP or NDP query."""
+    """MAC addresses of the hosts that replied to the ARP request or neighbor solicitation."""
     connected: bool
     """True if the first of them accepted a TCP connection."""
     served_by: str = ""
-    """MAC address of the host that accepted a connection like those of hosts that are no nodes; "" if
-    none did.  With layer 2 balancing, it can be any node."""
+    """MAC address of the host that accepted a SYN from a made-up client MAC address; "" if none did.  With
+    layer 2 balancing, it can be any node.
+    """
 
 
 class LanClient:
-    """Sends queries for one VIP from one interface.  Needs the capability NET_RAW."""
+    """Tests one port of one VIP from one interface.  Needs the capability NET_RAW."""
 
     def __init__(self, interface: str, address: str, port: int) -> None:
         """Open the sockets.  Raises OSError."""
@@ -55,8 +59,8 @@ class LanClient:
         """MAC address of this node."""
         return self._query.mac.hex(":")
 
-    async def ask(self) -> LanAnswer:
-        """Send one query, and a SYN to the host that answers first.  Raises OSError."""
+    async def attempt(self) -> LanAttempt:
+        """Resolve the VIP once, and send SYNs to the host that replies first.  Raises OSError."""
         self._query.discard()
         self._query.send()
         macs: dict[str, None] = {}
@@ -69,9 +73,9 @@ class LanClient:
                 if is_first:
                     own = self._query.mac
                     connected = bool(await self._connect(mac, own))
-                    # no node has this address, so the SYN is treated as a client's
+                    # No node has this MAC address, so balancing treats the SYN as a client's.
                     served_by = await self._connect(mac, bytes((own[0] ^ 0x02, *own[1:])))
-        return LanAnswer(tuple(macs), connected, served_by)
+        return LanAttempt(tuple(macs), connected, served_by)
 
     async def _connect(self, mac: str, own_mac: bytes) -> str:
         """Send a SYN to the host at `mac`.  Return the MAC address that accepts it, or ""."""
@@ -80,10 +84,10 @@ class LanClient:
 
 
 class Reply(NamedTuple):
-    """The answer to a SYN."""
+    """The reply to a SYN: a SYN-ACK or a reset."""
 
     place: int
-    """Which of the SYNs it answers, from 0."""
+    """The index of the SYN among the targets."""
     accepted: bool
     """False for a reset."""
     mac: str
@@ -96,8 +100,8 @@ class SynSender:
         """Open the socket.  Raises OSError."""
         self._source, self._target = own_address(interface, address).packed, address.packed
         self._ethertype = ETH_P_IP if address.version == 4 else ETH_P_IPV6
-        answers = bpf.tcp_from(socket.if_nametoindex(interface), address.packed)
-        self._socket = bpf.open_socket(interface, self._ethertype, answers)
+        reply_filter = bpf.tcp_from(socket.if_nametoindex(interface), address.packed)
+        self._socket = bpf.open_socket(interface, self._ethertype, reply_filter)
 
     async def send(
         self, targets: Iterable[tuple[str, int]], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
@@ -121,11 +125,11 @@ class SynSender:
         with trio.move_on_after(timeout):
             while waiting:
                 frame = await receive(self._socket)
-                answered, flags = _decode_tcp(frame)
-                if flags & ACK and flags & (SYN | RST) and answered in waiting:
-                    place, mac, syn = waiting.pop(answered)
+                syn_key, flags = _decode_tcp(frame)
+                if flags & ACK and flags & (SYN | RST) and syn_key in waiting:
+                    place, mac, syn = waiting.pop(syn_key)
                     replies.append(Reply(place, not flags & RST, frame[6:12].hex(":")))
-                    if not flags & RST:  # this kernel's own reset would take another way
+                    if not flags & RST:  # this kernel's own reset would not go to that MAC address
                         send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
         return replies
 
@@ -143,9 +147,9 @@ def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
 
 
 class AddressQuery:
-    """Asks the LAN of one interface for one address.
+    """Resolves one address on one interface, by ARP or NDP.
 
-    The kernel's own ARP would report only one answer, even if several hosts answer.
+    The kernel's neighbor table would show only one reply, even if several hosts reply.
     """
 
     def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
@@ -161,20 +165,20 @@ class AddressQuery:
             self._socket = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
         else:
             self._query = ndp.solicit(self.mac, source.packed, target)
-            answers = bpf.neighbour_discovery(index, ((last, last),))
-            self._socket = bpf.open_socket(interface, ETH_P_IPV6, answers)
+            reply_filter = bpf.neighbour_discovery(index, ((last, last),))
+            self._socket = bpf.open_socket(interface, ETH_P_IPV6, reply_filter)
 
     def send(self) -> None:
         self._socket.send(self._query)
 
     def discard(self) -> None:
-        """Discard late answers to earlier queries."""
+        """Discard late replies to earlier requests."""
         with suppress(BlockingIOError):
             while True:
                 self._socket.recv(MAX_FRAME)
 
     async def receive(self) -> str:
-        """Return the MAC address of the next host that answers."""
+        """Return the MAC address of the next host that replies."""
         while True:
             if mac := decode_owner(await receive(self._socket), self._address):
                 return mac
@@ -186,7 +190,7 @@ class AddressQuery:
 async def receive(sock: socket.socket) -> bytes:
     """Return the next frame from a packet socket."""
     while True:
-        await trio.lowlevel.wait_readable(sock)  # also if a frame waits, or a flood would prevent timeouts
+        await trio.lowlevel.wait_readable(sock)  # even if a frame waits, so a flood cannot block timeouts
         with suppress(BlockingIOError):
             return sock.recv(MAX_FRAME)
 
@@ -217,7 +221,7 @@ def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Addres
 
 
 def decode_owner(frame: bytes, address: IPv4Address | IPv6Address) -> str:
-    """Return the MAC address of the host that answers for `address`, or "" if the frame is no answer."""
+    """Return the MAC address that an ARP reply or neighbor advertisement gives for `address`; else ""."""
     with suppress(BadFrame):
         if isinstance(address, IPv4Address):
             reply = arp.decode(frame)

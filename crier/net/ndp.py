@@ -169,15 +169,15 @@ def unsolicited(mac: bytes, target: bytes, owner: bytes = b"") -> bytes:
 def probe(mac: bytes, target: bytes) -> bytes:
     """Return a probe for duplicate address detection (RFC 4862 section 5.4.2).
 
-    Its source address is unspecified, so a host that has `target` sends its answer to all nodes.
+    Its source address is unspecified, so a host that has `target` sends its reply to all nodes.
     """
     return _solicit(mac, target, _UNSPECIFIED, b"")
 
 
 def solicit(mac: bytes, source: bytes, target: bytes, receiver: bytes = b"") -> bytes:
-    """Return a solicitation for `target` whose answer goes to `source` (RFC 4861 section 4.3).
+    """Return a solicitation for `target` whose reply goes to `source` (RFC 4861 section 4.3).
 
-    `receiver`: the MAC address of the receiver.  If empty, the multicast group gets the message.
+    `receiver` is the MAC address of the receiver.  If it is empty, the multicast group gets the message.
     """
     frame = _solicit(mac, target, source, bytes((_SOURCE_LINK_LAYER, 1)) + mac)
     return receiver + frame[len(receiver) :]

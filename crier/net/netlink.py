@@ -1,4 +1,6 @@
-"""The frames of netlink(7).  The code is in `bgp_lite`, which needs it too and is a library of its own."""
+"""Encodes and decodes the messages of netlink(7).  The code is in the library `bgp_lite`, which needs it,
+too.
+"""
 
 from typing import Final
 

@@ -34,7 +34,7 @@ EVERYTHING: Final = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 
 
 class Rule(NamedTuple):
-    """Without `table` and `goto`, the rule is a `nop`."""
+    """A policy routing rule.  Without `table` and `goto`, it is a `nop`."""
 
     priority: int
     version: int
@@ -49,6 +49,8 @@ class Rule(NamedTuple):
 
 
 class Route(NamedTuple):
+    """A unicast route in one routing table."""
+
     table: int
     destination: IPv4Network | IPv6Network
     ifindex: int
@@ -136,7 +138,7 @@ def _encode_route(route: Route) -> bytes:
 
 
 def resolve_neighbor(ifindex: int, address: IPv4Address | IPv6Address) -> bool:
-    """Return whether the kernel has a neighbor's MAC address.  Let it ask for one, or confirm an old one."""
+    """Return whether the kernel has a neighbor's MAC address.  Let it resolve a missing or stale entry."""
     family = _FAMILIES[address.version]
     request = encode(ndmsg, [("NDA_IFINDEX", ifindex)], family=family)
     entries = dump(ROUTING, rtnl.RTM_GETNEIGH, request, ndmsg, lambda body: address.packed in body)
@@ -154,7 +156,7 @@ def has_src_valid_mark(interface: str) -> bool:
 
 
 def set_src_valid_mark(interface: str, *, on: bool) -> None:
-    """Use netlink, because /proc/sys is read-only in a pod."""
+    """Set an interface's `src_valid_mark`.  This uses netlink, because /proc/sys is read-only in a pod."""
     attribute = struct.pack("=I", on)
     for kind in (IPV4_DEVCONF_SRC_VMARK, IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):
         attribute = netlink.encode_attribute(kind, attribute)

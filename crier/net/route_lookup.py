@@ -1,6 +1,6 @@
-"""Asks the kernel how it would route a packet, as `ip route get` does.  No packet is sent.
+"""Looks up how the kernel would route a packet, as `ip route get` does.  No packet is sent.
 
-A sweep of conntrack may ask for thousands of routes, for which pyroute2 is too slow.
+A scan of conntrack may need thousands of lookups, for which pyroute2 is too slow.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class NextHop(NamedTuple):
 
 
 def find_next_hop(destination: _Address, source: _Address | None = None) -> NextHop | None:
-    """Return None without a unicast route.  Raises OSError.
+    """Return the next hop to a destination; None without a unicast route.  Raises OSError.
 
-    `source`: the host for which this machine forwards the packet.  Policy routing may depend on it.
+    `source` is the host for which this machine forwards the packet.  Policy routing may depend on it.
     """
     query = {RTA_DST: destination.packed}
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
@@ -49,8 +49,8 @@ def _get_route(kernel: socket.socket, query: dict[int, bytes]) -> dict[int, byte
     header = _RTMSG.pack(family, 8 * len(query[RTA_DST]), 8 * len(query.get(RTA_SRC, b"")), 0)
     attributes = b"".join(netlink.encode_attribute(*each) for each in query.items())
     kernel.send(netlink.encode(GETROUTE, 0, header + attributes))
-    answer = next(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)))
-    if answer.kind != NEWROUTE or _RTMSG.unpack_from(answer.body)[-1] != RTN_UNICAST:
+    reply = next(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)))
+    if reply.kind != NEWROUTE or _RTMSG.unpack_from(reply.body)[-1] != RTN_UNICAST:
         return None
-    route = dict(netlink.attributes(answer.body, _RTMSG.size))
+    route = dict(netlink.attributes(reply.body, _RTMSG.size))
     return route if RTA_OIF in route else None

@@ -1,4 +1,8 @@
-"""Encodes requests and decodes messages of rtnetlink(7) about interfaces, IP addresses and routes."""
+"""Encodes requests and decodes messages of rtnetlink(7) about interfaces, IP addresses and routes.  Does no
+I/O.
+
+Crier follows the node's interfaces with it: it dumps them once, and then reads the kernel's notifications.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +52,8 @@ _U32: Final = struct.Struct("=I")
 
 @dataclass(frozen=True, slots=True)
 class LinkSeen:
+    """An interface exists, is new, or has changed (RTM_NEWLINK)."""
+
     index: int
     name: str
     hardware: int
@@ -63,11 +69,15 @@ class LinkSeen:
     """Index of the interface below a VLAN or a VXLAN, or of the peer of a veth; 0 if there is none in this
     network namespace."""
     partial: bool = False
-    """True if the message has only some attributes, as after a Wi-Fi scan.  The others have not changed."""
+    """True if the message has only some attributes, as after a Wi-Fi scan.  The missing ones have not
+    changed.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class LinkGone:
+    """An interface was deleted (RTM_DELLINK)."""
+
     index: int
 
 
@@ -102,16 +112,16 @@ class RouteChanged:
 
 @dataclass(frozen=True, slots=True)
 class DumpDone:
-    """The message that ends the kernel's answer to a request."""
+    """The message that ends a dump."""
 
     sequence: int
     intact: bool
-    """False if the kernel refused the request, or if this message says that the answer was interrupted."""
+    """False if the kernel refused the request, or if this message says that the dump was interrupted."""
 
 
 @dataclass(frozen=True, slots=True)
 class DumpInterrupted:
-    """An interface or address changed during the kernel's answer.  Then the request must be repeated."""
+    """An interface or address changed during a dump.  Then the request must be repeated."""
 
     sequence: int
 
@@ -121,12 +131,14 @@ NetlinkMessage: TypeAlias = (
 )
 
 
-def ask_links(sequence: int) -> bytes:
+def encode_link_dump(sequence: int) -> bytes:
+    """Return the request for all interfaces, without their statistics."""
     mask = encode_attribute(_IFLA_EXT_MASK, _U32.pack(_SKIP_STATS))
     return encode(_GETLINK, DUMP, _LINK.pack(_AF_UNSPEC, 0, 0, 0, 0) + mask, sequence)
 
 
-def ask_addresses(sequence: int) -> bytes:
+def encode_address_dump(sequence: int) -> bytes:
+    """Return the request for all IP addresses."""
     return encode(_GETADDR, DUMP, _ADDRESS.pack(_AF_UNSPEC, 0, 0, 0, 0), sequence)
 
 

@@ -1,4 +1,4 @@
-"""Tries a TCP connection.  Several checks ask whether a port or a kernel answers."""
+"""Opens and closes a test TCP connection, to see whether a port is open, or whether a host is up at all."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Final
 import trio
 
 CAN_TEST_CLOSING: Final = hasattr(socket, "AF_NETLINK")
-"""True on Linux.  `is_closing_answered` reads its states of a connection."""
-_FIN_UNANSWERED: Final = (4, 11)
+"""True on Linux, whose TCP states `is_fin_acknowledged` reads."""
+_FIN_UNACKNOWLEDGED: Final = (4, 11)
 """The states FIN_WAIT1 and CLOSING (net/tcp_states.h)."""
 _POLL_INTERVAL: Final = 0.02
 
@@ -32,10 +32,10 @@ async def connect(address: str, port: int, timeout: float) -> OSError | None:
     return TimeoutError(f"no answer within {timeout:g} s")
 
 
-async def is_closing_answered(address: str, port: int, timeout: float) -> bool | None:
-    """Connect, and return whether the FIN is answered within `timeout` seconds; None without a connection.
+async def is_fin_acknowledged(address: str, port: int, timeout: float) -> bool | None:
+    """Connect and close, and return whether the FIN is acknowledged within `timeout` seconds.
 
-    This tests the packets after the handshake, and the server's program gets no request.
+    Return None without a connection.  This tests the packets after the handshake without sending a request.
     """
     with suppress(OSError), trio.socket.socket(find_family(address)) as sock:
         with trio.move_on_after(timeout) as connecting:
@@ -45,7 +45,7 @@ async def is_closing_answered(address: str, port: int, timeout: float) -> bool |
         sock.shutdown(socket.SHUT_WR)
         with trio.move_on_after(timeout):
             # no event shows that a FIN was acknowledged
-            while sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in _FIN_UNANSWERED:  # noqa: ASYNC110
+            while sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in _FIN_UNACKNOWLEDGED:  # noqa: ASYNC110
                 await trio.sleep(_POLL_INTERVAL)
             return True
         return False

@@ -1,1 +1,1 @@
-"""Code that every program needs: settings, logs, metrics and HTTP."""
+"""What all of Crier's programs need to run: flags, logs, metrics, an HTTP server, clocks and signals."""

@@ -17,6 +17,8 @@ _SETS: Final = struct.Struct("=6I")
 
 
 class Capability(enum.IntEnum):
+    """The capabilities that are used here, with their numbers in linux/capability.h."""
+
     NET_ADMIN = 12
     PERFMON = 38
     BPF = 39
@@ -48,6 +50,7 @@ def _write(sets: _Sets) -> None:
 
 
 def find_missing(*wanted: Capability) -> list[Capability]:
+    """Return those of the capabilities that this thread does not have in its effective set."""
     effective = _read().effective
     return [each for each in wanted if not effective & 1 << each]
 
@@ -58,6 +61,6 @@ def drop(capability: Capability) -> None:
 
 
 def leave_to_children(capability: Capability) -> None:
-    """Stop using a capability.  A child that runs another program has it again."""
+    """Remove a capability from the effective set only.  A child that executes a program has it again."""
     sets = _read()
     _write(sets._replace(effective=sets.effective & ~(1 << capability)))

@@ -1,4 +1,7 @@
-"""The one clock of the controller and the control plane.  Unlike trio's clock, any thread can read it."""
+"""The clocks for Crier's code that talks to Kubernetes.  Unlike trio's clock, any thread can read them.
+
+All readings go through `source`, so that tests can run this code on a virtual clock.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Dampens a test whose result flaps, as routers dampen a route (RFC 2439).  Does no I/O."""
+"""Dampens a health test whose result flaps, as routers dampen a route (RFC 2439).  Does no I/O.
+
+A node that fails such a test hands its Service addresses over.  Without dampening, they could move back and
+forth.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +10,18 @@ import math
 from typing import Final
 
 FIRST_HOLD: Final = 60.0
-"""Seconds for which the test must succeed after its second failure.  Each further failure doubles them."""
+"""The hold time after the second failure, in seconds: the test must succeed for this long to count as up
+again. Each further failure doubles the hold time.
+"""
 MAX_HOLD: Final = 3600.0
-"""Limit for this time.  Earlier failures are forgotten if the next one comes so long after the recovery."""
+"""Limit for the hold time.  After this long without a failure, earlier failures are forgotten."""
 
 
 class HoldDown:
-    """After the first failure, one success is enough: an administrator has repaired the fault."""
+    """The dampened state of one test.  Call `fail` or `succeed` with each result, and read `is_down`.
+
+    After the first failure, one success is enough, because an administrator has probably repaired the fault.
+    """
 
     def __init__(self) -> None:
         self.is_down = False

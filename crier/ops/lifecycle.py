@@ -1,4 +1,4 @@
-"""Ends a program after a signal."""
+"""Handles SIGTERM, SIGINT and SIGQUIT in a trio program, so that it can shut down in order."""
 
 from __future__ import annotations
 

@@ -16,10 +16,11 @@ MAX: Final = 30.0
 
 
 def backoff(failures: int, rng: random.Random | None = None) -> float:
-    """Return the seconds to wait after so many failures in a row: none if there was no failure.
+    """Return the seconds to wait after a number of failures in a row (exponential backoff); 0 without a
+    failure.
 
-    The longest wait doubles with each failure, from `FIRST` to `MAX`.  The result is a random value between
-    half of it and all of it.  So clients that have failed at the same time do not try again at the same time.
+    The limit doubles with each failure, from `FIRST` to `MAX`.  The result is a random value between half of
+    the limit and the limit, so that clients which have failed together do not retry together.
     """
     if not failures:
         return 0.0
@@ -28,7 +29,7 @@ def backoff(failures: int, rng: random.Random | None = None) -> float:
 
 
 MAX_PAUSE: Final = 0.1
-"""Longest pause in seconds."""
+"""Longest pause of `yield_after`, in seconds."""
 
 
 async def yield_after(started_at: float) -> None:
@@ -40,10 +41,15 @@ async def yield_after(started_at: float) -> None:
 
 
 class RateLimit:
-    """Allows `burst` events for each key in quick succession, and then one every `interval` seconds."""
+    """A token bucket for each key: it allows `burst` events at once, and then one every `interval`
+    seconds.
+    """
 
     def __init__(self, burst: int, interval: float, max_keys: int) -> None:
-        """`max_keys` limits the keys that are remembered. The one used longest ago is forgotten."""
+        """Start with full buckets.
+
+        Of more than `max_keys` keys, the least recently used one is forgotten.
+        """
         self._burst = float(burst)
         self._interval = interval
         self._max_keys = max_keys

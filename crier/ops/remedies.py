@@ -1,4 +1,7 @@
-"""Says what ends a fault, and builds the commands that people paste."""
+"""Defines `Remedy`, the advice that comes with each reported fault, and builds the shell commands in it.
+
+Users paste these commands, and the names in them come from the cluster.  So every word is quoted.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ class Remedy(NamedTuple):
     words: str = ""
     """A short sentence.  If the command must run on a node, it ends with `on node-1`."""
     command: str = ""
-    """A command that carries the words out.  Only `shell` makes one."""
+    """A command that does what the words say.  Build it with `shell`, which quotes its arguments."""
 
     def __str__(self) -> str:
         """Return the remedy as JSON documents have it."""
@@ -45,7 +48,7 @@ def edit_service(key: str) -> str:
 
 
 def watch_packets(words: str, node: str, *condition: str) -> Remedy:
-    """Return the remedy that shows some packets on a node.  `condition`: the words of tcpdump's filter."""
+    """Return a remedy that runs tcpdump on a node.  `condition` has the words of its filter."""
     return Remedy(f"{words}; on {node}", shell("tcpdump", "-eni", "any", *condition))
 
 

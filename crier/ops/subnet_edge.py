@@ -1,4 +1,6 @@
-"""Finds addresses that lie in a subnet and still cannot be those of a host."""
+"""Recognizes the network, broadcast and anycast address of a subnet, which a Service's address (VIP) must not
+be.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ def subnet_edge(address: IPv4Address | IPv6Address, subnets: Iterable[IPv4Networ
     """Return a warning for a VIP that is the first or last address of a subnet of the nodes.
 
     Such a VIP does not work.  In IPv4 it is the network or the broadcast address.  In IPv6 the first address
-    is the subnet-router anycast address (RFC 4291, 2.6.1), for which every node answers.  Return "" for all
+    is the subnet-router anycast address (RFC 4291, 2.6.1), for which every node replies.  Return "" for all
     other addresses.
     """
     for subnet in subnets:

@@ -26,7 +26,7 @@ def printable(text: str, limit: int = LIMIT) -> str:
 
 
 def some(names: Iterable[str], most: int = 3) -> str:
-    """Join the first names with commas, and add how many more there are.  Each name counts once."""
+    """Return a short list for a message, such as "a, b, c and 4 more".  Each name counts once."""
     ordered = list(dict.fromkeys(names))
     more = len(ordered) - most
     return ", ".join(ordered[:most]) + (f" and {more} more" if more > 0 else "")

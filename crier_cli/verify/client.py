@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 import trio
 
-from crier.net.lan_client import LanAnswer, LanClient
+from crier.net.lan_client import LanAttempt, LanClient
 from crier_cli.verify.backend import GREETING, exit_on_sigterm
 from crier_cli.verify.reports import Report, VipReport
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
@@ -33,12 +33,12 @@ class Measurement:
     def __init__(self) -> None:
         self.error = "no connection was tried yet"
         """The error of the last connection through the kernel; "" if it worked."""
-        self._attempts: list[LanAnswer] = []
+        self._attempts: list[LanAttempt] = []
         self._last_success = trio.current_time()
         self._gap = 0.0
         """The longest time without a successful connection over the LAN, in seconds."""
 
-    def record(self, attempt: LanAnswer, now: float) -> None:
+    def record(self, attempt: LanAttempt, now: float) -> None:
         """Record the result of one attempt over the LAN: an ARP or NDP request, and a SYN to the host that
         replied.
         """
@@ -86,7 +86,7 @@ async def connect_through_lan(client: LanClient, measurement: Measurement, inter
     """Connect to the VIP as another host on the LAN does.  Never returns."""
     while True:
         started_at = trio.current_time()
-        attempt = await client.ask()
+        attempt = await client.attempt()
         measurement.record(attempt, trio.current_time())
         await trio.sleep_until(started_at + interval)
 

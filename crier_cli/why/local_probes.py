@@ -126,7 +126,7 @@ async def try_closing(test: LocalProbe) -> LocalProbe:
     results: dict[int, list[bool | None]] = {port: [] for port in test.open_ports}
 
     async def attempt(port: int) -> None:
-        results[port].append(await tcp_check.is_closing_answered(test.address, port, CONNECT_TIMEOUT))
+        results[port].append(await tcp_check.is_fin_acknowledged(test.address, port, CONNECT_TIMEOUT))
 
     async with trio.open_nursery() as nursery:
         for port in [*results] * SYNS:

@@ -1,5 +1,8 @@
-"""L2Advertisement: selects the pools that are announced by ARP and NDP, and the nodes and interfaces for
-this."""
+"""Decodes and validates L2Advertisements, and the selectors that BGPAdvertisements have, too.
+
+An L2Advertisement selects the pools whose addresses (VIPs) are announced by ARP and NDP, and the nodes and
+interfaces that may do so.  One of these nodes becomes the owner of each VIP.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Declares the annotations that users set, and reads those of Services: MetalLB's and Crier's.
+"""Declares all annotations that Crier understands, its own and MetalLB's, and recognizes wrong ones.
 
-Users can write 256 KiB of annotations to each Service. Every speaker and the controller have a copy of all
-Services. So `pick` keeps only the annotations in the table `DECLARED`.
+Users can write 256 KiB of annotations to each Service, and each of Crier's pods has a copy of all Services.
+So `pick` keeps only the declared annotations when a Service is decoded.  `is_misspelled` finds those that are
+meant for a load balancer but have no effect, so that users get a warning.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ OLD_PREFIX: Final = "metallb.universe.tf/"
 ADDRESS_POOL: Final = "address-pool"
 LOAD_BALANCER_IPS: Final = "loadBalancerIPs"
 ALLOW_SHARED_IP: Final = "allow-shared-ip"
-_READ: Final = (ADDRESS_POOL, LOAD_BALANCER_IPS, ALLOW_SHARED_IP)
+_METALLB_NAMES: Final = (ADDRESS_POOL, LOAD_BALANCER_IPS, ALLOW_SHARED_IP)
 
 Name = NewType("Name", str)
 """The name of an annotation that decoding keeps.  mypy refuses to look up any other in a Service."""
@@ -26,8 +27,10 @@ Annotations: TypeAlias = Mapping[Name, str]
 
 
 class Declaration(NamedTuple):
+    """One row of the table of annotations."""
+
     set_by_users: bool
-    """Then Crier warns if it is misspelled, a label, or on another object."""
+    """True if users set it.  Then Crier warns if it is misspelled, a label, or on another kind of object."""
     choices: tuple[str, ...]
     """The valid values in lower case.  Any other gets a warning, which suggests the first."""
     kind: str = "Service"
@@ -35,6 +38,7 @@ class Declaration(NamedTuple):
 
 
 ON_ANY_KIND: Final[dict[str, Declaration]] = {}
+"""The whole table, by the annotation's name."""
 DECLARED: Final[dict[Name, Declaration]] = {}
 """The part of the table that is about Services."""
 
@@ -50,7 +54,7 @@ def _declare(
 
 # The table: each annotation of a Service, and each that users set on another kind, is declared here, once.
 
-for _name in _READ:
+for _name in _METALLB_NAMES:
     _declare(PREFIX + _name)
     _declare(OLD_PREFIX + _name)
 ALLOCATED_FROM: Final = _declare("metallb.io/ip-allocated-from-pool", set_by_users=False)
@@ -59,8 +63,9 @@ OLD_ALLOCATED_FROM: Final = _declare("metallb.universe.tf/ip-allocated-from-pool
 FORMER_ADDRESSES: Final = _declare("crier.dev/former-addresses", set_by_users=False)
 """The controller writes the addresses that a Service has lost into this annotation."""
 UNTRIED_ANNOTATION: Final = _declare("probe.crier.dev/untried-addresses", set_by_users=False)
-"""The controller writes the addresses that it has chosen into this annotation, until they have worked.  Older
-controllers would warn of an unknown name that begins with `crier.dev`."""
+"""The controller lists new addresses here until ARP probes have shown that no other host has them.  The
+prefix differs, because older controllers would warn of an unknown name that begins with `crier.dev`.
+"""
 NODE_ANNOTATION: Final = _declare("crier.dev/node")
 """The node that should own the addresses.  The controller writes it, and users may change it."""
 BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "true"))
@@ -68,9 +73,9 @@ BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "tru
 SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))
 """With "true" on each of them, Services share an address whatever their policies and selectors."""
 EGRESS_ANNOTATION: Final = _declare("crier.dev/egress")
-"""With "true", the Service's pods send from its addresses.  `egress.py` checks its value and the next two."""
+"""With "true", the Service's pods connect out from its addresses (SNAT).  `egress.py` checks all three."""
 EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to")
-"""Limits that to some destinations."""
+"""Limits the SNAT to some destinations."""
 EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except")
 """Names destinations for which the pods keep their normal source."""
 GATEWAYS_ANNOTATION: Final = _declare("crier.dev/gateways", kind="IPAddressPool")
@@ -78,7 +83,7 @@ GATEWAYS_ANNOTATION: Final = _declare("crier.dev/gateways", kind="IPAddressPool"
 SHARE_ACROSS_NAMESPACES: Final = _declare("crier.dev/share-across-namespaces", kind="IPAddressPool")
 """With "false", Services of different namespaces may not share an address.  `pool.py` checks its value."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
-"""The VIPs that the node hands over, separated by commas; "*" for all.  `node.py` checks its value."""
+"""The Service addresses that the node hands over, separated by commas; "*" for all.  `node.py` checks it."""
 
 # The end of the table.
 
@@ -115,7 +120,7 @@ OF_OTHERS: Final = {
     "purelb.io/allow-shared-ip": ALLOW_SHARED_IP,
     "eip.openelb.kubesphere.io/v1alpha2": ADDRESS_POOL,
 }
-"""The requests to other load balancers for bare metal, each with the name of the same request to Crier."""
+"""Annotations of other bare-metal load balancers, each with the name of Crier's equivalent."""
 _OF_OTHER_LOAD_BALANCER: Final = re.compile(
     r"""([^/]*\.)?(
         kube-vip\.io | purelb\.io | loxilb\.io | projectcalico\.org | lbipam\.cilium\.io
@@ -136,7 +141,7 @@ _FOR_FIELDS: Final = {
     "externalTrafficPolicy": re.compile(r"kubernetes\.io/external-traffic$"),
 }
 """Fields of a Service's spec, and the ends of the annotations that do their job in a cloud."""
-_OURS: Final = re.compile(
+_MEANT_FOR_CRIER: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
 )
 """Matches the start of an annotation in lower case that is meant for Crier or MetalLB."""
@@ -168,7 +173,7 @@ def is_misspelled(name: str) -> bool:
 
 def is_for_us(name: str) -> bool:
     """Return True if the prefix of an annotation is that of Crier or MetalLB, or nearly."""
-    return _OURS.match(name.lower()) is not None
+    return _MEANT_FOR_CRIER.match(name.lower()) is not None
 
 
 def is_for_other_load_balancer(name: str) -> bool:
@@ -207,4 +212,4 @@ def read_choice(annotations: Annotations, name: Name) -> str:
 
 def deprecated(annotations: Annotations) -> tuple[str, ...]:
     """Return the names of all annotations that are set with the old prefix."""
-    return tuple(OLD_PREFIX + name for name in _READ if OLD_PREFIX + name in annotations)
+    return tuple(OLD_PREFIX + name for name in _METALLB_NAMES if OLD_PREFIX + name in annotations)

@@ -1,7 +1,9 @@
-"""The Event which says that a node has begun to announce a Service, or that no node announces it any more.
+"""Defines the Events which say that a node has begun to announce a Service, or that no node announces it any
+more.
 
-Speakers write the facts into annotations of the Event, and `crier` reads them there.  The text is for people.
-MetalLB's speakers write only the text, in the same form.
+A speaker (Crier's pod on a node) writes the Event's message for people, and the same facts into its
+annotations. The command `crier` reads the annotations.  MetalLB's speakers write only the message, in the
+same form.
 """
 
 from __future__ import annotations
@@ -11,9 +13,9 @@ from dataclasses import dataclass
 from typing import Final
 
 BEGAN: Final = "nodeAssigned"
-"""The reason of the Event for the begin.  It is MetalLB's name."""
+"""The Event's reason when a node starts to announce a Service.  It is the same as MetalLB's."""
 ENDED: Final = "notAnnounced"
-"""The reason of the Event for the end."""
+"""The Event's reason when no node announces a Service any more."""
 NODE: Final = "crier.dev/node"
 PROTOCOL: Final = "crier.dev/protocol"
 WHY: Final = "crier.dev/why"
@@ -23,7 +25,7 @@ LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000}
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """A node announces a Service."""
+    """The fact that a node has begun to announce a Service."""
 
     node: str
     protocol: str = "layer2"
@@ -44,5 +46,7 @@ class Announcement:
 
 
 def pick_facts(annotations: Mapping[str, str] | None) -> dict[str, str]:
-    """Return the facts among the annotations of an Event.  Any user can write other ones, of any size."""
+    """Return the declared annotations of an Event, cut to their limits.  Any user can create Events of any
+    size.
+    """
     return {name: value[:most] for name, most in LENGTHS.items() if (value := (annotations or {}).get(name))}

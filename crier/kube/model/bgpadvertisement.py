@@ -1,5 +1,8 @@
-"""BGPAdvertisement: selects the pools that BGP announces, the nodes and peers for this, and route
-attributes."""
+"""Decodes and validates BGPAdvertisements, and finds those that contradict each other.
+
+A BGPAdvertisement selects the pools that BGP announces, the nodes and peers for this, and the routes'
+attributes.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ class BgpAdvertisement(Advertisement):
     peers: tuple[str, ...] = ()
     """Names of the BGPPeers that get the routes. If empty, all peers get them."""
     since: str = field(default="", compare=False)
-    """See `ConfigMetaWire.since`."""
+    """Time of the last change of its spec (RFC 3339).  In a conflict, the older object wins."""
 
     def selects_peer(self, name: str) -> bool:
         return not self.peers or name in self.peers
@@ -90,8 +93,9 @@ def attach_bgp_advertisements(
 ) -> tuple[Mapping[str, tuple[BgpAdvertisement, ...]], tuple[str, ...]]:
     """Return the advertisements for each pool, by the pool's name, and the errors of those that do not fit.
 
-    If two advertisements contradict each other, the one is right that has not changed for the longest time.
-    If an aggregation length does not fit a pool, its addresses are announced one by one.
+    `nodes` has the labels of each node.  Of two contradicting advertisements, the one that has been unchanged
+    for longer wins.  If an aggregation length does not fit a pool, the pool's addresses are announced as host
+    routes.
     """
     problems: list[str] = []
     attached: dict[str, tuple[BgpAdvertisement, ...]] = {}

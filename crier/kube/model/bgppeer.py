@@ -1,4 +1,8 @@
-"""BGPPeer: a router to which the speakers announce routes, and the settings of the BGP session with it."""
+"""Decodes and validates BGPPeers.  Each names a router, and the settings of the BGP sessions with it.
+
+The sessions are those of the speakers, Crier's pods on the nodes.  Error texts follow MetalLB's where it has
+one.
+"""
 
 from __future__ import annotations
 
@@ -107,7 +111,7 @@ class BgpPeer:
     blocked: bool = False
     """True if the session must not start, because its password is missing."""
     since: str = field(default="", compare=False)
-    """See `ConfigMetaWire.since`."""
+    """Time of the last change of its spec (RFC 3339).  In a conflict, the older object wins."""
 
     @property
     def asn(self) -> int:
@@ -135,10 +139,10 @@ def read_bgp_peers(
     profiles: Mapping[str, BfdProfile],
     secrets: Mapping[str, Secret] | None,
 ) -> tuple[tuple[BgpPeer, ...], tuple[str, ...]]:
-    """Return the valid BGPPeers, sorted by name, and the errors of the others.
+    """Return the valid BGPPeers, sorted by name, and the errors of the invalid ones.
 
-    `profiles` has the BFDProfiles by name, `secrets` the Secrets by `namespace/name`; None if another program
-    reads them.
+    `profiles` has the BFDProfiles by name, and `secrets` the Secrets by `namespace/name`.  `secrets` is None
+    if the caller does not read Secrets.
     """
     return read_each(objects, lambda source, problems: _Parser(source, problems).parse(profiles, secrets))
 
@@ -211,27 +215,27 @@ class _Parser:
 
     def _asns(self) -> tuple[int, PeerAsn]:
         spec = self._spec
-        mine, theirs = spec.my_asn or 0, spec.peer_asn or 0
-        if not mine:
+        my_asn, peer_asn = spec.my_asn or 0, spec.peer_asn or 0
+        if not my_asn:
             self._fault("myASN", "missing local ASN")
-        elif not 1 <= mine <= MAX_ASN:
-            self._fault("myASN", f"{mine} is not in 1..{MAX_ASN}")
-        if theirs and spec.dynamic_asn:
+        elif not 1 <= my_asn <= MAX_ASN:
+            self._fault("myASN", f"{my_asn} is not in 1..{MAX_ASN}")
+        if peer_asn and spec.dynamic_asn:
             self._fault("peerASN", "both peer ASN and dynamicASN specified")
-        elif not theirs and not spec.dynamic_asn:
+        elif not peer_asn and not spec.dynamic_asn:
             self._fault("peerASN", "missing peer ASN and dynamicASN")
-        if theirs and not 1 <= theirs <= MAX_ASN:
-            self._fault("peerASN", f"{theirs} is not in 1..{MAX_ASN}")
+        if peer_asn and not 1 <= peer_asn <= MAX_ASN:
+            self._fault("peerASN", f"{peer_asn} is not in 1..{MAX_ASN}")
         match spec.dynamic_asn:
             case "internal":
-                return mine, "internal"
+                return my_asn, "internal"
             case "external":
-                return mine, "external"
+                return my_asn, "external"
             case None | "":
-                return mine, theirs
+                return my_asn, peer_asn
             case other:
                 self._fault("dynamicASN", f"invalid dynamicASN {quote(other)}: must be internal or external")
-                return mine, theirs
+                return my_asn, peer_asn
 
     def _local_asn(self) -> int | None:
         asn = self._spec.local_asn

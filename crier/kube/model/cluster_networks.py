@@ -1,4 +1,8 @@
-"""Finds the addresses that the cluster's own networks use.  They are the last choice of a pool."""
+"""Finds addresses that a pool may contain by mistake: pod CIDRs, and network and broadcast addresses of the
+LANs.
+
+Crier's controller gives such an address to a Service only if the pool has no other free one.
+"""
 
 from __future__ import annotations
 
@@ -14,27 +18,27 @@ from crier.kube.model.node_subnets import NodeSubnet
 
 _USUAL_IPV6_PREFIX: Final = 64
 _POINT_TO_POINT_SIZE: Final = 2
-"""In a subnet of up to this many addresses, hosts can use all (RFC 3021, RFC 6164)."""
+"""A subnet of at most this size has no network or broadcast address (RFC 3021, RFC 6164)."""
 
 
 def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
-    """Return the ranges from which pods may get their addresses, each with the name of its node.
+    """Return the pod CIDRs of the nodes, each with the name of its node.
 
-    A range that contains the address of a node is that node's LAN.  The network plugin evidently ignores it,
-    as Calico's own IPAM does.
+    A CIDR that contains the address of a node is left out.  It is that node's LAN, so the network plugin
+    evidently ignores the field, as Calico's own IPAM does.
     """
     ranges: dict[Network, str] = {}
-    of_nodes: list[tuple[int, int]] = []
+    node_addresses: list[tuple[int, int]] = []
     for node in nodes:
-        of_nodes += ((each.version, int(each)) for each in valid_addresses(node.internal_ips))
+        node_addresses += ((each.version, int(each)) for each in valid_addresses(node.internal_ips))
         for text in node.pod_ranges:
             with suppress(ValueError):
                 ranges[ip_network(text, strict=False)] = node.name
-    of_nodes.sort()
+    node_addresses.sort()
 
     def has_node(network: Network) -> bool:
         first, last = (network.version, int(network[0])), (network.version, int(network[-1]))
-        return bisect.bisect_left(of_nodes, first) < bisect.bisect_right(of_nodes, last)
+        return bisect.bisect_left(node_addresses, first) < bisect.bisect_right(node_addresses, last)
 
     return {network: name for network, name in ranges.items() if not has_node(network)}
 
@@ -42,8 +46,8 @@ def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
 def find_subnet_addresses(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) -> dict[Address, str]:
     """Return the addresses of the nodes' subnets that no single host can have, each with a description.
 
-    In IPv6, all routers of a subnet answer for its first address (RFC 4291 section 2.6.1).  Speakers publish
-    a subnet only after it is in a pool, so the /64 around each address of a node counts, too.
+    In IPv6, all routers of a subnet reply for its first address (RFC 4291 section 2.6.1).  `subnets` has only
+    those that overlap a pool already, so the /64 around each IPv6 address of a node counts, too.
     """
     lans = {subnet.network for subnet in subnets}
     for address in valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):

@@ -1,4 +1,8 @@
-"""Finds configuration that is valid but probably a mistake.  The controller and `crier doctor` report it."""
+"""Finds configuration that is valid but probably a mistake, such as a misspelled annotation.
+
+The controller reports the results as Events, and `crier doctor` and `crier check` print them.  `names` is the
+module that declares the valid annotations.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,10 @@ def is_old_configuration(text: str) -> bool:
 
 
 def useless_annotations(service: Service) -> tuple[str, ...]:
-    """Return `unknown_annotations`, but not those for a cloud whose field the Service has set, too."""
+    """Return a warning for each annotation of a Service that has no effect.
+
+    A cloud provider's annotation is excused if the Service also sets the field that does its job.
+    """
     is_set = {
         "loadBalancerSourceRanges": service.has_source_ranges,
         "externalTrafficPolicy": service.is_local,
@@ -68,13 +75,15 @@ def unknown_annotations(annotations: names.Annotations) -> tuple[str, ...]:
 
 
 def _is_repeated(key: str, annotations: names.Annotations) -> bool:
-    """Return whether a request to another load balancer is also made to Crier, as portable charts do."""
+    """Return whether another load balancer's annotation has Crier's equivalent beside it, as in portable
+    charts.
+    """
     return key in names.OF_OTHERS and bool(names.read(annotations, names.OF_OTHERS[key]))
 
 
 def _explain_unknown(key: str) -> str:
-    if ours := names.OF_OTHERS.get(key):
-        return f'annotation "{key}" is for another load balancer: write "{names.PREFIX}{ours}"'
+    if equivalent := names.OF_OTHERS.get(key):
+        return f'annotation "{key}" is for another load balancer: write "{names.PREFIX}{equivalent}"'
     if field := names.find_field(key):
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
@@ -98,7 +107,7 @@ def find_meant(key: str, similarity: float = 0.6) -> str:
 
 
 def _explain_values(annotations: names.Annotations) -> Iterator[str]:
-    """Find the wrong values that nothing refuses."""
+    """Yield a warning for each known annotation whose value is silently ignored."""
     for prefix in (names.PREFIX, names.OLD_PREFIX):
         key = names.Name(prefix + names.ALLOW_SHARED_IP)
         if variable := find_variable(annotations.get(key, "")):
@@ -121,16 +130,18 @@ def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:
 
 
 def shared_across_namespaces(services: Iterable[Service]) -> dict[Address, tuple[str, ...]]:
-    """Return the VIPs that Services of different namespaces share, each with the keys of its Services."""
-    holders: dict[Address, list[Service]] = {}
+    """Return the addresses that Services of different namespaces share, each with the keys of its
+    Services.
+    """
+    services_by_address: dict[Address, list[Service]] = {}
     for service in services:
         for text in service.ingress_ips if service.is_load_balancer else ():
             try:
-                holders.setdefault(parse_address(text), []).append(service)
+                services_by_address.setdefault(parse_address(text), []).append(service)
             except ValueError:
                 continue  # a host name
     return {
         address: tuple(sorted(service.key for service in sharers))
-        for address, sharers in holders.items()
+        for address, sharers in services_by_address.items()
         if len({service.namespace for service in sharers}) > 1
     }

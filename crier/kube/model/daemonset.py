@@ -1,4 +1,6 @@
-"""DaemonSet: the number of pods that should run."""
+"""Decodes a DaemonSet.  Crier reads only how many pods it should have, which is the expected number of
+speakers.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Reads what a Service asks for with the annotations `crier.dev/egress`, `egress-to` and `egress-except`."""
+"""Reads and validates the annotations `crier.dev/egress`, `egress-to` and `egress-except` of a Service.
+
+With egress, the Service's pods connect out from the Service's address: the speaker (Crier's pod on each node)
+SNATs their packets.  The speakers, the controller and the command `crier` all read the request here.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +23,9 @@ from crier.kube.model.annotations import (
 from crier.kube.model.service import Service
 
 MAX_SELECTOR: Final = 16
-"""Largest number of labels in the selector.  Speakers and controllers keep no longer one."""
+"""Largest number of labels in the Service's selector.  Crier's copy of a Service drops a longer selector."""
 NO_COMPONENT: Final = "no speaker runs with --egress"
+"""The words of the messages about egress that several programs print."""
 ADD_COMPONENT: Final = "add the component egress, or set the chart's speaker.egress.enabled"
 NO_EFFECT: Final = "its pods do not send from its address"
 _SEPARATORS: Final = re.compile(r"[,\s]+")
@@ -29,27 +34,30 @@ _SHORTENED: Final = re.compile(r"\.\.\. \(\d+ characters, SHA-256 \w+\)$")
 
 
 class EgressMistake(ValueError):
-    """The text names the field, the reason and the fix."""
+    """An invalid request for egress.  The text names the field, the reason and the fix."""
 
     def __init__(self, field: str, reason: str, fix: str) -> None:
-        """`field`: the name of an annotation, or a path that begins with `spec.`."""
+        """Describe a mistake in `field`: the name of an annotation, or a path that begins with `spec.`."""
         self.field, self.fix = field, fix
         self.cause = f"{'annotation ' if field in OF_EGRESS else ''}{field}: {reason}"
         super().__init__(f"{self.cause}; {fix}")
 
 
 class EgressRequest(NamedTuple):
-    """The pods with these labels send from the Service's addresses."""
+    """A valid request: the pods that `selector` matches are SNATed to the Service's addresses."""
 
     selector: Mapping[str, str]
     destinations: tuple[Network, ...] = ()
-    """Only connections to these networks have the address.  Empty: all that leave the cluster."""
+    """Only connections to these networks are SNATed.  Empty: all that leave the cluster."""
     exceptions: tuple[Network, ...] = ()
     """Connections to these networks keep their normal source, even if `destinations` has them."""
 
 
 def read_egress(service: Service) -> EgressRequest | None:
-    """Return None if the Service does not ask for egress.  Raises EgressMistake; then it gets none."""
+    """Return a Service's request for egress, or None.
+
+    Raises EgressMistake; such a Service gets no egress.
+    """
     value = service.annotations.get(EGRESS_ANNOTATION)
     if value is None:
         for name in (EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION):

@@ -1,7 +1,12 @@
-"""The source ports that a node has for each address from which its pods send.  They are in its Lease.
+"""Encodes the SNAT source ports that a node claims, for the annotation in which it publishes them on its
+Lease.
+
+With `crier.dev/egress`, several nodes SNAT their pods to the same Service address.  So that their flows never
+collide, they divide its source ports in blocks of 256.  A node first publishes a request for blocks, and
+holds them when it has seen that no other node was quicker.
 
 The annotation has `ADDRESS=SERIAL/HELD/ASKED` for each address, separated by commas.  The last two are
-hexadecimal numbers.  Their bit n stands for the ports 256 n to 256 n + 255, and bit 256 for `REST`.
+hexadecimal bit sets.  Bit n stands for the ports 256 n to 256 n + 255, and bit 256 for all unclaimed blocks.
 """
 
 from __future__ import annotations
@@ -27,10 +32,14 @@ _ENTRY: Final = re.compile(r"([0-9a-f:.]{1,45})=([0-9]{1,15})/(1?[0-9a-f]{1,64})
 
 
 class Claim(NamedTuple):
-    """One node's ports of one address.  Even an empty claim says that it has pods that need ports."""
+    """One node's port blocks for one address.  Even an empty claim says that the node has pods that need
+    ports.
+    """
 
     serial: int = 0
-    """Each question raises it above those of all other nodes.  Of two holders, the higher one wins."""
+    """Each request raises it above the serials of all other nodes.  If two nodes hold a block, the higher one
+    wins.
+    """
     held: Blocks = 0
     asked: Blocks = 0
     """The blocks that the node will hold, unless another one has been quicker."""

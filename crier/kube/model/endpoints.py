@@ -1,4 +1,8 @@
-"""EndpointSlice: the endpoints of a Service, with their nodes and states."""
+"""Decodes EndpointSlices: the endpoints of a Service, with their nodes and states.
+
+`EndpointSlice` has all that the command `crier` needs.  `EndpointNodes` is a much smaller form for the
+speakers, Crier's pods on the nodes, which only need to know on which nodes a Service has pods.
+"""
 
 from __future__ import annotations
 
@@ -153,7 +157,10 @@ class EndpointNodes(Namespaced):
     draining: bytes = b""
     """The same for each endpoint that is not ready, but still serves."""
     unready: bytes = b""
-    """The same for all others.  Their pods may still have open connections."""
+    """The same for each endpoint that neither is ready nor serves.
+
+    Its pod may still have open connections.
+    """
 
     @classmethod
     def decode(cls, data: bytes) -> EndpointNodes:

@@ -1,4 +1,7 @@
-"""The errors of invalid API objects, and how their texts show a value."""
+"""Helps to validate configuration objects: the decoding error, the format of error texts, and conflict order.
+
+A parser does not stop at the first mistake.  It appends a text `NAME: FIELD: TEXT` to a list of problems.
+"""
 
 from __future__ import annotations
 
@@ -48,9 +51,8 @@ T = TypeVar("T")
 
 
 def by_age(source: Named) -> tuple[str, str]:
-    """Return a sort key. If objects are in conflict, the first one in this order is right.
-
-    It is the object that has not changed for the longest time.
+    """Return the sort key that decides conflicts: the object that has been unchanged for longest comes first,
+    and wins.
     """
     return source.since or "~", source.name
 
@@ -60,8 +62,7 @@ def read_each(
 ) -> tuple[tuple[T, ...], tuple[str, ...]]:
     """Parse objects that do not depend on each other.
 
-    `parse` appends errors to its second argument. Returns the objects without errors, sorted by name, and the
-    errors of the others.
+    `parse` appends errors to its second argument.  Return the valid objects, sorted by name, and all errors.
     """
     valid: list[T] = []
     problems: list[str] = []

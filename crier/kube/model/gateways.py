@@ -1,4 +1,8 @@
-"""Decodes the annotation of an IPAddressPool that turns symmetric routing on (docs/second-network.md)."""
+"""Parses the annotation `crier.dev/gateways` of an IPAddressPool, which turns symmetric routing on.
+
+It names a router for each of the pool's subnets.  The nodes send replies from the pool's addresses to that
+router instead of their default route (docs/second-network.md).
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ Gateway: TypeAlias = IPv4Interface | IPv6Interface
 
 
 class InvalidGateways(ValueError):
-    """The text says what is wrong, and what to write."""
+    """The annotation is invalid.  The text says what is wrong, and what to write."""
 
 
 def parse_gateways(text: str) -> tuple[Gateway, ...]:

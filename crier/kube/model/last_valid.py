@@ -54,7 +54,9 @@ class LastValid(Generic[T, V]):
     """Reads the objects of one kind, and keeps the last valid version of each."""
 
     def __init__(self, read: Callable[[Iterable[T]], tuple[V, Sequence[str]]]) -> None:
-        """`read` returns what is valid in the objects, and all errors. These begin with the object's name."""
+        """Wrap a parser.  `read` returns what is valid in the objects, and errors that begin with an object's
+        name.
+        """
         self._read = read
         self._versions = PreviousVersions[T]()
 

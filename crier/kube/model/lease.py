@@ -1,4 +1,4 @@
-"""Lease: shows which of several controllers is the leader."""
+"""Decodes the Lease with which the replicas of Crier's controller elect their leader."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, Skipped
 CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
 READS_NODE_FACTS_ANNOTATION: Final = "crier.dev/reads-records"
-"""Annotation of the controller's Lease.  An older leader removes it.  It reads the facts about nodes from the
-annotations of ConfigurationStates (`node_facts.py`)."""
+"""The leader sets this annotation to say that it reads the facts about nodes from their Leases
+(`node_facts.py`). An older leader removes it, and then the nodes must also write the facts into their
+ConfigurationStates.
+"""
 
 
 class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
@@ -46,7 +48,7 @@ class Lease(Namespaced):
     transitions: int = 0
     """How often the leader has changed."""
     reads_records: bool = False
-    """See `READS_NODE_FACTS_ANNOTATION`."""
+    """True if the Lease has `READS_NODE_FACTS_ANNOTATION`."""
 
     @classmethod
     def decode(cls, data: bytes) -> Lease:

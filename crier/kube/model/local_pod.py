@@ -1,4 +1,8 @@
-"""LocalPod: what a speaker with `--egress` knows about each pod of its node."""
+"""Decodes the pods of one node for egress, which SNATs a Service's pods to the Service's address.
+
+With `--egress`, each speaker (Crier's pod on a node) watches all pods of its own node, and keeps only these
+fields.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Fits the name of a node, which has up to 253 characters, into labels and into the names of other objects.
+"""Fits the name of a node, which has up to 253 characters, into label values and into the names of other
+objects.
 
-A text that fits stays as it is.  A longer one ends with a hash, and an annotation has the whole name.  The
-speakers' admission policy knows these rules.
+Each speaker (Crier's pod on a node) names and labels its status objects after its node.  A name that fits
+stays as it is.  A longer one is cut and ends with a hash, and an annotation has the whole name.  The
+ValidatingAdmissionPolicy that limits each speaker to its own objects knows these rules.
 """
 
 from __future__ import annotations
@@ -16,7 +18,9 @@ MAX_NAME: Final = 253
 
 
 def fit_label(node: str) -> str:
-    """Return the value of a label for a node.  No node's name has a `_`, so the values of nodes differ."""
+    """Return the label value for a node.  A shortened value has a `_`, so it never equals another node's
+    name.
+    """
     return node if len(node) <= MAX_LABEL else f"{node[:46]}_{_hash(node)}"
 
 
@@ -36,7 +40,9 @@ def name_annotation(node: str) -> dict[str, str]:
 
 
 def find_node(text: str, annotations: Mapping[str, str] | None, fit: Callable[[str], str]) -> str:
-    """Return the node from whose name `fit` has made `text`; "" if the annotation names no such node."""
+    """Return the whole name of the node from an object's annotations, if `fit` shortens it to `text`; else
+    "".
+    """
     node = (annotations or {}).get(NODE_ANNOTATION, "")
     return node if MAX_LABEL < len(node) <= MAX_NAME and fit(node) == text else ""
 

@@ -1,4 +1,8 @@
-"""Decodes what NetworkPolicies say about clients outside the cluster."""
+"""Decodes NetworkPolicies, and says which addresses outside the cluster their ingress rules admit.
+
+`crier doctor` and `crier why` use this to see whether a policy blocks a Service's clients.  Only `ipBlock`
+rules and rules without peers count, because pod and namespace selectors never match such a client.
+"""
 
 from __future__ import annotations
 
@@ -77,12 +81,14 @@ class NetworkPolicy(msgspec.Struct, frozen=True):
         return list(map(str, self._find_blocks(ports)))
 
     def admits(self, address: str, ports: Sequence[EndpointPort]) -> bool:
+        """Return whether a rule admits this source address."""
         return any(
             is_within(address, [block.cidr]) and not is_within(address, block.without or ())
             for block in self._find_blocks(ports)
         )
 
     def admits_all(self, ports: Sequence[EndpointPort]) -> bool:
+        """Return whether a rule admits every address of at least one IP family."""
         return any(block.cidr.endswith("/0") and not block.without for block in self._find_blocks(ports))
 
     def _find_blocks(self, ports: Sequence[EndpointPort]) -> Iterator[_BlockWire]:

@@ -1,4 +1,8 @@
-"""Node: its labels, addresses and drain annotation, and whether it leaves the cluster."""
+"""Decodes a Node: its labels, addresses and conditions, and the marks that keep VIPs off it.
+
+A VIP is an address of a LoadBalancer Service.  `crier drain` lists the VIPs that a node must hand over in an
+annotation, and then sets the label that excludes the node.  A speaker is Crier's pod on a node.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 DRAIN_ANNOTATION: Final = names.DRAIN_ANNOTATION
 ALL_ADDRESSES: Final = "*"
+"""In the drain annotation, stands for all VIPs."""
 MAX_DRAINED: Final = 4096
 """Limit for the addresses in one annotation."""
 _CALICO_ADDRESSES: Final = ("projectcalico.org/IPv4Address", "projectcalico.org/IPv6Address")
@@ -75,8 +80,9 @@ class Node:
     pressures: tuple[str, ...] = ()
     """Its conditions `DiskPressure`, `MemoryPressure` and `PIDPressure`, in which its kubelet ends pods."""
     without_speaker: bool = False
-    """True if no speaker is meant to run there any more.  The API does not say this; see
-    `speaker/controlplane/cluster/missing_speakers.py`."""
+    """True if the speakers' DaemonSet no longer schedules a pod there.  `decode` never sets it; the caller
+    does.
+    """
     pod_ranges: tuple[str, ...] = ()
     """The networks from which its pods get their addresses, one for each family."""
     pod_next_hops: tuple[str, ...] = ()
@@ -126,10 +132,7 @@ def _read_next_hops(annotations: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def parse_drain(text: str) -> tuple[frozenset[str], str]:
-    """Return the addresses in a drain annotation, and an error text about invalid entries, or "".
-
-    Invalid entries are ignored. The others still apply.
-    """
+    """Return the valid addresses in a drain annotation, and an error text about invalid entries, or ""."""
     entries = [entry for part in text.split(",", MAX_DRAINED) if (entry := part.strip())]
     if ALL_ADDRESSES in entries:
         return frozenset({ALL_ADDRESSES}), ""

@@ -1,11 +1,11 @@
 """Finds the addresses that the nodes themselves have.  No Service may get one of them.
 
 The kubelet reports some of them in Node.status.addresses.  It does not report those of a second interface, or
-an address that kube-vip or keepalived manages.  So each speaker reads the addresses of its interfaces, too.
-It publishes those that lie in a pool (`node_facts.py`).
+an address that kube-vip or keepalived manages.  So each speaker (Crier's pod on a node) publishes the
+addresses of its interfaces that lie in a pool, in an annotation of its Lease.  Such an entry is a claim.
 
-A Service may have such an address already.  A speaker's claim alone does not silence it, because a stolen
-token suffices to write the claim.  `find_confirmed_addresses` says when a claim counts.
+A Service may have a claimed address already.  One claim alone does not stop its announcement, because a
+stolen token suffices to write the claim.  `find_confirmed_addresses` says when a claim counts.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ def parse_annotation(text: str) -> dict[Address, str]:
 def find_node_addresses(
     nodes: Iterable[Node], claims: Iterable[PublishedFacts]
 ) -> dict[Address, NodeAddress]:
-    """Return the node and the interface of each address that a node has.
+    """Return the node and the interface of each address that a kubelet reports or a speaker claims.
 
-    If both sources have an address, that of the speaker counts, because it names the interface.
+    If both name an address, the speaker's claim counts, because it names the interface.
     """
     owners: dict[Address, NodeAddress] = {}
     for claim in sorted(claims, key=lambda claim: claim.node):
@@ -82,9 +82,10 @@ def find_node_addresses(
 def find_confirmed_addresses(
     nodes: Iterable[Node], claims: Iterable[NodeFacts]
 ) -> dict[Address, NodeAddress]:
-    """Return the addresses for which no speaker may answer, because a node has them.
+    """Return the addresses that no speaker may announce, because a node certainly has them.
 
-    The kubelet reports the address, or a speaker claims it and one on another node has found it in use.
+    Either the kubelet reports the address, or one speaker claims it and another has found it in use on the
+    LAN.
     """
     claims = tuple(claims)
     found = _find_kubelet_addresses(nodes)

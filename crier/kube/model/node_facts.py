@@ -1,9 +1,11 @@
-"""NodeFacts: what a speaker publishes about its node.  It is stored in a Lease that belongs to the Node.
+"""Encodes and decodes the node Lease, in which a speaker (Crier's pod on a node) publishes facts about its
+node.
 
-The Lease outlives the speaker's pod, so the facts are known while a speaker is updated.  It is the same Lease
-as in `node_report.py`, but other fields.
+The facts are annotations, such as the node's addresses and subnets.  The controller and the other speakers
+read them.  The Lease belongs to the Node, not to the pod, so the facts stay known while a speaker is updated.
+`node_report.py` uses other annotations of the same Lease.
 
-Older speakers write these facts to annotations of their ConfigurationState instead.  `combine` reads both.
+Older speakers write the facts to their ConfigurationState object instead.  `combine` reads both.
 """
 
 from __future__ import annotations
@@ -65,9 +67,9 @@ class NodeFacts(PublishedFacts, Namespaced):
     other_hosts: str = ""
     """Value of `OTHER_HOSTS_ANNOTATION`."""
     taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
-    """The addresses at which this speaker's probes have found another host."""
+    """The addresses for which another host has replied to this speaker's ARP probes."""
     node_macs: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """The nodes without a speaker that have used a VIP, by MAC address."""
+    """The nodes without a speaker that have replied for a Service's address, by MAC address."""
     egress_ports: str | None = None
     """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
     lan_addresses: str = ""
@@ -96,13 +98,13 @@ class NodeFacts(PublishedFacts, Namespaced):
         )
 
 
-def combine(records: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -> tuple[NodeFacts, ...]:
-    """Return the newest facts about each node.
+def combine(leases: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -> tuple[NodeFacts, ...]:
+    """Return the newest facts about each node, from the Leases and from older speakers' ConfigurationStates.
 
     If a ConfigurationState has the annotations, they count: either its speaker is an old one and has not
     written the Lease, or both contain the same.
     """
-    found = {record.node: record for record in records}
+    found = {lease.node: lease for lease in leases}
     for state in states:
         if state.node and (state.node_subnets is not None or state.node_addresses or state.in_minority):
             facts = {field.name: getattr(state, field.name) for field in fields(PublishedFacts)}
@@ -136,7 +138,7 @@ def record_document(
         TAKEN_ANNOTATION: format_taken(taken or {}),
         NODE_MACS_ANNOTATION: format_node_macs(node_macs or {}),
     }
-    # All annotations, because an apply removes none that another client has added.
+    # Set unused annotations to "", because an apply does not remove one that another field manager has added.
     annotations = {name: value or "" for name, value in facts.items()}
     if facts.get(NODE_SUBNETS_ANNOTATION) is None:
         annotations[NODE_SUBNETS_ANNOTATION] = UNKNOWN

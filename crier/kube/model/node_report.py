@@ -1,4 +1,9 @@
-"""NodeReport: the nodes that one speaker has found to be down. It is stored in a Lease."""
+"""Encodes and decodes a speaker's report of dead nodes, which is an annotation of the speaker's Lease.
+
+With `--pod-failover`, the speakers (Crier's pods on the nodes) report each node that has stopped replying.
+If enough reports agree, the controller takes that node's pods out of the Services.  This module also has the
+parts that `node_facts.py` shares, because both use the same Lease.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ ANNOTATION: Final = "crier.dev/down-nodes"
 CHOSEN_ANNOTATION: Final = "crier.dev/chosen-reporter"
 """Annotation that is `true` if the speaker reports only the nodes for which it is one of the `REPORTERS`."""
 REPORTERS: Final = 30
-"""Number of speakers that report each node, if the cluster has more than twice as many."""
+"""In a cluster of more than twice this size, only this number of chosen speakers report each dead node."""
 PREFIX: Final = "speaker-"
 """The Lease of a speaker has this prefix and the name of its node. An admission policy checks this."""
 MAX_NODES: Final = 256
@@ -63,7 +68,7 @@ def lease_document(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeReport(Namespaced):
-    """The report of one speaker."""
+    """The nodes that one speaker reports as dead."""
 
     namespace: str
     name: str

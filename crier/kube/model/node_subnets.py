@@ -1,7 +1,8 @@
-"""Finds the subnets that each node is connected to.  A VIP in one of them belongs to the nodes there.
+"""Encodes and decodes the subnets to which each node is connected.
 
-Each speaker publishes those that contain an address of a pool (`node_facts.py`).  An empty text means that
-there is none.  Other speakers, such as MetalLB's, publish nothing.
+A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
+(Crier's pod on a node) publishes its subnets that overlap a pool, in an annotation of its Lease.  An empty
+text means that there is none.  MetalLB's speakers publish nothing.
 """
 
 from __future__ import annotations
@@ -53,16 +54,16 @@ def parse_annotation(text: str) -> tuple[NodeSubnet, ...]:
 
 
 def find_node_subnets(
-    nodes: Iterable[str], records: Iterable[PublishedFacts]
+    nodes: Iterable[str], leases: Iterable[PublishedFacts]
 ) -> Mapping[str, tuple[NodeSubnet, ...]]:
     """Return the subnets of each of these nodes whose speaker has published them.
 
     The subnets of a node also count while its speaker does not run: the node may return, and meanwhile no
-    node outside its subnets could serve their VIPs.
+    node outside these subnets could serve their addresses.
     """
     existing = frozenset(nodes)
     return {
         found.node: parse_annotation(found.node_subnets)
-        for found in records
+        for found in leases
         if found.node in existing and found.node_subnets is not None and len(found.node_subnets) <= MAX_LENGTH
     }

@@ -1,7 +1,8 @@
 """Finds the addresses that are certainly those of other hosts: gateways, BGP peers and API servers.
 
-No Service may get one, because a speaker would take it from this host.  BGPPeers name the peers.  Speakers
-publish the others in their Leases (`node_facts.py`), for example `192.0.2.1=gateway,192.0.2.5=api:6443`.
+No Service may get one, because Crier's ARP replies would take the address from that host.  The BGPPeers name
+the peers.  Each speaker (Crier's pod on a node) publishes its gateways and API servers in an annotation of
+its Lease, for example `192.0.2.1=gateway,192.0.2.5=api:6443`.
 """
 
 from __future__ import annotations
@@ -21,11 +22,14 @@ from crier.kube.model.service import Service
 MAX_HOSTS: Final = 32
 """Limit for the entries of one annotation."""
 MIN_REPORTERS: Final = 2
-"""Number of speakers that must name a host before a Service that has its address goes silent.  A stolen
-token suffices to write one Lease."""
+"""Number of speakers that must name a host before a Service with its address is no longer announced.  One is
+not enough, because a stolen token suffices to write one Lease.
+"""
 
 
 class Role(Enum):
+    """What the other host is."""
+
     GATEWAY = "gateway"
     API_SERVER = "api"
     BGP_PEER = "peer"
@@ -52,10 +56,11 @@ class OtherHost:
 
 
 AddressUser: TypeAlias = NodeAddress | OtherHost
+"""A node or another host that has an address, so that no Service may."""
 
 
 def format_annotation(gateways: Iterable[Address], api_servers: Iterable[tuple[Address, int]]) -> str:
-    """Return the value of the annotation.  `api_servers`: the address and the port of each."""
+    """Return the value of the annotation.  `api_servers` has the address and the port of each."""
     entries = [f"{address}={Role.GATEWAY.value}" for address in gateways]
     entries += sorted(f"{address}={Role.API_SERVER.value}:{port}" for address, port in api_servers)
     return ",".join(entries[:MAX_HOSTS])
@@ -73,11 +78,11 @@ def _parse(text: str) -> Iterator[tuple[Address, OtherHost]]:
                 yield parse_address(address), OtherHost(Role.API_SERVER, ports=frozenset({int(port)}))
 
 
-def _read_reports(records: Iterable[NodeFacts]) -> tuple[dict[Address, OtherHost], dict[Address, set[str]]]:
+def _read_reports(leases: Iterable[NodeFacts]) -> tuple[dict[Address, OtherHost], dict[Address, set[str]]]:
     """Return the host with each address, and the nodes that have named it."""
     by_text: dict[str, set[str]] = {}  # most nodes publish the same
-    for record in records:
-        by_text.setdefault(record.other_hosts, set()).add(record.node)
+    for lease in leases:
+        by_text.setdefault(lease.other_hosts, set()).add(lease.node)
     hosts: dict[Address, OtherHost] = {}
     reporters: dict[Address, set[str]] = {}
     for text, nodes in by_text.items():
@@ -102,31 +107,37 @@ def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
 
 
 def find_other_hosts(
-    records: Iterable[NodeFacts], peers: Iterable[BgpPeerObject] = ()
+    leases: Iterable[NodeFacts], peers: Iterable[BgpPeerObject] = ()
 ) -> dict[Address, OtherHost]:
-    """Return the addresses that no further Service may get."""
-    return _read_reports(records)[0] | _find_peers(peers)
+    """Return the addresses that the controller must not allocate.
+
+    One speaker's report is enough for that.
+    """
+    return _read_reports(leases)[0] | _find_peers(peers)
 
 
 def find_confirmed_hosts(
-    records: Collection[NodeFacts], peers: Iterable[BgpPeerObject]
+    leases: Collection[NodeFacts], peers: Iterable[BgpPeerObject]
 ) -> dict[Address, OtherHost]:
-    """Return the addresses that no speaker may announce, except as `without_own_api_servers` says.
+    """Return the addresses that no speaker may announce, even if a Service has them already.
 
-    Several speakers name the address, or the only one does.  Or one does, and another finds it in use.
+    A speaker's report counts if a second speaker names the address, too, or finds it in use on the LAN, or if
+    the cluster has no second speaker.  `without_own_api_servers` makes an exception.
     """
-    hosts, reporters = _read_reports(records)
-    for record in records:
-        for address in record.confirmed & reporters.keys():
-            reporters[address].add(record.node)
-    needed = min(MIN_REPORTERS, len(records))
+    hosts, reporters = _read_reports(leases)
+    for lease in leases:
+        for address in lease.confirmed & reporters.keys():
+            reporters[address].add(lease.node)
+    needed = min(MIN_REPORTERS, len(leases))
     return {each: host for each, host in hosts.items() if len(reporters[each]) >= needed} | _find_peers(peers)
 
 
 def without_own_api_servers(
     users: dict[Address, AddressUser], services: Iterable[Service]
 ) -> dict[Address, AddressUser]:
-    """Leave out the addresses that an API server gets from a Service on purpose."""
+    """Leave out each API server whose address is on purpose that of a LoadBalancer Service with the same
+    port.
+    """
     servers = {each: user for each, user in users.items() if isinstance(user, OtherHost) and user.ports}
     if not servers:
         return users

@@ -1,4 +1,7 @@
-"""Pod: its address, its node, its labels, and on which nodes it can run."""
+"""Decodes a Pod: its address, its node, its labels, and the fields that decide on which nodes it can run.
+
+Crier uses this for its own pods, to know on which nodes a speaker runs or should run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""IPAddressPool: addresses for Services, and the Services that may use them."""
+"""Decodes and validates IPAddressPools: the addresses for Services, and which Services may use them.
+
+`PoolObject` is the object as the API has it, `read_pools` turns it into a valid `Pool`, and `PoolIndex` finds
+the pool of an address.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +67,7 @@ class PoolObject(Namespaced):
     gateways: str = ""
     """Value of `GATEWAYS_ANNOTATION`.  A mistake in it leaves the pool valid."""
     since: str = field(default="", compare=False)
-    """See `ConfigMetaWire.since`."""
+    """Time of the last change of its spec (RFC 3339).  If pools overlap, the older one wins."""
     spec: _SpecWire
     counters: Counters | None = None
     document: bytes = field(default=b"", compare=False, repr=False)
@@ -135,7 +139,7 @@ class Pool:
     items: tuple[tuple[Network, ...], ...] = ()
     """The networks of the pool, grouped by the entries of `spec.addresses` that contain them."""
     since: str = field(default="", compare=False)
-    """See `ConfigMetaWire.since`."""
+    """Time of the last change of its spec (RFC 3339)."""
 
 
 def is_buggy(address: Address) -> bool:

@@ -1,4 +1,7 @@
-"""Finds the Services that select a pod, without a look at all others."""
+"""An index that finds the Services whose selectors match a pod, without comparing the pod with every Service.
+
+Egress needs this for each pod of a node, and `crier check` for each workload.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +13,20 @@ Value = TypeVar("Value")
 
 
 class _Entry(NamedTuple, Generic[Value]):
-    place: int
+    order: int
     selector: Mapping[str, str]
     value: Value
 
 
 class SelectorIndex(Generic[Value]):
-    """Keeps each value under its namespace and one label of its selector."""
+    """Maps selectors to values, such as Services.  Each is filed under its namespace and its first label."""
 
     def __init__(self) -> None:
         self._by_label: dict[tuple[str, tuple[str, str]], list[_Entry[Value]]] = defaultdict(list)
         self._count = 0
 
     def add(self, namespace: str, selector: Mapping[str, str], value: Value) -> None:
-        """`selector` needs at least one label."""
+        """Add a value.  `selector` needs at least one label."""
         self._by_label[namespace, min(selector.items())].append(_Entry(self._count, selector, value))
         self._count += 1
 
@@ -31,4 +34,4 @@ class SelectorIndex(Generic[Value]):
         """Return the values whose selectors match these labels, in the order in which they were added."""
         similar = (each for label in labels.items() for each in self._by_label.get((namespace, label), ()))
         matching = [each for each in similar if each.selector.items() <= labels.items()]
-        return [each.value for each in sorted(matching, key=lambda each: each.place)]
+        return [each.value for each in sorted(matching, key=lambda each: each.order)]

@@ -1,7 +1,9 @@
-"""Service: the addresses that it requests, and those that it has.
+"""Decodes a Service: the addresses that it requests, those that it has, and what decides how they are
+announced.
 
-Users can write more than a MiB into one Service, and each speaker and controller has a copy of all Services.
-So `decode_for_speaker` and `decode_for_controller` keep only what these programs use.
+Users can write more than a MiB into one Service, and Crier's controller and its speaker on every node each
+have a copy of all Services.  So `decode_for_speaker` and `decode_for_controller` keep only what these
+programs use. `notes` is the module that declares the annotations.
 """
 
 from __future__ import annotations
@@ -85,7 +87,7 @@ _PORTS: Final = msgspec.json.Decoder(tuple[_PortWire, ...] | None)
 _RANGES: Final = msgspec.json.Decoder(tuple[str, ...] | None)
 MAX_SHARED_PORTS: Final = 2000
 """Largest number of ports of a Service that shares its address.  The controller compares them."""
-_SMALL: Final = 4096
+_MAX_KEPT_JSON: Final = 4096
 """Longest JSON of a Service that is kept, in bytes."""
 _MAX_SELECTOR: Final = 16
 """Largest number of labels in a selector that is kept as it is."""
@@ -158,20 +160,24 @@ class Service(Namespaced):
 
     @property
     def is_local(self) -> bool:
-        """True if only nodes with an endpoint of the Service may answer for it."""
+        """True with externalTrafficPolicy Local: only nodes with an endpoint may announce the Service."""
         return self.external_traffic_policy == "Local"
 
     @property
     def refuses_balance(self) -> bool:
+        """True if the Service opts out of `--balance`, which spreads its connections over all nodes."""
         return notes.read_choice(self.annotations, notes.BALANCE_ANNOTATION) == "false"
 
     @property
     def shares_local(self) -> bool:
+        """True if the Service may share its address although policies or selectors differ
+        (`crier.dev/share-local`).
+        """
         return notes.read_choice(self.annotations, notes.SHARE_LOCAL_ANNOTATION) == "true"
 
     @property
     def untried_addresses(self) -> tuple[Address, ...]:
-        """The addresses that the controller replaces if another host has them."""
+        """The new addresses that the controller still replaces if an ARP probe finds another host there."""
         text = self.annotations.get(notes.UNTRIED_ANNOTATION)
         return tuple(valid_addresses(text.split(",")[:2])) if text else ()
 
@@ -184,7 +190,7 @@ class Service(Namespaced):
         """Decode the JSON of a Service. Raises DecodeError if it is invalid."""
         meta, spec, status = _decode(data)
         return replace(
-            _make_small(meta, spec, status),
+            _decode_bounded_fields(meta, spec, status),
             load_balancer_ip=spec.load_balancer_ip or "",
             external_ips=spec.external_ips or (),
             source_ranges=wire.decode(_RANGES, spec.load_balancer_source_ranges) or (),
@@ -204,16 +210,17 @@ class Service(Namespaced):
     ) -> Service:
         """Decode only what speakers use, and of the labels only these.  Raises DecodeError.
 
-        Other changes of a Service, such as a new resourceVersion, do not make it different.
+        A change of any other field, such as the resourceVersion, gives an equal result, and so causes no
+        work.
         """
         meta, spec, status = _decode(data)
         if spec.type != "LoadBalancer":
             return cls(namespace=meta.namespace, name=meta.name, type=sys.intern(spec.type or "ClusterIP"))
-        may_send = notes.EGRESS_ANNOTATION in (meta.annotations or ())
+        has_egress = notes.EGRESS_ANNOTATION in (meta.annotations or ())
         return replace(
-            _make_small(meta, spec, status),
+            _decode_bounded_fields(meta, spec, status),
             cluster_ips=(),
-            selector=_limit_selector(spec.selector or NO_LABELS) if may_send else NO_LABELS,
+            selector=_limit_selector(spec.selector or NO_LABELS) if has_egress else NO_LABELS,
             resource_version="",
             ports=_share_ports(spec) if with_ports else (),
             source_ranges=_limit_ranges(spec) if with_ports else (),
@@ -230,7 +237,7 @@ class Service(Namespaced):
         need not read the Service again to write the address.
         """
         meta, spec, status = _decode(data)
-        found = _make_small(meta, spec, status)
+        found = _decode_bounded_fields(meta, spec, status)
         annotations = notes.pick_with_mistakes(meta.annotations)
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not found.is_load_balancer:
@@ -247,7 +254,7 @@ class Service(Namespaced):
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
             annotations=annotations or NO_LABELS,
-            document=data if not found.ingress_ips and len(data) <= _SMALL else b"",
+            document=data if not found.ingress_ips and len(data) <= _MAX_KEPT_JSON else b"",
         )
 
 
@@ -264,7 +271,7 @@ def _list_cluster_ips(spec: _SpecWire) -> tuple[str, ...]:
     return (spec.cluster_ip,) if not listed and spec.cluster_ip else listed
 
 
-def _make_small(meta: _MetaWire, spec: _SpecWire, status: _StatusWire) -> Service:
+def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire) -> Service:
     """Return the Service with the fields whose size the API server limits."""
     ingress = (status.load_balancer.ingress if status.load_balancer else None) or ()
     return Service(

@@ -1,4 +1,11 @@
-"""The objects in which Crier reports its state: ConfigurationState, ServiceL2Status and ServiceBGPStatus."""
+"""Decodes the objects in which Crier reports its state: ConfigurationState, ServiceL2Status and
+ServiceBGPStatus.
+
+They are MetalLB's custom resources.  The controller and each speaker (Crier's pod on a node) say in a
+ConfigurationState whether the configuration is valid.  A speaker writes the other two for each Service that
+its node announces.  `PublishedFacts` is here because older speakers also publish facts about their node in
+their ConfigurationState; current ones use a Lease (`node_facts.py`).
+"""
 
 from __future__ import annotations
 
@@ -24,10 +31,13 @@ NODE_ADDRESSES_ANNOTATION: Final = "crier.dev/node-addresses"
 NODE_SUBNETS_ANNOTATION: Final = "crier.dev/node-subnets"
 """The subnets of the node's interfaces.  `node_subnets.py` describes the format."""
 MINORITY_ANNOTATION: Final = "crier.dev/minority"
-"""`true` while the speaker does not reach more than half of all speakers.  Then it may have VIPs only until
-the others are back."""
+"""`true` while the speaker does not reach a majority of all speakers, as in a partition.  Then the addresses
+that it announces may move back when the partition ends.
+"""
 BGP_SESSIONS_ANNOTATION: Final = "crier.dev/bgp-sessions"
-"""The BGP sessions that the node renews.  `speaker/controlplane/bgp/turns.py` describes the format."""
+"""The state of the node's BGP sessions, by which nodes take turns to restart them
+(`controlplane/bgp/turns.py`).
+"""
 UNKNOWN: Final = "unknown"
 """Value of `NODE_SUBNETS_ANNOTATION` if the node has too many subnets."""
 
@@ -224,7 +234,7 @@ _L2_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _L2StatusStatusWire)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceL2Status(ServiceStatus):
-    """Reports the interfaces on which a node answers for the VIPs of a Service."""
+    """Reports the interfaces on which a node responds to ARP or NDP for the addresses of a Service."""
 
     interfaces: tuple[str, ...] = ()
 

@@ -1,7 +1,9 @@
-"""The addresses at which a probe has found another host.  Speakers publish them in their Leases.
+"""Encodes and decodes the taken addresses: those of a pool for which another host has replied to an ARP
+probe.
 
-The format of the annotation is `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the
-entries.  Any host can forge the answer to a probe.  So a taken address is only the last choice of its pool.
+A speaker (Crier's pod on a node) probes each new Service address (RFC 5227), and publishes a conflict in an
+annotation of its Lease: `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
+Any host can forge the reply.  So the controller does not exclude a taken address, but allocates it last.
 
 A second annotation names the hosts that are nodes without a speaker: `02:00:00:00:00:14=gpu-1`.
 """
@@ -30,11 +32,11 @@ _MAC: Final = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """Another host has answered the probe for an address."""
+    """The reply of another host to the ARP probe for an address."""
 
     mac: str
     at: float
-    """Unix time of the answer."""
+    """Unix time of the reply."""
     node: str = ""
     """The node that has this MAC address, or ""."""
 
@@ -74,8 +76,8 @@ def parse_taken(text: str, node_macs: Mapping[str, str] | None = None) -> dict[A
     """Return the entries of an annotation, except the invalid ones."""
     taken: dict[Address, Taken] = {}
     for entry in text.split(",", MAX_TAKEN)[:MAX_TAKEN]:
-        address, _, answer = entry.partition("=")
-        mac, _, at = answer.partition("@")
+        address, _, reply = entry.partition("=")
+        mac, _, at = reply.partition("@")
         if _MAC.fullmatch(mac):
             with suppress(ValueError):
                 taken[parse_address(address)] = Taken(mac, parse_time(at), (node_macs or {}).get(mac, ""))

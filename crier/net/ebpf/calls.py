@@ -27,6 +27,8 @@ _PER_CPU_TYPES: Final = (5, 6)
 
 
 class Command(enum.IntEnum):
+    """The commands of bpf(2) that are used here (`enum bpf_cmd`)."""
+
     MAP_CREATE = 0
     MAP_LOOKUP_ELEM = 1
     MAP_UPDATE_ELEM = 2

@@ -1,4 +1,4 @@
-"""Attaches programs to the ingress or egress of an interface: with tcx (Linux 6.6), or with classic tc.
+"""Attaches BPF programs to the ingress or egress of an interface: with tcx (Linux 6.6), or with classic tc.
 
 A program stays attached when its process ends.  All tcx programs run before all classic ones.  The methods
 raise OSError.  Those of classic tc wait for netlink, so call them in a thread.
@@ -113,7 +113,9 @@ class Tcx:
 
 
 class ClassicTc:
-    """Filters at a `clsact` qdisc.  Among those of one priority, the newest runs first."""
+    """Attaches BPF programs as filters of a `clsact` qdisc.  Among filters of one priority, the newest runs
+    first.
+    """
 
     def __init__(self, interface: int, direction: Direction) -> None:
         self._interface = interface

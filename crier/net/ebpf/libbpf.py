@@ -16,10 +16,11 @@ LIBRARY: Final = "libbpf.so.1"
 _LOG_SIZE: Final = 1 << 20
 """Bytes for the messages of the kernel's verifier about one program."""
 _LOG_LEVEL: Final = 4
-"""BPF_LOG_STATS: the verifier writes only its objection and its effort.  A trace of the instructions can fill
-any buffer, and then kernels before 6.4 lose the objection."""
+"""BPF_LOG_STATS: the verifier writes only its error and its statistics.  A trace of the instructions can fill
+any buffer, and then kernels before 6.4 lose the error.
+"""
 _LAST_LINES, _LINE_LENGTH = 4, 200
-"""So much of the verifier's log is in the text of an error."""
+"""The number of lines of the verifier's log in the text of an error, and their length."""
 _STATISTICS: Final = re.compile(
     r"verification time |stack depth (max )?\d|(insns )?processed \d|subprog \d+ .* insns_self "
 )
@@ -146,6 +147,8 @@ def _check(result: int, log: str = "") -> None:
 
 
 def _pick_last_lines(log: str) -> list[str]:
-    """Return the verifier's objection.  Its statistics differ between nodes that have the same fault."""
+    """Return the verifier's error, without its statistics, which differ between nodes that have the same
+    fault.
+    """
     lines = (line.strip() for line in log.splitlines())
     return [line[:_LINE_LENGTH] for line in lines if line and not _STATISTICS.match(line)][-_LAST_LINES:]

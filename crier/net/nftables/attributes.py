@@ -1,4 +1,7 @@
-"""Encodes the netlink attributes of nftables and conntrack, whose numbers are big-endian."""
+"""Encodes the netlink attributes of nftables, whose numbers are big-endian.
+
+Each function returns one attribute of the type `kind`, an `NFTA_*` constant of linux/netfilter/nf_tables.h.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,8 @@ NFTA_VERDICT_CODE, NFTA_VERDICT_CHAIN = 1, 2
 
 
 class Verdict(IntEnum):
+    """What a rule or a map element does with a packet (NF_DROP, NF_ACCEPT, NFT_GOTO)."""
+
     DROP = 0
     ACCEPT = 1
     GOTO = -4

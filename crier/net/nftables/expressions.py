@@ -97,7 +97,9 @@ def _u32(value: int) -> bytes:
 
 
 def _expression(name: str, numbers: dict[int, int], *others: bytes) -> bytes:
-    """`numbers`: the attributes of 32 bits."""
+    """Encode one expression.  `numbers` are its attributes of 32 bits, and `others` further encoded
+    attributes.
+    """
     attributes = (*(number(kind, value) for kind, value in numbers.items()), *others)
     return nest(NFTA_LIST_ELEM, text(NFTA_EXPR_NAME, name), nest(NFTA_EXPR_DATA, *attributes))
 

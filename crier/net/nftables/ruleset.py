@@ -53,6 +53,8 @@ class SetFlag(IntFlag):
 
 
 class SetType(NamedTuple):
+    """The properties of a set that cannot change after its creation."""
+
     key_type: int
     """One of `TYPE_*`.  Only nft(8) reads it and `byteorder`, to print the keys."""
     key_len: int
@@ -65,6 +67,8 @@ class SetType(NamedTuple):
 
 
 class Element(NamedTuple):
+    """An element of a set.  In a verdict map, `code` and `chain` are its value."""
+
     key: bytes
     code: Verdict | None = None
     chain: str = ""
@@ -128,6 +132,7 @@ class Requests:
         return self._encode(NFT_MSG_DELTABLE)
 
     def create(self, table: Table) -> Iterator[bytes]:
+        """Yield the requests that create a table with all its content."""
         yield self._new(NFT_MSG_NEWTABLE, number(NFTA_TABLE_FLAGS, table.flags))
         for name, hook in table.hooks.items():
             yield self._new(NFT_MSG_NEWCHAIN, text(NFTA_CHAIN_NAME, name), _encode_hook(hook))
@@ -138,7 +143,10 @@ class Requests:
         yield from self.change(table._replace(sets=sets, chains=dict.fromkeys(table.hooks, ())), table)
 
     def change(self, before: Table, after: Table) -> Iterator[bytes]:
-        """Yield the requests.  A chain must exist before anything names it, and can go when nothing does."""
+        """Yield the requests that turn one table into another with the same `skeleton`.
+
+        A chain is created before anything refers to it, and deleted after nothing does.
+        """
         for name in after.chains:
             if name not in before.chains:
                 yield self._new(NFT_MSG_NEWCHAIN, text(NFTA_CHAIN_NAME, name))
@@ -155,6 +163,7 @@ class Requests:
             yield self._encode(NFT_MSG_DELCHAIN, text(NFTA_CHAIN_NAME, name))
 
     def refill(self, name: str, elements: Iterable[Element]) -> Iterator[bytes]:
+        """Yield the requests that flush a set and fill it again."""
         yield self._encode(NFT_MSG_DELSETELEM, text(NFTA_SET_ELEM_LIST_SET, name))
         yield from (self._new(NFT_MSG_NEWSETELEM, each) for each in _encode_elements(name, elements))
 

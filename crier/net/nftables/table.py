@@ -41,7 +41,7 @@ class KernelTable:
         self._socket = None
 
     def write(self, table: Table) -> None:
-        """Let the kernel have this table.  Write all of it if another program has changed it."""
+        """Make the kernel's table equal to `table`.  Write all of it if another program has changed it."""
         before, self._written = self._written, None
         handle = self._read_handle()
         if (
@@ -59,7 +59,9 @@ class KernelTable:
         self._written, self._handle = table, self._read_handle()
 
     def refill(self, name: str, elements: Iterable[Element]) -> None:
-        """Fill one set again, also in the table of an earlier speaker.  Raises FileNotFoundError."""
+        """Flush and fill one set, also in a table that an earlier process has written.  Raises
+        FileNotFoundError.
+        """
         self._commit(self._requests.refill(name, elements))
 
     def remove(self) -> None:
@@ -70,8 +72,8 @@ class KernelTable:
     def _read_handle(self) -> bytes | None:
         """Return the number that the kernel has given to the table; None if there is no table."""
         with suppress(FileNotFoundError):
-            for answer in self._send(self._requests.get_table()):
-                return dict(netlink.attributes(answer, NFGENMSG.size)).get(NFTA_TABLE_HANDLE, b"")
+            for reply in self._send(self._requests.get_table()):
+                return dict(netlink.attributes(reply, NFGENMSG.size)).get(NFTA_TABLE_HANDLE, b"")
         return None
 
     def _has_rules(self, table: Table) -> bool:
@@ -88,23 +90,27 @@ class KernelTable:
             self._send(encode_batch(batch))
 
     def _send(self, requests: bytes) -> list[bytes]:
-        """Return the answers.  The kernel handles the requests during the call, and reports only errors."""
+        """Send requests and return the replies.
+
+        The kernel handles the requests during the call, and acknowledges none, so an empty socket means
+        success.
+        """
         kernel = self._open()
         try:
             if len(requests) > kernel.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
                 _enlarge_send_buffer(kernel, len(requests))
             kernel.send(requests)
-            answers = list(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
+            replies = list(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
         except BlockingIOError:
             return []
         except OSError:
             self.close()
             raise
-        for answer in answers:
-            if answer.kind == netlink.ERROR:
+        for reply in replies:
+            if reply.kind == netlink.ERROR:
                 self.close()  # more errors may wait in the socket
-                raise netlink.read_error(answer)
-        return [answer.body for answer in answers]
+                raise netlink.read_error(reply)
+        return [reply.body for reply in replies]
 
 
 def _enlarge_send_buffer(kernel: socket.socket, size: int) -> None:

@@ -1,7 +1,7 @@
 """Opens the port of /healthz before a program imports most of its modules.
 
 On a busy node the imports take many seconds.  Meanwhile the kernel accepts the kubelet's connections, so that
-a probe waits for its answer instead of failing.  A child process can inherit the socket.
+a probe waits for its response instead of failing.  A child process can inherit the socket.
 """
 
 from __future__ import annotations

@@ -52,15 +52,16 @@ MAX_LOAD: Final = 0.1
 MAX_BURST: Final = 0.5
 """Seconds of CPU time that long responses and queries for one page may take before `MAX_LOAD` applies."""
 MAX_QUERIES: Final = 4
-"""Limit for the queries for one page that are answered at one time."""
+"""Limit for the requests with a query for one page that are handled at one time."""
 QUERY_COST: Final = 0.002
 """Seconds of CPU time that count for each query, in addition to those for its body."""
-SLICE: Final = 0.005
+BATCH_TIME: Final = 0.005
 """Seconds of CPU time after which a long response lets other tasks run."""
 OPTIONAL_QUERY: Final = "x-crier-query"
-"""A header that continues the query.  Older versions ignore it, but would misread the same in the query."""
+"""A header with further query parameters.  Older pods ignore it, but would misread them in the URL."""
 _CHUNK: Final = 16 * 1024
-_WHOLE: Final = 256 * 1024
+_MAX_UNSTREAMED: Final = 256 * 1024
+"""A long response of up to this size, in bytes, is sent with a Content-Length instead of in chunks."""
 
 log = logs.get(__name__)
 
@@ -93,6 +94,7 @@ class Response:
     rest: Iterator[bytes] | None = None
     """Computes what follows `body`, in pieces.  An empty piece only lets other tasks run."""
     budget: _Budget | None = None
+    """Limits the CPU time for computing `rest`."""
 
     @classmethod
     def text(cls, text: str, status: int = 200, headers: tuple[tuple[str, str], ...] = ()) -> Response:
@@ -108,7 +110,7 @@ class Response:
         return cls(200, b"", "application/json", rest=pieces)
 
 
-Answer: TypeAlias = Callable[[Request], Awaitable[Response]]
+Responder: TypeAlias = Callable[[Request], Awaitable[Response]]
 """A function that returns the response to any request."""
 Handler: TypeAlias = Callable[[], Response | Awaitable[Response]]
 """A function that returns the page for one path."""
@@ -116,7 +118,9 @@ Handler: TypeAlias = Callable[[], Response | Awaitable[Response]]
 
 @dataclass(frozen=True, slots=True)
 class Queried:
-    """The page of a path, and the function that answers requests with a query."""
+    """The handler of a path that also takes a query: `page` handles requests without one, and `answer` the
+    rest.
+    """
 
     page: Handler
     answer: Callable[[Mapping[str, str]], Awaitable[Response]]
@@ -151,7 +155,7 @@ async def serve(
 
     pages = {path: _Page(handler) for path, handler in routes.items()}
 
-    async def answer(request: Request) -> Response:
+    async def respond(request: Request) -> Response:
         page = pages.get(request.path)
         if page is None:
             return Response.text("not found\n", 404)
@@ -160,7 +164,7 @@ async def serve(
         response = page.get("&".join(filter(None, (request.query, request.headers.get(OPTIONAL_QUERY)))))
         return response if isinstance(response, Response) else await response
 
-    await Server(answer, tls=tls, timeout=timeout).serve(host, port, task_status=task_status)
+    await Server(respond, tls=tls, timeout=timeout).serve(host, port, task_status=task_status)
 
 
 async def serve_when_free(
@@ -183,7 +187,7 @@ async def serve_when_free(
 
 
 class _Budget:
-    """Lets work take `MAX_LOAD` of the time."""
+    """Limits some work to the share `MAX_LOAD` of the CPU time, by delaying it."""
 
     def __init__(self) -> None:
         self._lock = trio.Lock()
@@ -196,13 +200,13 @@ class _Budget:
         await trio.sleep_until(self._paid_at - MAX_BURST / MAX_LOAD)
 
     async def take(self, pieces: Iterator[bytes]) -> tuple[bytes, bool]:
-        """Compute pieces for a `SLICE` of time.  Return them, and whether more may follow."""
+        """Compute pieces of a response for `BATCH_TIME`.  Return them, and whether more may follow."""
         async with self._lock:
             await self.spend(0.0)
             started_at, taken, has_more = time.thread_time(), [], False
             for piece in pieces:
                 taken.append(piece)
-                if has_more := time.thread_time() - started_at >= SLICE:
+                if has_more := time.thread_time() - started_at >= BATCH_TIME:
                     break
             await self.spend(time.thread_time() - started_at)
         return b"".join(taken), has_more
@@ -224,7 +228,7 @@ class _Page:
 
     def get(self, query: str = "") -> Response | Awaitable[Response]:
         if query and isinstance(self._handler, Queried):
-            return self._answer(self._handler, query)
+            return self._respond(self._handler, query)
         if self._last is not None and time.monotonic() < self._valid_until:
             return self._last
         started_at = time.thread_time()
@@ -236,7 +240,7 @@ class _Page:
             self._valid_until = time.monotonic() + (time.thread_time() - started_at) / MAX_LOAD
         return response
 
-    async def _answer(self, handler: Queried, query: str) -> Response:
+    async def _respond(self, handler: Queried, query: str) -> Response:
         async with self._queries:
             await self._for_queries.spend(QUERY_COST)
             return await _begin(await handler.answer(dict(parse_qsl(query))), self._for_queries)
@@ -245,7 +249,7 @@ class _Page:
 async def _begin(response: Response, budget: _Budget) -> Response:
     """Compute the first part of a long response.  If that is all, the response gets a length."""
     body = response.body
-    while response.rest is not None and len(body) < _WHOLE:
+    while response.rest is not None and len(body) < _MAX_UNSTREAMED:
         part, has_more = await budget.take(response.rest)
         body += part
         response = replace(response, body=body, rest=response.rest if has_more else None, budget=budget)
@@ -253,19 +257,21 @@ async def _begin(response: Response, budget: _Budget) -> Response:
 
 
 class Server:
-    """An HTTP server. The function `answer` returns the response to each request."""
+    """An HTTP server.  The function `respond` returns the response to each request."""
 
     def __init__(
         self,
-        answer: Answer,
+        respond: Responder,
         *,
         tls: ssl.SSLContext | None = None,
         methods: tuple[str, ...] = ("GET", "HEAD"),
         max_body: int = 0,
         timeout: float = REQUEST_TIMEOUT,
     ) -> None:
-        """`max_body` is the limit for a request's body in bytes. `REQUEST_TIMEOUT` describes `timeout`."""
-        self.answer = answer
+        """Prepare a server.  `max_body` limits a request's body, in bytes.  `REQUEST_TIMEOUT` describes
+        `timeout`.
+        """
+        self.respond = respond
         self.methods = methods
         self.max_body = max_body
         self.timeout = timeout
@@ -337,7 +343,7 @@ class _Connection:
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD)
 
     async def converse(self) -> bool:
-        """Answer requests until the client closes the connection or exceeds a limit.
+        """Handle requests until the client closes the connection or exceeds a limit.
 
         Return True if the client may still be sending.
         """
@@ -349,7 +355,7 @@ class _Connection:
                 return True
             if request is None:
                 return False
-            response = await self._answer(request)
+            response = await self._respond(request)
             self.buffered = 0
             if not await self._send(response, head_only=request.method == "HEAD"):
                 return False
@@ -398,11 +404,11 @@ class _Connection:
             self._http.receive_data(bytes(data))
         return event
 
-    async def _answer(self, request: Request) -> Response:
+    async def _respond(self, request: Request) -> Response:
         timeout = self._server.timeout
         with trio.move_on_after(timeout):
             try:
-                return await self._server.answer(request)
+                return await self._server.respond(request)
             except Exception as problem:  # noqa: BLE001 - one bad page must not end the program
                 log.error("http_handler_failed", path=request.path, error=problem)
                 return Response.text("internal error\n", 500)

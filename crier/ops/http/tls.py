@@ -25,9 +25,9 @@ _VERSIONS: Final = {
 }
 # The safe cipher suites of TLS 1.2: their names in Go, and those in OpenSSL.
 _SUITES: Final = {
-    f"TLS_ECDHE_{key}_WITH_{cipher}": f"ECDHE-{key}-{opened}"
+    f"TLS_ECDHE_{key}_WITH_{cipher}": f"ECDHE-{key}-{openssl_name}"
     for key in ("RSA", "ECDSA")
-    for cipher, opened in (
+    for cipher, openssl_name in (
         ("AES_128_GCM_SHA256", "AES128-GCM-SHA256"),
         ("AES_256_GCM_SHA384", "AES256-GCM-SHA384"),
         ("CHACHA20_POLY1305_SHA256", "CHACHA20-POLY1305"),

@@ -1,1 +1,3 @@
-"""Reads the flags and environment variables of a program."""
+"""Reads the flags and environment variables of Crier's controller and speaker, with the syntax of
+MetalLB's.
+"""

@@ -1,4 +1,4 @@
-"""The settings that the controller and the speaker share."""
+"""Declares the flags that both of Crier's programs have: the controller, and the speaker on each node."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ def _groups(text: str) -> tuple[int, ...]:
 
 
 def _namespace(text: str) -> str:
+    """Return the given namespace, or else that of the pod's service account."""
     if text:
         return text
     try:

@@ -1,4 +1,8 @@
-"""Finds settings that a program accepts, but that do not do what their user wants."""
+"""Finds settings that a program accepts, but that have no effect, so that it can warn of them at its start.
+
+Examples are a flag that needs another flag, a misspelled environment variable, and an unsubstituted
+`$(NAME)`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,9 @@ log = logs.get(__name__)
 
 _OUR_VARIABLE: Final = re.compile(r"(METAL+I?B|CRIER)_(.{1,60})", re.IGNORECASE)
 _SIMILAR: Final = 0.92
-"""Least similarity of a wrong name.  Kubernetes sets variables such as METALLB_WEBHOOK_SERVICE_PORT, too."""
+"""How similar a name must be to count as a misspelling.  It is high, because Kubernetes also sets variables
+such as METALLB_WEBHOOK_SERVICE_PORT.
+"""
 
 
 def warn_of_mistakes(settings: Any, environ: Mapping[str, str]) -> None:

@@ -182,7 +182,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
                         return
                     body = new_object(kind, service, node, self.pod)
                     response = await self._api.create(kind.resource, body, namespace=self._namespace)
-                    self._mirror.record_answer(response)  # so its status is the next write
+                    self._mirror.record_response(response)  # so its status is the next write
                     self._create_backoff.record_created(service, trio.current_time())
                     self._due.add(service)  # the watch may have reported its deletion before this response
                 case Update(status) if details is not None:
@@ -204,7 +204,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         response = await self._api.patch(
             resource, status.name, patch, namespace=self._namespace, subresource="status"
         )
-        self._mirror.record_answer(response)
+        self._mirror.record_response(response)
 
 
 class ConfigurationStateWriter(Writer):

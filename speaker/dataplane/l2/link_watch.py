@@ -64,7 +64,7 @@ class LinkFollower:
         self._table.begin_dump()
         self.has_lost_events = self._interrupted = False
         self._links_asked, self._addresses_asked = self._next(), 0
-        return netlink.ask_links(self._links_asked)
+        return netlink.encode_link_dump(self._links_asked)
 
     def handle(self, datagram: bytes) -> bytes | None:
         """Apply the kernel's messages.  Return the next request to send, or None.
@@ -90,7 +90,7 @@ class LinkFollower:
             return self.ask()
         if self._links_asked:
             self._links_asked, self._addresses_asked = 0, self._next()
-            return netlink.ask_addresses(self._addresses_asked)
+            return netlink.encode_address_dump(self._addresses_asked)
         self._addresses_asked = 0
         self._table.end_dump()
         return None

@@ -74,7 +74,7 @@ class NodeReportWriter(Writer):
         on_error: Callable[[str], None],
     ) -> None:
         # The dead node may have had an API server.  So each report uses a new connection.
-        super().__init__(api.with_patience(SHORT_CONNECTION_TIMEOUT), settings, on_error)
+        super().__init__(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings, on_error)
         self._dataplane = dataplane
         self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes
         self._lost = LostNodes(settings.node_name)

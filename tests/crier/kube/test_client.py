@@ -346,7 +346,7 @@ async def test_a_slow_tls_handshake_ends_no_connection(
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         environ = {access.SERVICE_HOST: "127.0.0.1", access.SERVICE_PORT: str(listener.getsockname()[1])}
-        api = Api(Transport(access.PodAccess(environ, tmp_path), patience=2.0), timeout=PATIENCE)
+        api = Api(Transport(access.PodAccess(environ, tmp_path), dead_timeout=2.0), timeout=PATIENCE)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.to_thread.run_sync, answer, listener)
             assert await api.get(NAMESPACES, "default") == b"{}"

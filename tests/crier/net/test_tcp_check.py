@@ -7,7 +7,7 @@ import socket
 import pytest
 import trio
 
-from crier.net.tcp_check import is_closing_answered
+from crier.net.tcp_check import is_fin_acknowledged
 from lab.host import netns, run_directory
 from tests.tools.waiting import PATIENCE
 
@@ -30,6 +30,6 @@ def test_a_handshake_does_not_show_that_the_next_packet_passes(
         timeout = 1.0 if has_wall else PATIENCE  # on the loopback, the handshake ends within `connect`
         with netns.inside(name, lambda: socket.create_server(("127.0.0.1", 80))):
             assert (
-                netns.inside(name, lambda: trio.run(is_closing_answered, "127.0.0.1", port, timeout))
+                netns.inside(name, lambda: trio.run(is_fin_acknowledged, "127.0.0.1", port, timeout))
                 is expected
             )

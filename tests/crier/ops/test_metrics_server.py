@@ -94,7 +94,7 @@ async def test_answers_of_the_api_are_cached(autojump_clock: trio.testing.MockCl
     for _ in range(5):
         assert await reviewer.review(asking("Bearer good")) is None
     assert api.asked == ["TokenReview", "SubjectAccessReview"]
-    await trio.sleep(metrics_server.REMEMBER + 1)
+    await trio.sleep(metrics_server.DECISION_LIFETIME + 1)
     await reviewer.review(asking("Bearer good"))
     assert len(api.asked) == 4
 
@@ -114,7 +114,7 @@ async def test_the_cache_is_limited() -> None:
     reviewer = Reviewer(FakeApi())
     for number in range(metrics_server.MAX_REMEMBERED + 50):
         await reviewer.review(asking(f"Bearer {number}", f"client {number}"))
-    assert len(reviewer._answers) == metrics_server.MAX_REMEMBERED
+    assert len(reviewer._decisions) == metrics_server.MAX_REMEMBERED
 
 
 async def test_bad_tokens_cannot_flood_the_api(autojump_clock: trio.testing.MockClock) -> None:
@@ -138,7 +138,7 @@ async def test_bad_tokens_cannot_flood_the_api(autojump_clock: trio.testing.Mock
 async def test_good_tokens_have_no_limit() -> None:
     reviewer = Reviewer(FakeApi())
     for number in range(3 * metrics_server.MAX_REFUSALS):
-        reviewer._answers.clear()
+        reviewer._decisions.clear()
         assert await reviewer.review(asking("Bearer good")) is None, number
 
 

@@ -143,7 +143,7 @@ async def test_a_handshake_alone_is_not_enough(
         return next(results)
 
     results = iter(answers)
-    monkeypatch.setattr(tcp_check, "is_closing_answered", close)
+    monkeypatch.setattr(tcp_check, "is_fin_acknowledged", close)
     state = with_host(STATE, "iris1", routes=(LAN,))
     location = find_location(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
     own = await try_closing(LocalProbe(VIP, location, connections=(LanConnection("", VIP, 80, 3, 3),)))

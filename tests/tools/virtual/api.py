@@ -156,7 +156,7 @@ class _Server(AnonymousAccess):
         self._faults.on_outage = self._faults.drop_watches = self._reset_watches
         self._faults.forget_history = self._handler.forget
 
-    def open_pool(self, patience: float) -> urllib3.PoolManager:
+    def open_pool(self, dead_timeout: float) -> urllib3.PoolManager:
         return cast("urllib3.PoolManager", self)
 
     def clear(self) -> None:

@@ -250,7 +250,7 @@ async def test_a_long_response_takes_its_share_of_the_time(
     def render() -> Iterator[bytes]:
         nonlocal used
         for _ in range(20):
-            used += http.SLICE
+            used += http.BATCH_TIME
             yield b"x"
 
     async def answer(_: object) -> Response:

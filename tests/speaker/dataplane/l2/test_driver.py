@@ -203,7 +203,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
     sock = Overrun()
     follower = LinkFollower(LinkTable(Excluded([])))
     read_messages(sock, follower)  # type: ignore[arg-type]
-    assert sock.sent == [netlink.ask_links(1)]
+    assert sock.sent == [netlink.encode_link_dump(1)]
     assert not follower.synced
 
 

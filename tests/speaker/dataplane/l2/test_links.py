@@ -263,13 +263,13 @@ def test_an_interrupted_dump_is_requested_again() -> None:
         return encode(DONE, flags, bytes(4), sequence)
 
     follower = LinkFollower(LinkTable(Excluded([])))
-    assert follower.ask() == netlink.ask_links(1)
+    assert follower.ask() == netlink.encode_link_dump(1)
     assert netlink.decode(done(1)) == [DumpDone(1, intact=True)]
     assert follower.handle(done(99)) is None, "the answer to another request"
-    assert follower.handle(done(1)) == netlink.ask_addresses(2)
+    assert follower.handle(done(1)) == netlink.encode_address_dump(2)
     assert not follower.synced
-    assert follower.handle(done(2, flags=0x10)) == netlink.ask_links(3)
-    assert follower.handle(done(3)) == netlink.ask_addresses(4)
+    assert follower.handle(done(2, flags=0x10)) == netlink.encode_link_dump(3)
+    assert follower.handle(done(3)) == netlink.encode_address_dump(4)
     assert follower.handle(done(4)) is None
     assert follower.synced
 
