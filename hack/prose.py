@@ -58,6 +58,14 @@ RETIRED_NAMES: Final = {
     "Spreading": "Balancer",
     "PingAnswered": "PingAcked",
     "DOUBT": "a name that ends in _GRACE_PERIOD",
+    "explain_keeping": "advise_on_bpf_problem",
+    "verb_parser": "subcommand_parser",
+    "run_verb": "run_subcommand",
+    "ask_all": "fetch_from_speakers",
+    "BadAnswer": "BadResponse",
+    "record_answer": "record_response",
+    "with_patience": "with_dead_timeout",
+    "NO_ANSWER": "NO_ARP_REPLY, or a name with REPLY or RESPONSE",
     "PATIENCE": "a name that ends in _TIMEOUT or _GRACE_PERIOD",
 }
 """Identifiers that the product no longer uses, and what to write instead."""
