@@ -1,12 +1,8 @@
-"""Encodes the SNAT source ports that a node claims, for the annotation in which it publishes them on its
-Lease.
+"""The format in which each node's Lease lists its source ports for egress SNAT.
 
-With `crier.dev/egress`, several nodes SNAT their pods to the same Service address.  So that their flows never
-collide, they divide its source ports in blocks of 256.  A node first publishes a request for blocks, and
-holds them when it has seen that no other node was quicker.
-
-The annotation has `ADDRESS=SERIAL/HELD/ASKED` for each address, separated by commas.  The last two are
-hexadecimal bit sets.  Bit n stands for the ports 256 n to 256 n + 255, and bit 256 for all unclaimed blocks.
+All nodes SNAT their pods to the same VIP, so each node *claims* blocks of 256 ports that no other node uses.
+The annotation has `ADDRESS=SERIAL/HELD/REQUESTED` for each VIP, separated by commas.  The last two are
+hexadecimal bitmasks.  Their bit n stands for the ports 256 n to 256 n + 255, and bit 256 for `CATCH_ALL`.
 """
 
 from __future__ import annotations
@@ -23,7 +19,7 @@ Blocks: TypeAlias = int
 
 PORTS_IN_BLOCK: Final = 256
 BLOCK_COUNT: Final = 256
-REST: Final[Blocks] = 1 << BLOCK_COUNT
+CATCH_ALL: Final[Blocks] = 1 << BLOCK_COUNT
 """Stands for all blocks that no other node has."""
 MAX_ADDRESSES: Final = 256
 """Limit for the addresses of one node."""
@@ -37,16 +33,16 @@ class Claim(NamedTuple):
     """
 
     serial: int = 0
-    """Each request raises it above the serials of all other nodes.  If two nodes hold a block, the higher one
-    wins.
-    """
+    """Each request raises it above all other nodes' serials.  If two nodes hold a block, the higher wins."""
     held: Blocks = 0
-    asked: Blocks = 0
-    """The blocks that the node will hold, unless another one has been quicker."""
+    requested: Blocks = 0
+    """The blocks that the node will hold, unless another node has requested them first."""
 
 
 def format_claims(claims: Mapping[Address, Claim]) -> str:
-    entries = (f"{address}={each.serial}/{each.held:x}/{each.asked:x}" for address, each in claims.items())
+    entries = (
+        f"{address}={each.serial}/{each.held:x}/{each.requested:x}" for address, each in claims.items()
+    )
     return ",".join(sorted(entries))
 
 
@@ -61,8 +57,8 @@ def parse_claims(text: str) -> dict[Address, Claim]:
 
 
 def list_blocks(blocks: Blocks) -> Iterator[int]:
-    """Yield the numbers of the blocks, from the lowest on, without `REST`."""
-    blocks &= REST - 1
+    """Yield the numbers of the blocks, from the lowest on, without `CATCH_ALL`."""
+    blocks &= CATCH_ALL - 1
     while blocks:
         lowest = blocks & -blocks
         yield lowest.bit_length() - 1

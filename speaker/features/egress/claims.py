@@ -1,4 +1,8 @@
-"""Keeps the claims of all nodes by address, and reads only the Leases again that have changed."""
+"""Indexes the source ports that all nodes have claimed for egress SNAT.
+
+All nodes SNAT to the same VIP, so each lists its own blocks of ports, its *claim*, in an annotation of its
+Lease.  Only annotations that have changed are parsed again.
+"""
 
 from __future__ import annotations
 
@@ -15,22 +19,22 @@ class PublishedClaims:
 
     def __init__(self) -> None:
         self._texts: dict[str, str] = {}
-        self._of_nodes: dict[str, dict[Address, Claim]] = {}
-        self._of_addresses: dict[Address, dict[str, Claim]] = {}
+        self._by_node: dict[str, dict[Address, Claim]] = {}
+        self._by_address: dict[Address, dict[str, Claim]] = {}
 
-    def update(self, records: Iterable[NodeFacts]) -> None:
-        texts = {each.node: each.egress_ports for each in records if each.egress_ports is not None}
+    def update(self, leases: Iterable[NodeFacts]) -> None:
+        texts = {each.node: each.egress_ports for each in leases if each.egress_ports is not None}
         for node in {node for node, _ in texts.items() ^ self._texts.items()}:
-            before, after = self._of_nodes.pop(node, {}), parse_claims(texts.get(node, ""))
+            before, after = self._by_node.pop(node, {}), parse_claims(texts.get(node, ""))
             if after:
-                self._of_nodes[node] = after
+                self._by_node[node] = after
             for address in {address for address, _ in before.items() ^ after.items()}:
                 claims = {name: each for name, each in self.of_address(address).items() if name != node}
                 if address in after:
                     claims[node] = after[address]
-                self._of_addresses[address] = claims
+                self._by_address[address] = claims
                 if not claims:
-                    del self._of_addresses[address]
+                    del self._by_address[address]
         self._texts = texts
 
     @property
@@ -39,7 +43,7 @@ class PublishedClaims:
         return self._texts.keys()
 
     def of_node(self, node: str) -> Mapping[Address, Claim]:
-        return self._of_nodes.get(node, {})
+        return self._by_node.get(node, {})
 
     def of_address(self, address: Address) -> Mapping[str, Claim]:
-        return self._of_addresses.get(address, {})
+        return self._by_address.get(address, {})

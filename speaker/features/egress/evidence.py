@@ -1,6 +1,8 @@
-"""Judges from conntrack whether the replies to SNATed flows reach this node's pods.  Does no I/O.
+"""Judges from conntrack whether the replies to egress SNAT flows reach this node's pods.  Does no I/O.
 
-A flow without a reply is watched over several scans.  Three places show how far its reply gets:
+The speaker scans conntrack every few seconds.  A flow without a reply is *watched* over several scans.  Three
+places show how far its reply gets: the BPF program on the LAN interface, which records each `Arrival`,
+conntrack, and the pod, whose ACK completes the handshake.
 
     the interface (BPF)   conntrack    the pod
     no                    no           no         UNREPLIED      a dead server, or no return path
@@ -8,6 +10,8 @@ A flow without a reply is watched over several scans.  Three places show how far
     yes                   yes          no         NOT_FORWARDED  rp_filter, or a firewall
 
 One flow proves the last two.  The first is a fault only for TCP, and only if a dead server cannot explain it.
+A network is *doubtful* if this node's routes suggest that it has no return path (`doubtful_networks.py`).
+
 All times are seconds of CLOCK_MONOTONIC, as in the BPF program.
 """
 
@@ -23,20 +27,20 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
 from crier.net.packets import SYN
+from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.flows import Flow
-from speaker.features.egress.return_paths import DoubtfulNetwork
 from speaker.features.egress.sample import (
     MAX_DESTINATIONS,
     TCP_ESTABLISHED,
     TCP_SYN_RECV,
     TCP_SYN_SENT,
     Destination,
-    Sample,
+    ScanSample,
     is_replied,
 )
 from speaker.features.persistence.kernel.layout import Arrival
 
-RECENT: Final = 120.0
+OBSERVATION_LIFETIME: Final = 120.0
 """Seconds for which an observation counts."""
 REPLY_TIMEOUT: Final = 4.0
 """Seconds from the scan that finds a flow until it must have a reply.  TCP retransmits twice meanwhile."""
@@ -44,8 +48,9 @@ WATCH_TIME: Final = 35.0
 """Seconds for which a flow is watched.  A server retransmits its SYN-ACK for about as long."""
 MAX_WATCHED: Final = 1024
 _UDP_LOOKBACK: Final = 10.0
-"""Seconds before a UDP flow was found in which a reply is its own.  An earlier flow with the same ports must
-have been idle for longer, or it would still have the entry."""
+"""A reply belongs to a UDP flow if it arrived at most this many seconds before a scan found the flow.  An
+earlier flow with the same ports has been idle for longer, or it would still have the conntrack entry.
+"""
 _REFUSAL_LOOKBACK: Final = 120.0
 """The same for an ICMP error: conntrack's timeout in the state SYN_SENT."""
 _UNACKNOWLEDGED_TIMEOUT: Final = 300
@@ -55,19 +60,23 @@ _REMOTE_PREFIX: Final = {4: 24, 6: 64}
 
 
 class Loss(Enum):
+    """Where a reply gets lost.  See the table at the top of this module."""
+
     UNREPLIED = auto()
     DROPPED = auto()
     NOT_FORWARDED = auto()
 
 
 class Fault(NamedTuple):
+    """One kind of loss, and the servers whose replies it affects."""
+
     loss: Loss
     servers: tuple[Address, ...]
     networks: tuple[Network, ...] = ()
-    """Those of the servers; empty if the fault is not limited to certain networks."""
+    """The networks of these servers; empty if the fault is not limited to certain networks."""
 
 
-class Verdict(NamedTuple):
+class ReplyVerdict(NamedTuple):
     """The evidence about the replies to one VIP on this node."""
 
     replied_at: float | None = None
@@ -82,12 +91,16 @@ class Verdict(NamedTuple):
 
 
 class _Watch(NamedTuple):
+    """A watched flow, and when a scan first found it."""
+
     flow: Flow
     """Its state in the last scan."""
     since: float
 
 
 class _Failure(NamedTuple):
+    """The last flow to a destination whose reply was lost."""
+
     loss: Loss
     pod: bytes
     since: float
@@ -98,12 +111,14 @@ class _History:
 
     def __init__(self) -> None:
         self.replies: dict[Destination, float] = {}
-        """When a new flow has got a reply."""
+        """When a new flow to each destination has last got a reply."""
         self.traffic: dict[Destination, float] = {}
-        """When an established connection has.  That refutes no failure: firewalls let those go on."""
+        """When an established connection has last got one.  That refutes no failure, because stateful
+        firewalls let established connections pass.
+        """
         self.failures: dict[Destination, _Failure] = {}
         self.overflowed_at = -math.inf
-        """The time of the last reply for which there was no room.  It may have come from any network."""
+        """The time of the last reply that did not fit into `replies`.  It may have come from any network."""
         self.connections = 0
 
     def add_reply(self, destination: Destination, now: float) -> None:
@@ -136,11 +151,13 @@ class _History:
         self.failures = {each: found for each, found in self.failures.items() if found.since >= oldest}
 
 
-class Evidence:
+class ReplyEvidence:
     """Remembers which servers have replied to SNATed flows, and judges whether the return path works."""
 
     def __init__(self, *, inherits_flows: bool) -> None:
-        """`inherits_flows`: conntrack may have entries from the time of an earlier speaker."""
+        """Start without evidence.  `inherits_flows`: conntrack may have entries of an earlier speaker's
+        time.
+        """
         self._seen = None if inherits_flows else bytearray()
         self._scanned_at = -math.inf
         self._watches: dict[int, _Watch] = {}
@@ -149,11 +166,14 @@ class Evidence:
     def list_watched(self) -> list[Flow]:
         return [each.flow for each in self._watches.values()]
 
-    def begin_scan(self, now: float) -> Sample:
-        return Sample(now, self._seen, frozenset(self._watches))
+    def begin_scan(self, now: float) -> ScanSample:
+        return ScanSample(now, self._seen, frozenset(self._watches))
 
-    def end_scan(self, sample: Sample, arrivals: Mapping[int, Arrival], now: float) -> None:
-        """`arrivals`: the last reply to each watched flow at the interface, as read before the scan."""
+    def end_scan(self, sample: ScanSample, arrivals: Mapping[int, Arrival], now: float) -> None:
+        """Add the results of a conntrack scan to the history.
+
+        `arrivals`: the last reply to each watched flow at the interface, as read before the scan.
+        """
         for vip, destinations in sample.replied.items():
             for destination in destinations:
                 self._histories[vip].add_reply(destination, now)
@@ -163,11 +183,12 @@ class Evidence:
             self._histories[vip].connections = sample.connections[vip]
         for number, watch in self._watches.items():
             if flow := sample.watched.get(number):
-                self._follow(watch, flow, arrivals.get(number), sample.began_at)
+                self._evaluate_watch(watch, flow, arrivals.get(number), sample.began_at)
         self._renew_watches(sample, now)
         self._seen, self._scanned_at = sample.seen, now
 
-    def _follow(self, watch: _Watch, flow: Flow, arrival: Arrival | None, now: float) -> None:
+    def _evaluate_watch(self, watch: _Watch, flow: Flow, arrival: Arrival | None, now: float) -> None:
+        """Record a success or a failure, if the change of a watched flow since the last scan shows one."""
         history = self._histories[flow.address]
         if flow.tcp_state == watch.flow.tcp_state == TCP_ESTABLISHED:
             timeout_if_idle = watch.flow.timeout - (now - self._scanned_at) + 1
@@ -178,7 +199,7 @@ class Evidence:
         elif now >= watch.since + REPLY_TIMEOUT and (loss := _find_loss(watch, flow, arrival)):
             history.add_failure(Destination.of(flow), _Failure(loss, flow.pod, watch.since))
 
-    def _renew_watches(self, sample: Sample, now: float) -> None:
+    def _renew_watches(self, sample: ScanSample, now: float) -> None:
         self._watches = {
             number: _Watch(sample.watched[number], watch.since)
             for number, watch in self._watches.items()
@@ -197,7 +218,7 @@ class Evidence:
         for vip in self._histories.keys() - {each.packed for each in vips}:
             del self._histories[vip]
         for history in self._histories.values():
-            history.forget_before(now - RECENT)
+            history.forget_before(now - OBSERVATION_LIFETIME)
             for destination, failure in tuple(history.failures.items()):
                 if not is_snated(ip_address(failure.pod), ip_address(destination.server)):
                     del history.failures[destination]
@@ -212,27 +233,31 @@ class Evidence:
         subnets: Iterable[Network],
         doubts: Collection[DoubtfulNetwork],
         alive: Iterable[Address],
-    ) -> Verdict:
-        """`subnets`: the directly connected ones.  `alive`: the hosts that answer this node's ARP or NDP."""
+    ) -> ReplyVerdict:
+        """Return what the history shows about the replies to one VIP.
+
+        `subnets`: the directly connected ones.  `alive`: the hosts that reply to this node's ARP or NDP.
+        """
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
         on_link = [each.network for each in doubts if each.kind != "other_interface"]
         history = self._histories[vip.packed]
-        suspects = {host for host in alive if any(host in each for each in on_link)}
+        doubtful_hosts = {host for host in alive if any(host in each for each in on_link)}
         successes = history.replies | history.traffic
         networks = {
             each.server: _find_network(each.server, known) for each in (*successes, *history.failures)
         }
-        return Verdict(
+        return ReplyVerdict(
             max((*history.replies.values(), *history.traffic.values()), default=None),
             tuple(sorted({networks[each.server] for each in successes}, key=str)),
             _list_servers(history.failures),
-            tuple(_Faults(history, networks, suspects).find()),
+            tuple(_FaultFinder(history, networks, doubtful_hosts).find()),
             history.connections,
             frozenset(networks[each.server] for each in successes if each.protocol == IPPROTO_TCP),
         )
 
 
 def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | None:
+    """Return where the reply to a watched flow was lost; None if nothing shows a loss."""
     if is_replied(flow):
         return None
     if arrival and arrival.is_icmp_error:
@@ -258,14 +283,14 @@ def _list_servers(destinations: Iterable[Destination]) -> tuple[Address, ...]:
     return tuple(map(ip_address, sorted({each.server for each in destinations})))
 
 
-class _Faults:
+class _FaultFinder:
     """Finds the failures that neither a later reply refutes nor a dead server explains."""
 
     def __init__(
-        self, history: _History, networks: Mapping[bytes, Network], suspects: Container[Address]
+        self, history: _History, networks: Mapping[bytes, Network], doubtful_hosts: Container[Address]
     ) -> None:
-        """`suspects`: the hosts that are up, but whose return path is doubtful."""
-        self._history, self._networks, self._suspects = history, networks, suspects
+        """Index the replies.  `doubtful_hosts` are known to be up, but may have no return path."""
+        self._history, self._networks, self._doubtful_hosts = history, networks, doubtful_hosts
         self._last_replies: dict[tuple[int, Network | None], float] = {}
         """By protocol and network.  None stands for any network."""
         for each, at in history.replies.items():
@@ -295,20 +320,24 @@ class _Faults:
         by_network = defaultdict(list)
         for each in failed:
             by_network[self._networks[each.server]].append(each)
-        cut_off = [
-            each for network, its in by_network.items() if self._is_cut_off(its, network) for each in its
+        without_return_path = [
+            each
+            for network, destinations in by_network.items()
+            if self._lacks_return_path(destinations, network)
+            for each in destinations
         ]
-        if cut_off:
-            yield self._make_fault(Loss.UNREPLIED, cut_off)
-        elif self._is_cut_off(failed, None):
+        if without_return_path:
+            yield self._make_fault(Loss.UNREPLIED, without_return_path)
+        elif self._lacks_return_path(failed, None):
             yield Fault(Loss.UNREPLIED, _list_servers(failed))
 
-    def _is_cut_off(self, failed: Iterable[Destination], network: Network | None) -> bool:
+    def _lacks_return_path(self, failed: Iterable[Destination], network: Network | None) -> bool:
+        """Return whether enough servers of a network, or of any, are silent to rule out dead servers."""
         replied_at = self._replied_at(IPPROTO_TCP, network)
         servers = _list_servers(each for each in failed if self._history.failures[each].since > replied_at)
         if (IPPROTO_TCP, network) in self._last_replies:
             return len(servers) >= 3  # another server has worked when it was last tried
-        return len(servers) >= 2 or any(each in self._suspects for each in servers)
+        return len(servers) >= 2 or any(each in self._doubtful_hosts for each in servers)
 
     def _replied_at(self, protocol: int, network: Network | None) -> float:
         return max(self._last_replies.get((protocol, network), -math.inf), self._history.overflowed_at)

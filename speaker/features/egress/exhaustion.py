@@ -1,8 +1,8 @@
-"""Decides whether the source ports of an address are exhausted on this node.  Does no I/O.
+"""Detects that egress SNAT has run out of source ports for a VIP on this node.  Does no I/O.
 
-If SNAT finds no free port, the kernel drops the packet and raises conntrack's `insert_failed`.  That counter
-belongs to the whole node.  Many flows alone prove nothing either: newer kernels reuse the ports of closed
-connections.  So both must come together.
+If SNAT finds no free port, the kernel drops the packet and raises conntrack's counter `insert_failed`.  That
+counter belongs to the whole node.  Many flows alone prove nothing either: newer kernels reuse the ports of
+closed connections.  So both must come together.
 """
 
 from __future__ import annotations

@@ -1,4 +1,14 @@
-"""Attaches egress SNAT to the control plane: feeds the planner, and writes its results to the kernel."""
+"""Runs egress SNAT (`--egress`) in the control plane: feeds the planner, and writes its results.
+
+The pods of a Service with `crier.dev/egress` send from the Service's VIP.  Each change of Services, pods or
+Leases leads to three writes:
+
+- this node's *claim* of source ports, to its Lease;
+- the nftables table with the SNAT rules.  It expires some minutes after the last speaker;
+- the *steering*: the BPF maps with which any node forwards a reply to the node that has its port.
+
+A second task scans conntrack, to count the ports in use and to find lost replies.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +43,11 @@ from speaker.features.egress import flows, report, rules
 from speaker.features.egress.exhaustion import ExhaustedPorts
 from speaker.features.egress.gateway_marks import add_gateway_marks
 from speaker.features.egress.lease import ClaimsWriter
-from speaker.features.egress.monitor import Monitor
-from speaker.features.egress.networks import Networks, describe_lan_addresses, find_doubts
+from speaker.features.egress.monitor import EgressMonitor
+from speaker.features.egress.networks import BoundaryTracker, describe_lan_addresses, find_doubts
 from speaker.features.egress.planner import EgressPlanner
 from speaker.features.egress.propagation import RestartingSpeakers
-from speaker.features.egress.rules import Translation
+from speaker.features.egress.rules import SnatPlan
 from speaker.features.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
 from speaker.features.egress.sources import Sources, find_sources
 from speaker.features.egress.stale_flows import StaleFlows, WrittenPlan
@@ -54,7 +64,7 @@ log = logs.get(__name__)
 CHECK_INTERVAL: Final = 2.0
 """Seconds between two checks that no other program has deleted the table."""
 RENEW_INTERVAL: Final = 60.0
-"""Seconds between two renewals of the table's lease."""
+"""Seconds between two renewals of the table's expiry time."""
 REVIEW_INTERVAL: Final = 5.0
 """Longest time in seconds between two reviews of the problems."""
 
@@ -98,17 +108,19 @@ class Egress(Feature):
         self._labels = SelectedLabels()
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
-        self._monitor = Monitor(self._node, self._planner, dataplane, self._manager, context.record_event)
+        self._monitor = EgressMonitor(
+            self._node, self._planner, dataplane, self._manager, context.record_event
+        )
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
-        self._of_sources: tuple[object, ...] = (None, None)
+        self._source_inputs: tuple[object, ...] = (None, None)
         self._nodes: Mapping[str, Node] = {}
-        self._networks = Networks()
+        self._boundary_tracker = BoundaryTracker()
         self._restarting = RestartingSpeakers()
         self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
         self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
-        self._built: tuple[Translation, Table] | None = None
+        self._built: tuple[SnatPlan, Table] | None = None
         self._written: WrittenPlan | None = None
         """Set while the kernel has the planner's newest result."""
         self._return_paths: Sequence[ReturnPath] = ()
@@ -127,8 +139,8 @@ class Egress(Feature):
         if view.configuration is None:
             return
         self._nodes, pools = view.nodes, view.configuration.pools
-        if plan.services is not self._of_sources[0] or pools is not self._of_sources[1]:
-            self._of_sources = plan.services, pools
+        if plan.services is not self._source_inputs[0] or pools is not self._source_inputs[1]:
+            self._source_inputs = plan.services, pools
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
             self._sources = self._sources if sources == self._sources else sources
         self._due.set()
@@ -160,22 +172,22 @@ class Egress(Feature):
         with closing(self._table):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(own_pods, self._api, resources.PODS, self._pods, self._due.set)
-                nursery.start_soon(self._keep_scanning)
+                nursery.start_soon(self._scan_regularly)
                 while True:
                     await self._read_lan_addresses()
                     self._plan()
                     await self._write_table()
-                    self._steer()
+                    self._update_steering()
                     now = trio.current_time()
                     await self._due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
 
     # ----------------------------------------------------------------------------------------------- the plan
 
     def _plan(self) -> None:
-        planner, sources, records = self._planner, self._sources, self._watches.node_leases
-        if sources is None or not records.synced:
+        planner, sources, leases = self._planner, self._sources, self._watches.node_leases
+        if sources is None or not leases.synced:
             return
-        planner.claims.update(records.objects.values())
+        planner.claims.update(leases.objects.values())
         self._has_claims = True
         has_pods = self._labels.need(sources.list_labels()) and self._pods.synced
         is_ready = has_pods and self._dataplane.addresses is not None
@@ -188,8 +200,8 @@ class Egress(Feature):
             planner.update_ports(self._find_dead(), now, self._find_restarting(now))
             self._claims.publish(planner.describe_claims(), self._lan_addresses[1])
 
-    def _steer(self) -> None:
-        """Update the maps.  A new pod waits for the table, so that comes first."""
+    def _update_steering(self) -> None:
+        """Update the BPF maps.  Call it after writing the table, for which a new pod waits."""
         if self._sources is not None and self._has_claims:
             self._manager.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
@@ -209,38 +221,40 @@ class Egress(Feature):
 
     # ---------------------------------------------------------------------------------------------- the table
 
-    def _plan_translation(self) -> Translation:
+    def _plan_snat(self) -> SnatPlan:
         if self._planner.needs_table and (own := self._dataplane.addresses) is not None:
-            self._networks.update(self._nodes, self._watches.node_leases.objects.values(), own)
-        return self._planner.plan_translation(self._networks.surroundings)
+            self._boundary_tracker.update(self._nodes, self._watches.node_leases.objects.values(), own)
+        return self._planner.plan_snat(self._boundary_tracker.boundary)
 
-    def _build_table(self, wanted: Translation) -> Table:
+    def _build_table(self, wanted: SnatPlan) -> Table:
         if self._built is None or self._built[0] != wanted:
             table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
             marks = Marks(self._settings.return_path_mask)
             self._built = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
         return self._built[1]
 
-    async def _renew_lease(self) -> None:
-        """Renew it also for the last speaker's table, which must work until the API is back."""
+    async def _renew_table_expiry(self) -> None:
+        """Keep the table from expiring, even the previous speaker's, which must work until the API is
+        back.
+        """
         if trio.current_time() >= self._renewed_at + RENEW_INTERVAL:
             self._renewed_at = trio.current_time()
             with suppress(FileNotFoundError):
                 await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
 
     async def _write_table(self) -> None:
-        planner, wanted = self._planner, self._plan_translation()
+        planner, wanted = self._planner, self._plan_snat()
         plan = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
         if plan != self._written:
             self._written = None
         try:
             if planner.needs_table:
                 await trio.to_thread.run_sync(self._table.write, self._build_table(wanted))
-                await self._renew_lease()
+                await self._renew_table_expiry()
             elif planner.knows_pods:
                 await trio.to_thread.run_sync(self._table.remove)
             else:  # the previous speaker's table must stay until the pods are known
-                await self._renew_lease()
+                await self._renew_table_expiry()
         except OSError as problem:
             if str(problem.strerror) != self._kernel_error:
                 log.warning("egress_table_not_written", error=problem)
@@ -253,7 +267,7 @@ class Egress(Feature):
 
     # ---------------------------------------------------------------------------------------------- the flows
 
-    async def _keep_scanning(self) -> None:
+    async def _scan_regularly(self) -> None:
         """Scan conntrack and review the problems, now and then.  Never returns."""
         review_at = trio.current_time() + REVIEW_INTERVAL
         while True:
@@ -268,9 +282,9 @@ class Egress(Feature):
 
     def _is_scan_due(self) -> bool:
         planner = self._planner
-        if not planner.own or self._written is None:
+        if not planner.claimers or self._written is None:
             return False
-        if any(each.needs_count for each in planner.own.values()):
+        if any(each.needs_scan for each in planner.claimers.values()):
             return True
         return self._schedule.is_due(flows.count_entries(), planner.fewest_shared_ports, trio.current_time())
 
@@ -286,33 +300,35 @@ class Egress(Feature):
         self._schedule.note_scan(worker.cpu_time, entries, trio.current_time())
 
     async def _sweep(self, worker: _TimedThread) -> None:
+        """Delete the UDP entries of conntrack whose SNAT is outdated."""
         if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
             log.info("egress_stale_flows_deleted", count=deleted)
 
     async def _count_flows(self, worker: _TimedThread) -> None:
         planner = self._planner
-        counted = dict(planner.own)
-        for each in counted.values():
-            each.begin_count()
+        claimers = dict(planner.claimers)
+        for each in claimers.values():
+            each.begin_scan()
         scan = self._monitor.begin_scan()
         failed_inserts = await worker.run(conntrack.count_failed_inserts)
-        usage = await worker.run(partial(flows.scan, counted, planner.may_keep_flows, scan.sample.add))
-        for address, each in counted.items():
-            each.end_count(usage[address].ports, usage[address].most_to_one_destination)
+        usage = await worker.run(partial(flows.scan, claimers, planner.may_keep_flows, scan.sample.add))
+        for address, each in claimers.items():
+            each.end_scan(usage[address].ports, usage[address].most_to_one_destination)
         ports = {address: each.total for address, each in planner.ports.items()}
         self._exhausted.update(usage, ports, failed_inserts, trio.current_time())
-        self._monitor.end_scan(scan, self._networks.surroundings)
+        self._monitor.end_scan(scan, self._boundary_tracker.boundary)
 
     # -------------------------------------------------------------------------------------------- the reports
 
     async def _review(self) -> None:
-        pods, around = self._planner.pods, self._networks.surroundings
+        """Look for problems, and record an Event for each new one."""
+        pods, boundary = self._planner.pods, self._boundary_tracker.boundary
         doubts = (
-            await trio.to_thread.run_sync(find_doubts, pods, around, self._return_paths)
+            await trio.to_thread.run_sync(find_doubts, pods, boundary, self._return_paths)
             if pods.of_services
             else {}
         )
-        await self._monitor.review(around, self._kernel_error, doubts, self._exhausted)
+        await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted)
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)

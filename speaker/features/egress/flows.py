@@ -1,6 +1,7 @@
-"""Reads and deletes the conntrack entries of the flows that pods have opened.  Call it in a thread.
+"""Reads and deletes the conntrack entries of the flows that egress SNAT has translated to a VIP.
 
-Each dump walks all of conntrack, which takes some seconds for a million flows.  All functions raise OSError.
+Each dump walks all of conntrack, which takes some seconds for a million flows, so call these functions in a
+thread.  All raise OSError.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from crier.net import conntrack
 from crier.net.conntrack import IPS_DST_NAT, IPS_SRC_NAT, EntryKey, FlowTuple
 
 MAX_DESTINATIONS: Final = 1024
-"""A scan counts the flows of at most so many destinations for each address.  It forgets the least busy."""
+"""A scan counts the flows of at most this many destinations for each address.  It forgets the least busy."""
 _CACHED_PODS: Final = 1024
 _COUNT: Final = Path("/proc/sys/net/netfilter/nf_conntrack_count")
 _PINGS: Final = (socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)
@@ -31,8 +32,9 @@ class Flow(NamedTuple):
 
     pod: bytes
     address: bytes
+    """The source address after SNAT."""
     port: int
-    """The source after SNAT."""
+    """The source port after SNAT."""
     server: bytes
     server_port: int
     protocol: int
@@ -51,7 +53,7 @@ class Flow(NamedTuple):
 
 @dataclass(slots=True)
 class Usage:
-    """The flows from one address."""
+    """The source ports that the flows from one VIP use."""
 
     ports: set[int] = field(default_factory=set)
     destinations: Counter[tuple[int, bytes, int]] = field(default_factory=Counter)

@@ -1,7 +1,9 @@
-"""Marks the flows that get SNAT to an address whose pool has a gateway.  Does no I/O.
+"""Makes egress flows leave by the gateway of their VIP's pool (`crier.dev/gateways`).  Does no I/O.
 
-With the mark, that gateway replaces the default route (`symmetric/`).  All other routes stay, also those
-to pods.  So the rules that decide on SNAT after routing agree with these, which cannot know the next hop.
+It adds chains to the nftables table of egress SNAT that mark a flow's first packet.  By that mark, the
+routing rules of symmetric routing replace the default route with the gateway.  All other routes stay, also
+those to pods.  So these chains, which run before routing and cannot know the next hop, agree with the SNAT
+rules, which run after it.
 """
 
 from __future__ import annotations
@@ -14,24 +16,26 @@ from crier.net.nftables import expressions as nft
 from crier.net.nftables.attributes import Verdict
 from crier.net.nftables.expressions import FAMILIES, Meta
 from crier.net.nftables.ruleset import NF_INET_PRE_ROUTING, Element, Hook, Set, SetFlag, SetType, Table
-from speaker.features.egress.rules import LEASE, Sender, Translation
-from speaker.features.symmetric_routing.marks import Flow, Marks, Routing
+from speaker.features.egress.rules import LEASE, PodSnat, SnatPlan
+from speaker.features.symmetric_routing.marks import FlowKind, Marks, RoutingMode
 
 if TYPE_CHECKING:
     from speaker.features.symmetric_routing.plan import ReturnPath
 
 HOOK: Final = Hook("filter", NF_INET_PRE_ROUTING, priority=-90)
-"""After DNAT, and before the chain `steer` of the return paths."""
+"""After DNAT, and before the chain `steer` of symmetric routing."""
 
 
 def find_path(address: Address | None, paths: Sequence[ReturnPath]) -> ReturnPath | None:
+    """Return the gateway's route for a VIP, preferably one whose subnet contains the VIP; or None."""
     if address is None:
         return None
     found = (path for path in paths if any(address in network for network in path.networks))
     return max(found, key=lambda path: address in path.uplink.gateway.network, default=None)
 
 
-def add_gateway_marks(table: Table, wanted: Translation, paths: Sequence[ReturnPath], marks: Marks) -> Table:
+def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath], marks: Marks) -> Table:
+    """Return the table with the chains that mark new flows of pods whose VIP has a gateway."""
     if not paths:
         return table
     sets, chains = dict(table.sets), dict(table.chains)
@@ -39,16 +43,16 @@ def add_gateway_marks(table: Table, wanted: Translation, paths: Sequence[ReturnP
         nft.ct_state_new() + nft.meta(Meta.NFPROTO) + nft.in_set(LEASE) + nft.goto("new-flow"),
     )
     chains["new-flow"] = (nft.ct_status_dnat() + nft.ACCEPT,)
-    of_addresses = {
-        address: find_path(address, paths) for address in {each.address for each in wanted.senders.values()}
+    path_by_vip = {
+        address: find_path(address, paths) for address in {each.address for each in wanted.pod_snats.values()}
     }
     for version, family in FAMILIES.items():
         pods = set()
-        for pod, sender in wanted.senders.items():
-            if pod.version == version and (path := of_addresses[sender.address]):
-                name = f"mark-{sender.service}-{family.name}"
+        for pod, pod_snat in wanted.pod_snats.items():
+            if pod.version == version and (path := path_by_vip[pod_snat.address]):
+                name = f"mark-{pod_snat.service}-{family.name}"
                 if name not in chains:
-                    chains[name] = tuple(_mark(sender, path, marks))
+                    chains[name] = tuple(_build_mark_rules(pod_snat, path, marks))
                 pods.add(Element(pod.packed, Verdict.GOTO, name))
         name = f"marked-{family.name}"
         sets[name] = Set(SetType(family.address_type, family.size, SetFlag.MAP), frozenset(pods))
@@ -57,10 +61,10 @@ def add_gateway_marks(table: Table, wanted: Translation, paths: Sequence[ReturnP
     return Table(sets, chains, {**table.hooks, "gateways": HOOK})
 
 
-def _mark(sender: Sender, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
+def _build_mark_rules(pod_snat: PodSnat, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
     leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")
-    mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, Flow.EGRESS))
-    # The return paths recognize the later packets by their SNAT, which the first one does not have yet.
-    mark += nft.meta_mark_set(marks.mask, marks.encode(path.number, Routing.MAIN_FIRST))
-    yield from (nft.daddr_in(each) + nft.ACCEPT for each in sender.exceptions)
-    yield from [nft.daddr_in(each) + mark for each in sender.destinations] or [mark]
+    mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, FlowKind.EGRESS))
+    # Symmetric routing recognizes the later packets by their SNAT, which the first one does not have yet.
+    mark += nft.meta_mark_set(marks.mask, marks.encode(path.number, RoutingMode.MAIN_FIRST))
+    yield from (nft.daddr_in(each) + nft.ACCEPT for each in pod_snat.exceptions)
+    yield from [nft.daddr_in(each) + mark for each in pod_snat.destinations] or [mark]

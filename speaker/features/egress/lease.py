@@ -1,4 +1,8 @@
-"""Publishes this node's source port claims for egress SNAT, and its LAN addresses, in the speaker's Lease."""
+"""Writes the two annotations of egress SNAT to this speaker's Lease.
+
+The *claims* are the blocks of source ports that this node uses with each VIP.  The *LAN addresses* let other
+nodes recognize a route by way of this node, whose packets must get no SNAT.
+"""
 
 from __future__ import annotations
 

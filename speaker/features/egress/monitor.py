@@ -1,4 +1,9 @@
-"""Collects the evidence about this node's egress, and reports it as status, Events and metrics."""
+"""Watches egress SNAT on this node for faults, and reports them as status, Events and metrics.
+
+It combines two sources.  Scans of conntrack show which SNATed flows get replies.  The BPF program on the LAN
+interfaces shows which replies reach the node, and which pods *bypass* netfilter and so send from their own
+address.  `evidence.py` judges the replies, and `problems.py` words the results.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +19,14 @@ from crier.ops import logs
 from speaker.controlplane.pages.path_check import neighbours
 from speaker.controlplane.status import events
 from speaker.features.egress import report
-from speaker.features.egress.evidence import Evidence, Verdict
+from speaker.features.egress.doubtful_networks import DoubtfulNetwork
+from speaker.features.egress.evidence import ReplyEvidence, ReplyVerdict
 from speaker.features.egress.exhaustion import ExhaustedPorts
 from speaker.features.egress.flows import Flow
 from speaker.features.egress.planner import EgressPlanner
 from speaker.features.egress.problems import LastingProblems, NodeState, find_bypassing, is_snated
-from speaker.features.egress.return_paths import DoubtfulNetwork
-from speaker.features.egress.rules import Surroundings
-from speaker.features.egress.sample import Sample
+from speaker.features.egress.rules import ClusterBoundary
+from speaker.features.egress.sample import ScanSample
 from speaker.features.persistence.kernel import conntrack
 from speaker.features.persistence.kernel.keys import address_text, widen
 from speaker.features.persistence.kernel.layout import Arrival, FlowKey
@@ -34,12 +39,14 @@ log = logs.get(__name__)
 class Scan(NamedTuple):
     """A scan of conntrack, and what the BPF program had seen before it."""
 
-    sample: Sample
+    sample: ScanSample
     arrivals: Mapping[int, Arrival]
+    """The last reply to each watched flow at the interface, by the flow's conntrack ID."""
     untracked: Mapping[Address, Address]
+    """For each pod that has sent a packet without a conntrack entry, that packet's destination."""
 
 
-class Monitor:
+class EgressMonitor:
     """Turns the conntrack scans and the BPF program's observations into the problems of egress SNAT."""
 
     def __init__(
@@ -52,19 +59,21 @@ class Monitor:
     ) -> None:
         self._node, self._planner, self._dataplane = node, planner, dataplane
         self._manager, self._record = manager, record
-        self._evidence = Evidence(inherits_flows=True)
+        self._evidence = ReplyEvidence(inherits_flows=True)
         self._problems = LastingProblems()
         self._bypassing: frozenset[Address] = frozenset()
-        self._verdicts: dict[Address, Verdict] = {}
+        self._verdicts: dict[Address, ReplyVerdict] = {}
         self._exhausted = ExhaustedPorts()
 
     def reset_if_idle(self) -> None:
         """Start afresh if the node has no source ports.  Then all flows of the next scan will be new."""
-        if self._planner.knows_pods and not self._planner.own:
-            self._evidence = Evidence(inherits_flows=False)
+        if self._planner.knows_pods and not self._planner.claimers:
+            self._evidence = ReplyEvidence(inherits_flows=False)
 
     def begin_scan(self) -> Scan:
-        """Give each flow to `Scan.sample`, and then call `end_scan`.  Raises OSError."""
+        """Read the BPF maps before a scan.  Pass each flow to `Scan.sample`, then call `end_scan`.  Raises
+        OSError.
+        """
         arrivals, untracked = {}, {}
         if program := self._manager.program:
             for flow in self._evidence.list_watched():
@@ -75,24 +84,27 @@ class Monitor:
                     untracked[parse_address(address_text(pod))] = parse_address(address_text(key.vip))
         return Scan(self._evidence.begin_scan(time.monotonic()), arrivals, untracked)
 
-    def end_scan(self, scan: Scan, around: Surroundings) -> None:
+    def end_scan(self, scan: Scan, boundary: ClusterBoundary) -> None:
         self._evidence.end_scan(scan.sample, scan.arrivals, time.monotonic())
         translated = set(map(ip_address, scan.sample.pods_with_new_flows))
         self._bypassing = find_bypassing(
-            self._bypassing, scan.untracked, self._planner.senders, around, translated
+            self._bypassing, scan.untracked, self._planner.pod_snats, boundary, translated
         )
 
     async def review(
         self,
-        around: Surroundings,
+        boundary: ClusterBoundary,
         kernel_error: str,
         doubts: Mapping[str, tuple[DoubtfulNetwork, ...]],
         exhausted: ExhaustedPorts,
     ) -> None:
-        """Update the problems, and record an Event for each new one.  `doubts`: by Service."""
+        """Update the problems, and record an Event for each new one.
+
+        `doubts`: for each Service, the networks that may have no route back to its VIP.
+        """
         self._exhausted = exhausted
-        await self._judge(
-            around, {each for found in doubts.values() for each in found} - self._problems.disproved
+        await self._update_verdicts(
+            boundary, {each for found in doubts.values() for each in found} - self._problems.disproved
         )
         pods = self._planner.pods
         state = self._read_state(kernel_error, doubts) if pods.of_services else NodeState(self._node)
@@ -101,7 +113,7 @@ class Monitor:
             service = pods.of_services[key].source.service
             self._record(events.egress_problem(service, self._node, problem.text, problem.annotation))
 
-    async def _judge(self, around: Surroundings, doubts: set[DoubtfulNetwork]) -> None:
+    async def _update_verdicts(self, boundary: ClusterBoundary, doubts: set[DoubtfulNetwork]) -> None:
         planner, alive = self._planner, list[Address]()
         if self._evidence.has_failures_in(
             {each.network for each in doubts if each.kind != "other_interface"}
@@ -109,12 +121,14 @@ class Monitor:
             alive += valid_addresses(await trio.to_thread.run_sync(neighbours))
         self.reset_if_idle()
         self._evidence.forget(
-            planner.own, lambda pod, to: is_snated(planner.senders.get(pod), around, to), time.monotonic()
+            planner.claimers,
+            lambda pod, to: is_snated(planner.pod_snats.get(pod), boundary, to),
+            time.monotonic(),
         )
-        subnets = {subnet for subnet, _ in around.subnets}
+        subnets = {subnet for subnet, _ in boundary.subnets}
         self._verdicts = {
             vip: self._evidence.judge(vip, subnets, [each for each in doubts if each.address == vip], alive)
-            for vip in planner.own
+            for vip in planner.claimers
         }
 
     def _read_state(self, kernel_error: str, doubts: Mapping[str, tuple[DoubtfulNetwork, ...]]) -> NodeState:
@@ -138,7 +152,7 @@ class Monitor:
         return report.Facts(
             planner.pods,
             planner.ports if has_table else {},
-            {address: each.used_ports for address, each in planner.own.items()},
+            {address: each.used_ports for address, each in planner.claimers.items()},
             self._problems.of_services,
             self._verdicts,
             self._exhausted.drops,

@@ -1,4 +1,7 @@
-"""Follows this node's interfaces and routes, and the addresses of all nodes."""
+"""Reads this node's interfaces and routes, to find out which packets leave the cluster and get egress SNAT.
+
+It also finds the *doubtful networks*, which may have no route back to a Service's VIP.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,15 @@ from crier.kube.model.addresses import Address, Network
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts, format_addresses, parse_addresses
 from crier.net.route_lookup import NextHop, find_next_hop
-from speaker.features.egress.gateway_marks import find_path
-from speaker.features.egress.pods import NodePods, SelectedPods
-from speaker.features.egress.return_paths import (
+from speaker.features.egress.doubtful_networks import (
     DoubtfulNetwork,
     find_doubtful_networks,
     list_destinations,
 )
-from speaker.features.egress.rules import Surroundings
-from speaker.features.egress.translation import find_surroundings
+from speaker.features.egress.gateway_marks import find_path
+from speaker.features.egress.pods import NodePods, SelectedPods
+from speaker.features.egress.rules import ClusterBoundary
+from speaker.features.egress.snat_plan import find_boundary
 from speaker.ipc.messages import NodeAddresses
 
 if TYPE_CHECKING:
@@ -30,21 +33,21 @@ _BEHIND_DEFAULT_ROUTE: Final = {4: ip_address("192.88.99.1"), 6: ip_address("200
 """Unused public addresses (RFC 7526 retired the first).  Only their routes are looked up."""
 
 
-class Networks:
+class BoundaryTracker:
     """Tracks which interfaces, subnets and next hops lead out of the cluster, and so need SNAT."""
 
     def __init__(self) -> None:
-        self.surroundings = Surroundings()
+        self.boundary = ClusterBoundary()
         self._inputs: tuple[object, ...] = ()
 
-    def update(self, nodes: Mapping[str, Node], records: Iterable[NodeFacts], own: NodeAddresses) -> None:
-        published = [each.lan_addresses for each in records]
+    def update(self, nodes: Mapping[str, Node], leases: Iterable[NodeFacts], own: NodeAddresses) -> None:
+        published = [each.lan_addresses for each in leases]
         # The data plane knows neither link-local gateways nor those of routing daemons.
         defaults = filter(None, map(_look_up, _BEHIND_DEFAULT_ROUTE.values()))
         gateways = {*own.default_gateways, *(str(each.gateway) for each in defaults if each.gateway)}
         if self._inputs != (inputs := (nodes, published, own, gateways)):
             self._inputs = inputs
-            self.surroundings = find_surroundings(
+            self.boundary = find_boundary(
                 nodes.values(),
                 (link.name for link in own.links),
                 gateways,
@@ -63,19 +66,20 @@ def describe_lan_addresses(own: NodeAddresses) -> str:
 
 
 def find_doubts(
-    pods: NodePods, around: Surroundings, paths: Sequence[ReturnPath] = ()
+    pods: NodePods, boundary: ClusterBoundary, paths: Sequence[ReturnPath] = ()
 ) -> dict[str, tuple[DoubtfulNetwork, ...]]:
     """Return the doubtful networks of each Service.  Call it in a thread."""
     return {
-        key: find_doubtful_networks(selected.source, around, _find_exits(selected, around, paths))
+        key: find_doubtful_networks(selected.source, boundary, _find_exits(selected, boundary, paths))
         for key, selected in pods.of_services.items()
         if selected.chosen
     }
 
 
 def _find_exits(
-    selected: SelectedPods, around: Surroundings, paths: Sequence[ReturnPath]
+    selected: SelectedPods, boundary: ClusterBoundary, paths: Sequence[ReturnPath]
 ) -> dict[Network, str]:
+    """Return the interface by which the pods reach each destination network through an outside router."""
     exits = {}
     pods = {address.version: address for pod in selected.chosen for address in pod.addresses}
     for address in selected.source.addresses:
@@ -86,7 +90,7 @@ def _find_exits(
             next_hop = _look_up(
                 network.network_address if network.prefixlen else _BEHIND_DEFAULT_ROUTE[version], pod
             )
-            if next_hop is not None and next_hop.gateway is not None and around.leads_outside(next_hop):
+            if next_hop is not None and next_hop.gateway is not None and boundary.leads_outside(next_hop):
                 exits[network] = next_hop.interface
     return exits
 

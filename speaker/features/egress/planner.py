@@ -1,4 +1,11 @@
-"""Puts the parts together: from Services, pods and claims to this node's claims, table and maps."""
+"""Plans egress SNAT on this node, from Services, pods and all nodes' Leases.  Does no I/O.
+
+The pods of a Service with `crier.dev/egress` send from the Service's VIP.  The planner has three results:
+
+- the *claims*: the blocks of source ports that this node reserves in its Lease for each VIP;
+- the `SnatPlan`, from which `rules.py` builds the nftables table;
+- the *steering*: the BPF maps that forward each reply to the node that has its port.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +20,11 @@ from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node
 from speaker.features.egress.claims import PublishedClaims
 from speaker.features.egress.pods import NodePods, choose_services
-from speaker.features.egress.ports import OwnPorts
-from speaker.features.egress.rules import Sender, SourcePorts, Surroundings, Translation
+from speaker.features.egress.ports import PortBlockClaimer
+from speaker.features.egress.rules import ClusterBoundary, PodSnat, SnatPlan, SourcePorts
+from speaker.features.egress.snat_plan import find_pod_snats, list_source_ports
 from speaker.features.egress.sources import Sources
 from speaker.features.egress.steering import plan_steering
-from speaker.features.egress.translation import find_senders, list_source_ports
 from speaker.features.persistence.contents import Steering
 
 
@@ -28,22 +35,27 @@ class EgressPlanner:
         self._node, self._rng = node, rng
         self.claims = PublishedClaims()
         self.sources = Sources()
+        """The Services with egress."""
         self.pods = NodePods()
         self.knows_pods = False
-        self.own: dict[Address, OwnPorts] = {}
+        self.claimers: dict[Address, PortBlockClaimer] = {}
+        """For each VIP, the state of this node's claim."""
         self.ports: dict[Address, SourcePorts] = {}
         """The addresses for which this node has ports for new flows."""
-        self.senders: dict[Address, Sender] = {}
-        self._senders_of: NodePods | None = None
-        self._arrivals = 0
+        self.pod_snats: dict[Address, PodSnat] = {}
+        """The SNAT of each pod, by its IP address."""
+        self._pods_at_last_plan: NodePods | None = None
+        self._pod_generation = 0
 
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
         """Apply all pods of this node.  Call it after a change of `sources`, too."""
         before, self.pods = self.pods, choose_services(self.sources, pods)
-        self._arrivals += bool(self.pods.expected - before.expected)
+        self._pod_generation += bool(self.pods.expected - before.expected)
         if not self.knows_pods:
             published = self.claims.of_node(self._node)
-            self.own = {address: OwnPorts(self._node, each, self._rng) for address, each in published.items()}
+            self.claimers = {
+                address: PortBlockClaimer(self._node, each, self._rng) for address, each in published.items()
+            }
         self.knows_pods = True
 
     def find_dead(self, nodes: Mapping[str, Node], working: AbstractSet[str] | None) -> set[str]:
@@ -59,36 +71,41 @@ class EgressPlanner:
     def update_ports(
         self, dead: AbstractSet[str], now: float, restarting: AbstractSet[str] = frozenset()
     ) -> None:
-        """Update the claims and the ports of all addresses.  `OwnPorts.update` explains the arguments."""
+        """Update the claims and the usable ports of all VIPs.
+
+        `dead`: the nodes whose claims are void.  `restarting`: the nodes that cannot learn of a new claim
+        now.
+        """
         wanted = dict.fromkeys(self.pods.list_wanted())
         for address in wanted:
-            if address not in self.own and len(self.own) < MAX_ADDRESSES:
-                self.own[address] = OwnPorts(self._node, Claim(), self._rng)
+            if address not in self.claimers and len(self.claimers) < MAX_ADDRESSES:
+                self.claimers[address] = PortBlockClaimer(self._node, Claim(), self._rng)
         before, self.ports = self.ports, {}
-        for address, own in tuple(self.own.items()):
+        for address, claimer in tuple(self.claimers.items()):
             published = self.claims.of_address(address)
-            own.update(published, dead, now, has_pods=address in wanted, restarting=restarting)
-            if own.for_new_flows:
-                self._add_ports(address, own)
-            elif address not in wanted and not own.claim.held and not own.claim.asked:
-                del self.own[address]
-        if self._senders_of is not self.pods or self.ports != before:
-            self._senders_of, self.senders = self.pods, find_senders(self.pods, self.ports)
+            claimer.update(published, dead, now, has_pods=address in wanted, restarting=restarting)
+            if claimer.for_new_flows:
+                self._add_ports(address, claimer)
+            elif address not in wanted and not claimer.claim.held and not claimer.claim.requested:
+                del self.claimers[address]
+        if self._pods_at_last_plan is not self.pods or self.ports != before:
+            self._pods_at_last_plan, self.pod_snats = self.pods, find_pod_snats(self.pods, self.ports)
 
-    def _add_ports(self, address: Address, own: OwnPorts) -> None:
-        ports = list_source_ports(own.for_new_flows, self.sources.ports[address], own.reserve)
-        if ports.shared_out:
+    def _add_ports(self, address: Address, claimer: PortBlockClaimer) -> None:
+        ports = list_source_ports(claimer.for_new_flows, self.sources.ports[address], claimer.reserve)
+        if ports.assignable:
             self.ports[address] = ports
 
     def next_deadline(self, now: float) -> float:
-        return min((each.next_deadline(now) for each in self.own.values()), default=math.inf)
+        return min((each.next_deadline(now) for each in self.claimers.values()), default=math.inf)
 
     # ----------------------------------------------------------------------------------------------- results
 
     def may_keep_flows(self, pod: Address, address: Address) -> bool:
-        """Return whether the open flows of a pod may go on with this source.
+        """Return whether a pod's open flows may go on with this VIP as their source.
 
-        Any other would keep its port for up to a day, and use an address that may go to another Service.
+        Otherwise they are deleted: each would hold its port for up to a day, and the VIP may go to another
+        Service.
         """
         source = self.pods.by_address.get(pod)
         if source is not None and address in source.addresses:
@@ -97,26 +114,26 @@ class EgressPlanner:
 
     @property
     def fewest_shared_ports(self) -> int | None:
-        """The smallest number of ports among the addresses from which other nodes send, too."""
-        return min((each.total for each in self.ports.values() if not each.kept), default=None)
+        """The smallest number of source ports among the VIPs that other nodes use too; None without any."""
+        return min((each.total for each in self.ports.values() if not each.preserved), default=None)
 
     def list_held(self) -> dict[Address, Blocks]:
-        return {address: each.claim.held for address, each in self.own.items()}
+        return {address: each.claim.held for address, each in self.claimers.items()}
 
     def describe_claims(self) -> str:
-        return format_claims({address: each.claim for address, each in self.own.items()})
+        return format_claims({address: each.claim for address, each in self.claimers.items()})
 
     @property
     def needs_table(self) -> bool:
         return any(each.chosen for each in self.pods.of_services.values())
 
-    def plan_translation(self, around: Surroundings) -> Translation:
+    def plan_snat(self, boundary: ClusterBoundary) -> SnatPlan:
         pods = self.pods
-        return Translation(
-            self.senders, pods.by_address, self.ports, around, bool(pods.expected), self._arrivals
+        return SnatPlan(
+            self.pod_snats, pods.by_address, self.ports, boundary, bool(pods.expected), self._pod_generation
         )
 
     def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:
-        """`sources` may be newer than those of the pods."""
-        sending = (pod for pod, sender in self.senders.items() if sender.address is not None)
+        """Return the entries of the BPF maps.  `sources` may be newer than `self.sources`."""
+        sending = (pod for pod, pod_snat in self.pod_snats.items() if pod_snat.address is not None)
         return plan_steering(sources, self.claims, dead, sending)

@@ -1,4 +1,7 @@
-"""Finds the Service from whose addresses each pod of this node sends."""
+"""Finds for each pod of this node the Service whose VIP becomes its source address, for egress SNAT.
+
+A `Source` is a Service with the annotation `crier.dev/egress`, together with its VIPs.  Does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,11 @@ class SelectedPods:
 
     source: Source
     chosen: list[LocalPod] = field(default_factory=list)
-    """They send from its addresses."""
+    """The pods that are SNATed to the Service's VIPs."""
     refused: list[LocalPod] = field(default_factory=list)
-    """They have the node's network, or the Service may not use its pool."""
+    """The pods that cannot be: they have hostNetwork, or `--egress-pools` excludes the Service's pool."""
     older_services: set[str] = field(default_factory=set)
-    """The Services from whose addresses the other pods send."""
+    """The older Services that select some of these pods too, and whose VIPs those pods get."""
 
 
 @dataclass(slots=True)
@@ -31,20 +34,20 @@ class NodePods:
     """This node's pods that get SNAT, by their Service and by their IP address."""
 
     of_services: dict[str, SelectedPods] = field(default_factory=dict)
-    """Only the Services that select any."""
+    """By `namespace/name`; only the Services that select a pod here."""
     by_address: dict[Address, Source | None] = field(default_factory=dict)
     """The IP addresses of all pods, each with the pod's Service if it has one."""
     expected: set[str] = field(default_factory=set)
     """The UIDs of the chosen pods whose IP addresses are not known yet."""
 
     def list_wanted(self) -> list[Address]:
-        """Return the addresses for which this node needs ports."""
+        """Return the VIPs for which this node needs source ports."""
         used = (each.source for each in self.of_services.values() if each.chosen)
         return list(islice(dict.fromkeys(a for source in used for a in source.addresses), MAX_ADDRESSES))
 
 
 def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
-    """Give a pod of several Services the oldest one, so that a new Service changes nothing for it."""
+    """Assign the pods to Services.  Of several, the oldest wins, so a new Service changes nothing."""
     index: SelectorIndex[Source] = SelectorIndex()
     for source in sources.services:
         index.add(source.service.namespace, source.request.selector, source)

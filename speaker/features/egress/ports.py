@@ -1,18 +1,21 @@
-"""Gets this node blocks of source ports that no other node uses, for one address.
+"""Claims the blocks of SNAT source ports that this node may use with one VIP.  Does no I/O.
 
-There is no arbiter.  A speaker *asks* for free blocks in its own Lease.  The API server shows all speakers
-the changes of the Leases in one order.  So when its watch returns its question, it has seen all earlier ones.
-It then *holds* the blocks that no other node has named, and asks again if they are too few.
+All nodes SNAT to the same VIP, and a reply is forwarded to a node by its destination port.  So each block of
+256 ports must belong to one node.  There is no coordinator.  The API server's order of Lease updates decides:
 
-A node holds the blocks that it gives to new flows, and those in which it still has flows.  A node that is
-alone holds the `REST` instead, so that its pods keep their source ports.  When a second node comes, the first
-one asks for the blocks of its flows, and then gives the `REST` up.
+1. The node lists free blocks as `requested` in its own Lease.
+2. It waits until its Lease watch delivers that update.  By then it has seen every earlier request.
+3. It moves the blocks that no other node has listed to `held`, and starts again if it needs more.
 
-Among several nodes, half of all blocks are divided evenly, and the rest goes to nodes in need.  A block
-with a long flow cannot change its node.  So most of a node's *share* is a *reserve* that only bursts use, and
-that it can usually give up at once when more nodes come.
+A node holds the blocks that it gives to new flows, and those in which conntrack scans still find flows.  The
+only node with pods holds `CATCH_ALL`, all unclaimed blocks, so that SNAT can preserve source ports.  When a
+second node appears, the first claims the blocks of its flows, and then releases `CATCH_ALL`.
 
-New flows stay in the blocks that a node already has until all nodes know its new ones (`propagation.py`).
+With several nodes, half of the blocks are split evenly, and the other half goes to nodes on demand.  A block
+cannot move while it has a flow.  So a node packs new flows into a few blocks, and keeps the remainder of its
+share as a *reserve* for bursts, which is usually idle and can be released at once.
+
+New flows use a newly claimed block only after all nodes know of it (`propagation.py`).
 """
 
 from __future__ import annotations
@@ -26,99 +29,104 @@ from itertools import chain, islice
 from operator import or_
 from typing import Final, NamedTuple
 
-from crier.kube.model.egress_ports import MAX_SERIAL, PORTS_IN_BLOCK, REST, Blocks, Claim, list_blocks
+from crier.kube.model.egress_ports import CATCH_ALL, MAX_SERIAL, PORTS_IN_BLOCK, Blocks, Claim, list_blocks
 from speaker.features.egress.propagation import NewBlocks
 
 
-def between(first_port: int, end_port: int) -> Blocks:
+def block_mask(first_port: int, end_port: int) -> Blocks:
+    """Return the bitmask of the blocks from `first_port` up to, but not including, `end_port`."""
     return (1 << end_port // PORTS_IN_BLOCK) - (1 << first_port // PORTS_IN_BLOCK)
 
 
-USABLE: Final = between(1024, 65536)
-"""Servers trust the lower ports, so only a flow that has one already may keep it."""
-FOR_NEWCOMERS: Final = between(63488, 65536)
-"""The holder of the `REST` never uses these, so a second node need not wait for it."""
-EPHEMERAL: Final = between(32768, 61184)
-"""Linux takes source ports from here, so the holder of the `REST` probably has flows in them."""
-FIRST_COUNT: Final = 8
+UNPRIVILEGED: Final = block_mask(1024, 65536)
+"""SNAT never assigns a privileged port, because servers trust those.  It may preserve one."""
+BOOTSTRAP_BLOCKS: Final = block_mask(63488, 65536)
+"""The holder of `CATCH_ALL` leaves these blocks unused, so a second node can start without waiting."""
+EPHEMERAL: Final = block_mask(32768, 61184)
+"""Linux's default `ip_local_port_range`, in which the holder of `CATCH_ALL` probably has flows."""
+BASE_BLOCK_COUNT: Final = 8
 """The number of blocks that a node with few flows uses outside of bursts."""
 FREE_AFTER_RESERVE, FREE_AFTER_GROWTH = 96, 16
-"""A node leaves so many blocks to nodes that come later: when it takes a reserve, or more than its share."""
+"""The blocks that must stay free for future nodes when this node claims a reserve, and when it claims more
+than its share.
+"""
 PORTS_PER_FLOW: Final = 4
-"""The headroom that a node asks for.  The kernel tries only some ports, so it fails before all are in use."""
-COUNTS_AHEAD: Final = 2
-"""A node expects its flows to grow for so many more counts as they have since the last one."""
-REST_TIME: Final = 3.0
-"""Seconds for which a node waits until another one gives the `REST` up.  That one's speaker may be away."""
+"""The headroom of a claim.  The kernel tries only some ports, so SNAT fails before all are in use."""
+FORECAST_SCANS: Final = 2
+"""The number of flows is extrapolated linearly over this many conntrack scans."""
+CATCH_ALL_RELEASE_TIMEOUT: Final = 3.0
+"""Seconds to wait for another node to release `CATCH_ALL`.  Its speaker may be down."""
 
 
-class _Others(NamedTuple):
-    """The claims of the other nodes."""
+class _PeerClaims(NamedTuple):
+    """A summary of the other nodes' claims."""
 
-    living: int
+    live: int
+    """The number of other nodes with a claim that are not dead."""
     taken: Blocks
+    """The blocks that these nodes hold or have requested."""
     newer: Blocks
-    """The blocks that they have got later than this node has got its own."""
+    """The blocks that are held under a higher serial than this node's.  Their holders win a conflict."""
     of_dead_nodes: Blocks
 
 
-def _join(blocks: Iterable[Blocks]) -> Blocks:
+def _union(blocks: Iterable[Blocks]) -> Blocks:
     return reduce(or_, blocks, 0)
 
 
 def _take(blocks: Blocks, count: int, first: int = 0) -> Blocks:
-    """Return at most so many of the blocks, from the one with the number `first` on."""
+    """Return up to `count` of these blocks, starting at block number `first` and wrapping around."""
     later = blocks >> first << first
     numbers = chain(list_blocks(later), list_blocks(blocks ^ later))
-    return _join(1 << each for each in islice(numbers, count))
+    return _union(1 << each for each in islice(numbers, count))
 
 
-class OwnPorts:
-    """Claims blocks of source ports for one address, and chooses the blocks for this node's new flows."""
+class PortBlockClaimer:
+    """Decides which blocks to request, use and release.  The caller publishes `claim` after `update`."""
 
     def __init__(self, node: str, claim: Claim, rng: random.Random) -> None:
-        """`claim`: what an earlier speaker of this node has published."""
+        """Start from `claim`, which the previous speaker on this node has left in the Lease."""
         self._node, self._rng = node, rng
         self.claim = claim
-        self.for_new_flows: Blocks = 0 if claim.held & REST else claim.held & USABLE
-        """Either some of the held blocks, or `REST`."""
+        self.for_new_flows: Blocks = 0 if claim.held & CATCH_ALL else claim.held & UNPRIVILEGED
+        """Either some of the held blocks, or `CATCH_ALL`."""
         self.reserve: Blocks = 0
         """The part of `for_new_flows` that only bursts use."""
         self.used_ports = 0
         self._flows_before: int | None = None
         self._demand = 0
         """The number of blocks that the flows need."""
-        self._new = NewBlocks()
+        self._unpropagated = NewBlocks()
         self._may_have_flows: Blocks = claim.held
-        self._used_since_count: Blocks = 0
-        self._rest_seen_at = math.inf
+        self._used_since_scan: Blocks = 0
+        self._catch_all_seen_at = math.inf
 
     # ------------------------------------------------------------------------------------------------ flows
 
-    def begin_count(self) -> None:
-        """Note that a count of the flows begins.  By now, the kernel must use only `for_new_flows`."""
-        self._used_since_count = self.for_new_flows
+    def begin_scan(self) -> None:
+        """Mark the start of a conntrack scan.  The nftables rules must already match `for_new_flows`."""
+        self._used_since_scan = self.for_new_flows
 
-    def end_count(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
-        """Apply the ports that the count has found.  Only flows to the same destination compete for them."""
+    def end_scan(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
+        """Update the demand from the ports in use.  Only flows to one destination compete for ports."""
         flows, before = most_to_one_destination, self._flows_before
         growth, self._flows_before = 0 if before is None else max(0, flows - before), flows
-        demand = math.ceil(PORTS_PER_FLOW * (flows + COUNTS_AHEAD * growth) / PORTS_IN_BLOCK)
+        demand = math.ceil(PORTS_PER_FLOW * (flows + FORECAST_SCANS * growth) / PORTS_IN_BLOCK)
         if not 0.5 * self._demand < demand < 1.25 * self._demand:  # each change costs a write of the Lease
             self._demand = demand
         self.used_ports = len(ports)
-        with_flows = _join(1 << block for block in {port // PORTS_IN_BLOCK for port in ports})
-        self._may_have_flows = with_flows | self._used_since_count
+        with_flows = _union(1 << block for block in {port // PORTS_IN_BLOCK for port in ports})
+        self._may_have_flows = with_flows | self._used_since_scan
 
     @property
-    def needs_count(self) -> bool:
-        """True if another node may wait for a block that this one has used until a moment ago."""
-        return bool(self._used_since_count & ~self.for_new_flows)
+    def needs_scan(self) -> bool:
+        """True if a block was retired since the last scan began.  Only a scan can show that it is idle."""
+        return bool(self._used_since_scan & ~self.for_new_flows)
 
     # --------------------------------------------------------------------------------------------- decisions
 
     def next_deadline(self, now: float) -> float:
-        deadlines = self._rest_seen_at + REST_TIME, self._new.next_deadline(now)
+        deadlines = self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT, self._unpropagated.next_deadline(now)
         return min((each for each in deadlines if each > now), default=math.inf)
 
     def update(
@@ -135,103 +143,112 @@ class OwnPorts:
         `published`: the claims in the API, by node.  `dead`: the nodes whose claims are void.  `restarting`:
         the nodes that cannot learn of a new claim now.
         """
-        others = self._read_others(published, dead)
-        self._rest_seen_at = min(self._rest_seen_at, now) if others.taken & REST else math.inf
-        self._settle(published.get(self._node), others, now)
-        self._new.update(restarting, now)
+        peers = self._summarize_peers(published, dead)
+        self._catch_all_seen_at = min(self._catch_all_seen_at, now) if peers.taken & CATCH_ALL else math.inf
+        self._resolve_request(published.get(self._node), peers, now)
+        self._unpropagated.update(restarting, now)
         if not has_pods:
             self._use(0)
-            missing = self._release(self._find_unnamed(others))
-        elif others.living:
-            # A reserve can wait.  The holder of the `REST` may have flows in any block, and if this node's
-            # speaker restarts too, its successor cannot tell which blocks the restarting nodes know.
-            may_add_reserve = not restarting and not others.taken & REST
-            missing = self._use_blocks(others, self._count_wanted(others, may_add_reserve), now)
-            missing |= self._release(self._find_unnamed(others))
+            missing = self._release(self._find_unclaimed(peers))
+        elif peers.live:
+            # A reserve can wait.  The holder of the `CATCH_ALL` may have flows in any block, and if this
+            # node's speaker restarts too, its successor cannot tell which blocks the restarting nodes know.
+            may_add_reserve = not restarting and not peers.taken & CATCH_ALL
+            missing = self._plan_shared(peers, self._count_wanted(peers, may_add_reserve), now)
+            missing |= self._release(self._find_unclaimed(peers))
         else:
-            missing = self._use_rest(others)
-        if missing and not self.claim.asked:
+            missing = self._plan_alone(peers)
+        if missing and not self.claim.requested:
             newest = max((each.serial for each in published.values()), default=0)
             serial = min(max(newest, self.claim.serial) + 1, MAX_SERIAL)
             self.claim = Claim(serial, self.claim.held, missing)
 
-    def _read_others(self, published: Mapping[str, Claim], dead: AbstractSet[str]) -> _Others:
-        others = {node: each for node, each in published.items() if node != self._node}
-        living = {node: each for node, each in others.items() if node not in dead}
+    def _summarize_peers(self, published: Mapping[str, Claim], dead: AbstractSet[str]) -> _PeerClaims:
+        peers = {node: each for node, each in published.items() if node != self._node}
+        live = {node: each for node, each in peers.items() if node not in dead}
         own_rank = self.claim.serial, self._node
-        return _Others(
-            len(living),
-            _join(each.held | each.asked for each in living.values()),
-            _join(each.held for node, each in others.items() if (each.serial, node) > own_rank),
-            _join(each.held | each.asked for node, each in others.items() if node in dead),
+        return _PeerClaims(
+            len(live),
+            _union(each.held | each.requested for each in live.values()),
+            _union(each.held for node, each in peers.items() if (each.serial, node) > own_rank),
+            _union(each.held | each.requested for node, each in peers.items() if node in dead),
         )
 
-    def _settle(self, own: Claim | None, others: _Others, now: float) -> None:
-        """Take the answer to the last question.  Drop what others have taken while this node seemed dead."""
-        serial, held, asked = self.claim
-        if asked and own is not None and (own.serial, own.asked) == (serial, asked):
-            if self.for_new_flows & USABLE:  # otherwise, new ports are better than none
-                self._new.add(asked, now)
-            held, asked = held | asked & ~others.taken, 0
-        self.claim = Claim(serial, held & ~others.newer, asked)
+    def _resolve_request(self, own: Claim | None, peers: _PeerClaims, now: float) -> None:
+        """Complete the pending request once the watch has delivered it (step 3).
+
+        Also drop the blocks that other nodes have claimed while they took this node for dead.
+        """
+        serial, held, requested = self.claim
+        if requested and own is not None and (own.serial, own.requested) == (serial, requested):
+            if self.for_new_flows & UNPRIVILEGED:  # otherwise, new ports are better than none
+                self._unpropagated.add(requested, now)
+            held, requested = held | requested & ~peers.taken, 0
+        self.claim = Claim(serial, held & ~peers.newer, requested)
 
     def _use(self, blocks: Blocks, reserve: Blocks = 0) -> None:
         self.for_new_flows, self.reserve = blocks, reserve
-        self._used_since_count |= blocks
+        self._used_since_scan |= blocks
         self._may_have_flows |= blocks
 
-    def _use_rest(self, others: _Others) -> Blocks:
-        """Choose the ports of a node that is alone.  Return the blocks to ask for."""
-        # Answers for a block would go to the dead node that names it.
-        missing = (REST | others.of_dead_nodes) & ~self.claim.held
+    def _plan_alone(self, peers: _PeerClaims) -> Blocks:
+        """Choose the ports as the only node with pods.  Return the blocks to request."""
+        # Claim the blocks of dead nodes explicitly, or their replies would still be forwarded there.
+        missing = (CATCH_ALL | peers.of_dead_nodes) & ~self.claim.held
         in_use = self.for_new_flows & self.claim.held
-        must_wait = missing or (in_use and self._new.blocks & REST)
-        self._use(in_use if must_wait else REST)
+        must_wait = missing or (in_use and self._unpropagated.blocks & CATCH_ALL)
+        self._use(in_use if must_wait else CATCH_ALL)
         return missing
 
-    def _use_blocks(self, others: _Others, count: int, now: float) -> Blocks:
-        """Choose `count` blocks for one node among several.  Return the blocks to ask for."""
-        held = self.claim.held & USABLE
+    def _plan_shared(self, peers: _PeerClaims, count: int, now: float) -> Blocks:
+        """Choose `count` blocks while other nodes have pods too.  Return the blocks to request."""
+        held = self.claim.held & UNPRIVILEGED
         in_use = self.for_new_flows & held
         chosen = _take(in_use, count)
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
         self._may_have_flows |= chosen
-        ready = chosen & ~self._new.blocks or chosen
-        steady = max(FIRST_COUNT, self._demand)
+        ready = chosen & ~self._unpropagated.blocks or chosen
+        steady = max(BASE_BLOCK_COUNT, self._demand)
         reserve = ready ^ _take(ready, steady) if ready.bit_count() > 2 * steady else 0
-        self._use(ready or self.claim.held & REST, reserve)
-        return self._choose_free(count - chosen.bit_count(), others, now)
+        self._use(ready or self.claim.held & CATCH_ALL, reserve)
+        return self._choose_free(count - chosen.bit_count(), peers, now)
 
-    def _count_wanted(self, others: _Others, may_add_reserve: bool) -> int:
+    def _count_wanted(self, peers: _PeerClaims, may_add_reserve: bool) -> int:
         """Return the number of blocks for new flows.
 
         A node stops taking blocks well before it must return some, so that claims do not oscillate.
         """
-        held, available = (self.claim.held & USABLE).bit_count(), (USABLE & ~others.taken).bit_count()
-        share = max(1, USABLE.bit_count() // (2 * (others.living + 1)))
-        least = min(FIRST_COUNT, max(1, available // 4))
+        held, available = (
+            (self.claim.held & UNPRIVILEGED).bit_count(),
+            (UNPRIVILEGED & ~peers.taken).bit_count(),
+        )
+        share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
+        minimum = min(BASE_BLOCK_COUNT, max(1, available // 4))
         with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
-        within_share = min(share, max(least, held, with_reserve, self._demand))
-        most = min(max(held, available - FREE_AFTER_GROWTH), available - FIRST_COUNT)
-        return max(within_share, min(self._demand, most))
+        within_share = min(share, max(minimum, held, with_reserve, self._demand))
+        maximum = min(max(held, available - FREE_AFTER_GROWTH), available - BASE_BLOCK_COUNT)
+        return max(within_share, min(self._demand, maximum))
 
-    def _choose_free(self, count: int, others: _Others, now: float) -> Blocks:
-        free = USABLE & ~others.taken & ~self.claim.held
-        if others.taken & REST:
-            free &= FOR_NEWCOMERS if now < self._rest_seen_at + REST_TIME else ~EPHEMERAL
-        free = free & ~others.of_dead_nodes or free
+    def _choose_free(self, count: int, peers: _PeerClaims, now: float) -> Blocks:
+        """Return up to `count` blocks to request, from a random start, so that nodes rarely collide."""
+        free = UNPRIVILEGED & ~peers.taken & ~self.claim.held
+        if peers.taken & CATCH_ALL:
+            free &= (
+                BOOTSTRAP_BLOCKS if now < self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT else ~EPHEMERAL
+            )
+        free = free & ~peers.of_dead_nodes or free
         if not count or not free:
             return 0
         return _take(free, count, self._rng.choice(list(list_blocks(free))))
 
-    def _find_unnamed(self, others: _Others) -> Blocks:
-        """Return the blocks that flows have only by way of the `REST`, once a count has found them all."""
-        if not self.claim.held & REST or self._may_have_flows & REST:
+    def _find_unclaimed(self, peers: _PeerClaims) -> Blocks:
+        """Return the blocks with flows that only `CATCH_ALL` covers, once a scan has found them all."""
+        if not self.claim.held & CATCH_ALL or self._may_have_flows & CATCH_ALL:
             return 0
-        return self._may_have_flows & ~(self.claim.held | others.taken)
+        return self._may_have_flows & ~(self.claim.held | peers.taken)
 
-    def _release(self, unnamed: Blocks) -> Blocks:
-        """Give up the blocks without flows.  Keep the `REST` for `unnamed` ones, and return those."""
-        kept = self._may_have_flows | (REST if unnamed else 0)
+    def _release(self, unclaimed: Blocks) -> Blocks:
+        """Release the idle blocks.  Keep `CATCH_ALL` while there are `unclaimed` ones, and return those."""
+        kept = self._may_have_flows | (CATCH_ALL if unclaimed else 0)
         self.claim = self.claim._replace(held=self.claim.held & kept)
-        return unnamed
+        return unclaimed

@@ -1,4 +1,9 @@
-"""Says why pods of this node cannot send from the address of their Service, and what their packets do."""
+"""Finds and words the reasons why pods of this node cannot send from their Service's VIP.  Does no I/O.
+
+With egress SNAT, a pod's packets leave from its own node, but the replies arrive at the VIP's owner.  That
+node's BPF program must forward them over a *path*: a layer 2 connection that test frames have verified.  Each
+problem goes to the speaker's status, and a new one also becomes a Kubernetes Event.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,8 @@ from typing import Final, NamedTuple
 from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address
 from crier.ops.text import some
-from speaker.features.egress.evidence import Verdict
+from speaker.features.egress.doubtful_networks import DoubtfulNetwork
+from speaker.features.egress.evidence import ReplyVerdict
 from speaker.features.egress.exhaustion import Exhaustion
 from speaker.features.egress.pods import NodePods, SelectedPods
 from speaker.features.egress.reply_problems import (
@@ -18,15 +24,15 @@ from speaker.features.egress.reply_problems import (
     find_doubt,
     make_problem,
 )
-from speaker.features.egress.return_paths import DoubtfulNetwork
-from speaker.features.egress.rules import WAIT_TIME, Sender, Surroundings
+from speaker.features.egress.rules import WAIT_TIME, ClusterBoundary, PodSnat
 from speaker.features.egress.sources import Source
 
 PROBLEM_GRACE_PERIOD: Final = 10.0
 """Seconds for which a problem of the network must last.  Each start of a speaker causes a short one."""
-_MAY_PASS: Final = frozenset({"no_ports", "no_path", "not_passed_on"})
-_OF_NETWORKS: Final = frozenset({"no_replies", "doubtful_network"})
-"""The kinds of problems for which each further subject is news."""
+_TRANSIENT_KINDS: Final = frozenset({"no_ports", "no_path", "not_passed_on"})
+"""The kinds of problems that are reported only after `PROBLEM_GRACE_PERIOD`."""
+_PER_NETWORK_KINDS: Final = frozenset({"no_replies", "doubtful_network"})
+"""The kinds of problems for which each further network causes a new Event."""
 _AS_BEFORE: Final = "Their packets leave as without the annotation"
 
 
@@ -35,18 +41,20 @@ class NodeState(NamedTuple):
 
     node: str
     with_ports: AbstractSet[Address] = frozenset()
+    """The VIPs for which this node has source ports."""
     owners: Mapping[str, str] = {}
-    """The node that has each address in layer 2.  For any other address, all nodes may get answers."""
+    """The owner of each layer 2 VIP.  With BGP, all nodes may get the replies."""
     unreached: AbstractSet[str] = frozenset()
     """The nodes to which there is no path."""
-    not_passing: AbstractSet[str] = frozenset()
-    """The nodes whose speakers run, but pass no answers on."""
+    not_forwarding: AbstractSet[str] = frozenset()
+    """The nodes whose speakers run, but forward no replies."""
     kernel_error: str = ""
     bypassing: AbstractSet[Address] = frozenset()
     """The IP addresses of the pods whose packets do not pass netfilter."""
-    verdicts: Mapping[Address, Verdict] = {}
+    verdicts: Mapping[Address, ReplyVerdict] = {}
+    """What conntrack shows about the replies to each VIP."""
     doubts: Mapping[str, tuple[DoubtfulNetwork, ...]] = {}
-    """By Service."""
+    """For each Service, the networks that may have no route back to its VIP."""
     exhausted: Mapping[Address, Exhaustion] = {}
     disproved: AbstractSet[DoubtfulNetwork] = frozenset()
     """The doubtful networks with which a TCP handshake has ever completed."""
@@ -70,7 +78,7 @@ def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressPr
     elif without := [str(each) for each in selected.source.addresses if each not in state.with_ports]:
         yield make_problem("no_ports", without, f"the node has no source ports of {some(without)}. {result}")
     yield from _find_exhaustion(selected.source, state)
-    yield from _find_lost_answers(selected, state)
+    yield from _find_unforwarded_replies(selected, state)
     yield from _find_reply_problems(selected.source, state)
 
 
@@ -89,19 +97,19 @@ def _find_refusals(selected: SelectedPods) -> Iterator[EgressProblem]:
         yield make_problem("two_services", older, text)
 
 
-def _find_lost_answers(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
+def _find_unforwarded_replies(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
     def find_receivers(nodes: AbstractSet[str]) -> list[str]:
         owners = {state.owners.get(str(each)) for each in selected.source.addresses}
         return sorted(node for node in nodes if node != state.node and (node in owners or None in owners))
 
     result = "The pods' packets leave with the Service's address, but get no replies"
-    if nodes := find_receivers(state.not_passing):
+    if nodes := find_receivers(state.not_forwarding):
         text = (
             f"the replies arrive at {some(nodes)}, whose speaker does not pass them on: it is still "
             f"starting, or it runs without --egress or its BPF program. {result}"
         )
         yield make_problem("not_passed_on", nodes, text)
-    if nodes := find_receivers(state.unreached - state.not_passing):
+    if nodes := find_receivers(state.unreached - state.not_forwarding):
         text = (
             f"the replies arrive at {some(nodes)}, and no test frame returns from there: it is on another "
             f"LAN, a switch or a stateful hypervisor firewall drops it, or this node has no BPF program. "
@@ -123,18 +131,19 @@ def _find_exhaustion(source: Source, state: NodeState) -> Iterator[EgressProblem
 def _find_reply_problems(source: Source, state: NodeState) -> Iterator[EgressProblem]:
     doubts = state.doubts.get(source.service.key, ())
     for vip in source.addresses:
-        for fault in state.verdicts.get(vip, Verdict()).faults:
+        for fault in state.verdicts.get(vip, ReplyVerdict()).faults:
             yield describe_fault(fault, vip, source.request, doubts)
     yield from describe_doubts(source.request, [each for each in doubts if each not in state.disproved])
 
 
-def _list_news(key: str, problem: EgressProblem) -> set[tuple[str, str, str]]:
-    subjects = problem.subjects if problem.kind in _OF_NETWORKS else ()
+def _list_event_keys(key: str, problem: EgressProblem) -> set[tuple[str, str, str]]:
+    """Return the keys by which a problem is recognized as already reported."""
+    subjects = problem.subjects if problem.kind in _PER_NETWORK_KINDS else ()
     return {(key, problem.kind, subject) for subject in subjects or [""]}
 
 
 class LastingProblems:
-    """Keeps the problems that count, and knows which of them are new."""
+    """Keeps the problems that have outlasted their grace period, and knows which of them are new."""
 
     def __init__(self) -> None:
         self.of_services: dict[str, tuple[EgressProblem, ...]] = {}
@@ -146,24 +155,26 @@ class LastingProblems:
         self._update_disproved(state)
         state = state._replace(disproved=self.disproved)
         found = [
-            (key, each) for key, of_one in pods.of_services.items() for each in find_problems(of_one, state)
+            (key, each)
+            for key, selected in pods.of_services.items()
+            for each in find_problems(selected, state)
         ]
         self._since = {(key, each.kind): self._since.get((key, each.kind), now) for key, each in found}
         known = {
-            news
+            event_key
             for key, problems in self.of_services.items()
             for each in problems
-            for news in _list_news(key, each)
+            for event_key in _list_event_keys(key, each)
         }
         lasting = [
             (key, each)
             for key, each in found
-            if each.kind not in _MAY_PASS or now >= self._since[key, each.kind] + PROBLEM_GRACE_PERIOD
+            if each.kind not in _TRANSIENT_KINDS or now >= self._since[key, each.kind] + PROBLEM_GRACE_PERIOD
         ]
         self.of_services = {}
         for key, each in lasting:
             self.of_services[key] = (*self.of_services.get(key, ()), each)
-        return [(key, each) for key, each in lasting if _list_news(key, each) - known]
+        return [(key, each) for key, each in lasting if _list_event_keys(key, each) - known]
 
     def _update_disproved(self, state: NodeState) -> None:
         doubts = {each for of_service in state.doubts.values() for each in of_service}
@@ -175,16 +186,16 @@ class LastingProblems:
             )
 
 
-def is_snated(sender: Sender | None, around: Surroundings, destination: Address) -> bool:
-    """Return whether a new flow of a pod should get the address."""
-    return sender is not None and sender.selects(destination) and around.is_outside(destination)
+def is_snated(pod_snat: PodSnat | None, boundary: ClusterBoundary, destination: Address) -> bool:
+    """Return whether a pod's new flow to this destination should be SNATed."""
+    return pod_snat is not None and pod_snat.selects(destination) and boundary.is_outside(destination)
 
 
 def find_bypassing(
     before: AbstractSet[Address],
     untracked: Mapping[Address, Address],
-    senders: Mapping[Address, Sender],
-    around: Surroundings,
+    pod_snats: Mapping[Address, PodSnat],
+    boundary: ClusterBoundary,
     translated: AbstractSet[Address],
 ) -> frozenset[Address]:
     """Return the pods that have sent to the outside past conntrack, and have had no new SNATed flow since.
@@ -194,8 +205,8 @@ def find_bypassing(
     """
     return frozenset(
         pod
-        for pod, sender in senders.items()
-        if sender.address is not None
+        for pod, pod_snat in pod_snats.items()
+        if pod_snat.address is not None
         and pod not in translated
-        and (pod in before or (pod in untracked and is_snated(sender, around, untracked[pod])))
+        and (pod in before or (pod in untracked and is_snated(pod_snat, boundary, untracked[pod])))
     )

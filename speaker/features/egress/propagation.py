@@ -1,4 +1,4 @@
-"""Tracks when the other nodes know the source ports that this node has claimed.
+"""Tracks when the other nodes know the source ports that this node has claimed for egress SNAT.
 
 The node that receives a reply forwards it by the claims in the Leases, which only a running speaker reads.
 While a speaker restarts, its node forwards by the old claims, so a reply to a newer port would be lost.

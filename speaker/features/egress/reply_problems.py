@@ -1,4 +1,9 @@
-"""Describes the problems of the return path: those that conntrack shows, and those that routes suggest."""
+"""Words the problems of egress SNAT in which replies do not come back to the VIP.
+
+A `Fault` is a loss that conntrack has shown.  A *doubt* is a network for which this node's routes only
+suggest that it has no return path.  Where it helps, a problem has the annotation that exempts the network
+from SNAT.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +16,8 @@ from crier.kube.model.annotations import EGRESS_EXCEPT_ANNOTATION, EGRESS_TO_ANN
 from crier.kube.model.egress import EgressRequest
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.ops.text import some
+from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.evidence import Fault, Loss
-from speaker.features.egress.return_paths import DoubtfulNetwork
 
 MAX_SUBJECTS: Final = 20
 

@@ -1,4 +1,4 @@
-"""Makes the part of `/status` about egress, and its metrics."""
+"""Builds the part of the speaker's `/status` about egress SNAT, and its metrics."""
 
 from __future__ import annotations
 
@@ -15,18 +15,22 @@ from crier.inspect.speaker_documents import (
 )
 from crier.kube.model.addresses import Address
 from crier.ops.metrics import Family, Reported, reading
-from speaker.features.egress.evidence import Verdict
+from speaker.features.egress.evidence import ReplyVerdict
 from speaker.features.egress.pods import NodePods, SelectedPods
 from speaker.features.egress.reply_problems import MAX_SUBJECTS
 from speaker.features.egress.rules import SourcePorts
 
 
 class Facts(NamedTuple):
+    """The present state of egress SNAT on this node.  Ports, verdicts and drops are by VIP, problems by
+    Service.
+    """
+
     pods: NodePods
     ports: Mapping[Address, SourcePorts]
     used_ports: Mapping[Address, int]
     problems: Mapping[str, tuple[EgressProblem, ...]]
-    verdicts: Mapping[Address, Verdict] = {}
+    verdicts: Mapping[Address, ReplyVerdict] = {}
     exhaustion_drops: Mapping[Address, int] = {}
     now: float = 0.0
 
@@ -51,13 +55,13 @@ def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressS
 
 def _describe_address(address: Address, facts: Facts) -> EgressAddress:
     ports = facts.ports.get(address, SourcePorts(()))
-    count = sum(map(len, ports.shared_out))
-    verdict = facts.verdicts.get(address, Verdict())
+    count = sum(map(len, ports.assignable))
+    verdict = facts.verdicts.get(address, ReplyVerdict())
     return EgressAddress(
         str(address),
         count,
         facts.used_ports.get(address, 0),
-        bool(ports.kept),
+        bool(ports.preserved),
         reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
         replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),
         unreplied=tuple(map(str, verdict.unreplied[:MAX_SUBJECTS])),
@@ -66,7 +70,7 @@ def _describe_address(address: Address, facts: Facts) -> EgressAddress:
 
 
 def _count_problems(facts: Facts) -> Counter[tuple[str]]:
-    """Leave out the doubts, because they must cause no alert."""
+    """Count the Services by kind of problem.  Merely doubtful networks must cause no alert, so omit them."""
     kinds = ({each.kind for each in found} - EGRESS_DOUBTS for found in facts.problems.values())
     return Counter((kind,) for of_service in kinds for kind in of_service)
 

@@ -1,9 +1,18 @@
-"""Says which sets and chains a node's table has.  Does no I/O.
+"""Builds the nftables table of egress SNAT, which gives pods their Service's VIP as source.  Does no I/O.
 
-    outgoing ---> ipv4 ---> by the pod: [to-SERVICE] -> [udp-SERVICE] -> from-ADDRESS -> [burst-from-ADDRESS]
-                       \\--> an unknown source, while a pod is expected: wait-ipv4    drops for a while
+The chains, in the order in which the first packet of a flow passes them (brackets: only if needed):
 
-Only the first packet of a flow comes here.  `accept` leaves it to the network plugin, which comes next.
+    outgoing            accepts packets that do not leave by a LAN interface, or that are for a Service
+    ipv4, ipv6          accepts packets for nodes and pods, and looks up the source in the map of pods
+    [to-SERVICE]        applies `crier.dev/egress-to` and `crier.dev/egress-except`
+    [udp-SERVICE]       preserves the Service's own UDP ports
+    from-VIP            SNATs, with a source port that this node has claimed
+    [burst-from-VIP]    the same with the reserve ports, above a rate of new flows
+
+A new pod can send before the API has its IP address.  While such a pod is *expected*, the chain `wait-ipv4`
+or `wait-ipv6` drops the packets of unknown sources for a while, so that no flow starts with a wrong source.
+
+`accept` leaves a packet to the network plugin's NAT, which comes next.
 """
 
 from __future__ import annotations
@@ -34,11 +43,11 @@ from crier.net.route_lookup import NextHop
 HOOK: Final = Hook("nat", NF_INET_POST_ROUTING, priority=90)
 """Network plugins masquerade at priority 100."""
 MAX_WAITING: Final = 4096
-"""Limit for the sources that wait."""
+"""Limit for the unknown sources whose packets are being dropped."""
 WAIT_TIME: Final = 30
 """Longest time in seconds for which the new flows of one source wait."""
 SEEN_TIME: Final = 3600
-"""A source that has been silent for so many seconds waits again."""
+"""An unknown source that has been silent for this many seconds waits again."""
 LEASE: Final = "lease"
 """The set whose elements expire if no speaker renews them.  Then the table translates no new flow."""
 LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.nfproto])) for family in FAMILIES.values())
@@ -46,30 +55,34 @@ _WITH_PORTS: Final = (IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP)
 
 
 class SourcePorts(NamedTuple):
-    """The ports of one address that this node gives to new flows."""
+    """The source ports of one VIP that this node gives to new flows."""
 
-    shared_out: tuple[range, ...]
-    """A flow gets one of these, unless it keeps its own."""
-    kept: tuple[range, ...] = ()
-    """A flow keeps such a port if it is free."""
+    assignable: tuple[range, ...]
+    """The ports that SNAT assigns to a flow whose own port it does not preserve."""
+    preserved: tuple[range, ...] = ()
+    """A flow keeps its own source port if that is in one of these ranges, and free."""
     reserve: tuple[range, ...] = ()
-    """The part of `shared_out` that only the flows of a burst get."""
+    """The part of `assignable` that only the flows of a burst get."""
 
     @property
     def total(self) -> int:
-        return sum(map(len, self.shared_out))
+        return sum(map(len, self.assignable))
 
 
-class Sender(NamedTuple):
-    """Says how the flows from one IP address of a pod leave."""
+class PodSnat(NamedTuple):
+    """The SNAT for the flows from one IP address of a pod."""
 
     address: Address | None
-    """Their new source; None if they must wait for it."""
+    """The VIP; None if new flows must wait, because there is no VIP or no source port yet."""
     service: str = ""
     destinations: tuple[Network, ...] = ()
+    """The networks of `crier.dev/egress-to`; empty for all."""
     udp_ports: tuple[tuple[range, range], ...] = ()
-    """A flow keeps these ports of its own Service.  If one is not free, it gets one of the second range."""
+    """Ranges of the Service's UDP ports, which a flow preserves, each with the range to use if the port is
+    taken.
+    """
     exceptions: tuple[Network, ...] = ()
+    """The networks of `crier.dev/egress-except`."""
 
     def selects(self, destination: Address) -> bool:
         """Return whether the Service's annotations ask for SNAT to a destination."""
@@ -77,11 +90,11 @@ class Sender(NamedTuple):
         return is_named and not any(destination in each for each in self.exceptions)
 
 
-class Surroundings(NamedTuple):
-    """Says which flows leave the cluster."""
+class ClusterBoundary(NamedTuple):
+    """Tells the destinations inside the cluster, which get no SNAT, from those outside."""
 
     interfaces: frozenset[str] = frozenset()
-    """Those that lead to a LAN."""
+    """The interfaces that lead to a LAN."""
     inside: frozenset[Network] = frozenset()
     """The addresses of nodes, and the ranges of pods."""
     next_hops: frozenset[Address] = frozenset()
@@ -104,23 +117,27 @@ class Surroundings(NamedTuple):
         return next_hop.interface in self.interfaces and next_hop.gateway not in self.next_hops
 
 
-class Translation(NamedTuple):
-    senders: Mapping[Address, Sender]
+class SnatPlan(NamedTuple):
+    """Everything from which the table is built."""
+
+    pod_snats: Mapping[Address, PodSnat]
     """By the IP address of the pod."""
     pods: Iterable[Address]
     """The IP addresses of all pods of this node."""
     ports: Mapping[Address, SourcePorts]
-    surroundings: Surroundings
+    boundary: ClusterBoundary
     expects_pod: bool = False
     """True while a pod that must send from an address has no known IP address."""
-    arrivals: int = 0
-    """Grows with each such pod.  It may get the IP address of a source that has already waited."""
+    pod_generation: int = 0
+    """Grows with each such pod, and resets the waiting: the pod may get the IP address of a source that has
+    waited already.
+    """
 
 
-def build_table(wanted: Translation, lease_time: int) -> Table:
-    """`lease_time`: seconds for which the table works after `LEASE` was filled."""
-    around = wanted.surroundings
-    lans = frozenset(Element(nft.ifname_key(name)) for name in around.interfaces)
+def build_table(wanted: SnatPlan, lease_time: int) -> Table:
+    """Return the table.  It translates new flows for `lease_time` seconds after `LEASE` was last filled."""
+    boundary = wanted.boundary
+    lans = frozenset(Element(nft.ifname_key(name)) for name in boundary.interfaces)
     sets = {
         LEASE: Set(SetType(nft.TYPE_NFPROTO, 1, SetFlag.TIMEOUT, lease_time), LEASE_ELEMENTS),
         "lans": Set(SetType(nft.TYPE_IFNAME, nft.IFNAMSIZ, byteorder=BYTEORDER_HOST_ENDIAN), lans),
@@ -128,48 +145,50 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
     chains = {"outgoing": _OUTGOING}
     for version, family in FAMILIES.items():
         sets |= _list_sets(wanted, version)
-        chains[family.name] = _choose_pod(family, expects_pod=wanted.expects_pod)
-        chains[f"wait-{family.name}"] = _wait(family)
+        chains[family.name] = _build_pod_chain(family, expects_pod=wanted.expects_pod)
+        chains[f"wait-{family.name}"] = _build_wait_chain(family)
     for address, ports in wanted.ports.items():
         chains |= _list_snat_chains(address, ports)
-    of_services = {(pod.version, sender.service): sender for pod, sender in wanted.senders.items()}
-    for (version, _), sender in of_services.items():
-        if sender.destinations or sender.exceptions:
-            chains[_name_chain(version, sender)] = _choose_destinations(version, sender)
-        if sender.address is not None and sender.udp_ports:
-            name = _name_snat_chain(version, sender)
-            chains[name] = _keep_udp_ports(sender.address, sender.udp_ports)
+    by_service = {(pod.version, pod_snat.service): pod_snat for pod, pod_snat in wanted.pod_snats.items()}
+    for (version, _), pod_snat in by_service.items():
+        if pod_snat.destinations or pod_snat.exceptions:
+            chains[_name_chain(version, pod_snat)] = _build_destination_chain(version, pod_snat)
+        if pod_snat.address is not None and pod_snat.udp_ports:
+            name = _name_snat_chain(version, pod_snat)
+            chains[name] = _build_udp_chain(pod_snat.address, pod_snat.udp_ports)
     return Table(sets, chains, {"outgoing": HOOK})
 
 
 # ---------------------------------------------------------------------------------------------------- sets
 
 
-def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
+def _list_sets(wanted: SnatPlan, version: int) -> dict[str, Set]:
     family = FAMILIES[version]
     plain = SetType(family.address_type, family.size)
     growing = plain._replace(flags=SetFlag.TIMEOUT | SetFlag.EVAL, size=MAX_WAITING)
-    senders = {pod.packed: sender for pod, sender in wanted.senders.items() if pod.version == version}
-    of_services = {sender.service: sender for sender in senders.values()}
-    chains = {service: _name_chain(version, sender) for service, sender in of_services.items()}
-    others = {pod.packed for pod in wanted.pods if pod.version == version} - senders.keys()
-    pods = [Element(key, Verdict.GOTO, chains[sender.service]) for key, sender in senders.items()]
-    pods += (Element(key, Verdict.ACCEPT) for key in others)
-    inside, next_hops = _list_surroundings(wanted.surroundings, version)
+    pod_snats = {pod.packed: pod_snat for pod, pod_snat in wanted.pod_snats.items() if pod.version == version}
+    by_service = {pod_snat.service: pod_snat for pod_snat in pod_snats.values()}
+    chains = {service: _name_chain(version, pod_snat) for service, pod_snat in by_service.items()}
+    pods_without_snat = {pod.packed for pod in wanted.pods if pod.version == version} - pod_snats.keys()
+    pods = [Element(key, Verdict.GOTO, chains[pod_snat.service]) for key, pod_snat in pod_snats.items()]
+    pods += (Element(key, Verdict.ACCEPT) for key in pods_without_snat)
+    inside, next_hops = _list_boundary_elements(wanted.boundary, version)
     sets = {
         "pods": Set(plain._replace(flags=SetFlag.MAP), frozenset(pods)),
         "inside": Set(plain._replace(flags=SetFlag.INTERVAL), inside),
         "nodes": Set(plain, next_hops),
-        "seen": Set(growing._replace(timeout=SEEN_TIME), version=wanted.arrivals),
-        "waiting": Set(growing._replace(timeout=WAIT_TIME), version=wanted.arrivals),
+        "seen": Set(growing._replace(timeout=SEEN_TIME), version=wanted.pod_generation),
+        "waiting": Set(growing._replace(timeout=WAIT_TIME), version=wanted.pod_generation),
     }
     return {f"{name}-{family.name}": each for name, each in sets.items()}
 
 
 @lru_cache(maxsize=2)
-def _list_surroundings(around: Surroundings, version: int) -> tuple[frozenset[Element], frozenset[Element]]:
-    next_hops = (Element(each.packed) for each in around.next_hops if each.version == version)
-    return list_intervals(around.inside, version), frozenset(next_hops)
+def _list_boundary_elements(
+    boundary: ClusterBoundary, version: int
+) -> tuple[frozenset[Element], frozenset[Element]]:
+    next_hops = (Element(each.packed) for each in boundary.next_hops if each.version == version)
+    return list_intervals(boundary.inside, version), frozenset(next_hops)
 
 
 # -------------------------------------------------------------------------------------------------- chains
@@ -187,28 +206,29 @@ def _name_address(address: Address) -> str:
     return f"from-{address}".replace(":", "_")
 
 
-def _name_chain(version: int, sender: Sender) -> str:
+def _name_chain(version: int, pod_snat: PodSnat) -> str:
     """Return the chain that gets the flows of a pod."""
-    if sender.destinations or sender.exceptions:
-        return f"to-{sender.service}-{FAMILIES[version].name}"
-    return _name_snat_chain(version, sender)
+    if pod_snat.destinations or pod_snat.exceptions:
+        return f"to-{pod_snat.service}-{FAMILIES[version].name}"
+    return _name_snat_chain(version, pod_snat)
 
 
-def _name_snat_chain(version: int, sender: Sender) -> str:
+def _name_snat_chain(version: int, pod_snat: PodSnat) -> str:
     """Return the chain that gets a pod's flows to the selected destinations."""
     family = FAMILIES[version].name
-    if sender.udp_ports:
-        return f"udp-{sender.service}-{family}"
-    return f"wait-{family}" if sender.address is None else _name_address(sender.address)
+    if pod_snat.udp_ports:
+        return f"udp-{pod_snat.service}-{family}"
+    return f"wait-{family}" if pod_snat.address is None else _name_address(pod_snat.address)
 
 
 @lru_cache
-def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
-    ours = nft.meta_nfproto(family)
+def _build_pod_chain(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
+    """Return the rules that skip destinations in the cluster, and jump to the chain of the packet's pod."""
+    is_family = nft.meta_nfproto(family)
     known = (
-        ours + nft.daddr(family) + nft.in_set(f"inside-{family.name}") + nft.ACCEPT,
-        ours + nft.rt_nexthop(family) + nft.in_set(f"nodes-{family.name}") + nft.ACCEPT,
-        ours + nft.saddr(family) + nft.vmap(f"pods-{family.name}"),
+        is_family + nft.daddr(family) + nft.in_set(f"inside-{family.name}") + nft.ACCEPT,
+        is_family + nft.rt_nexthop(family) + nft.in_set(f"nodes-{family.name}") + nft.ACCEPT,
+        is_family + nft.saddr(family) + nft.vmap(f"pods-{family.name}"),
     )
     unknown = (
         nft.meta(Meta.IIFNAME) + nft.in_set("lans") + nft.ACCEPT,
@@ -219,8 +239,8 @@ def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
 
 
 @lru_cache
-def _wait(family: Family) -> tuple[bytes, ...]:
-    """Drop first packets for a while.  They leave nothing in conntrack, so a repetition comes here again."""
+def _build_wait_chain(family: Family) -> tuple[bytes, ...]:
+    """Return rules that drop first packets.  Those leave no conntrack entry, so a retry comes here again."""
     source = nft.meta_nfproto(family) + nft.saddr(family)
     seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
     return (
@@ -231,46 +251,47 @@ def _wait(family: Family) -> tuple[bytes, ...]:
 
 
 @lru_cache(maxsize=1024)
-def _choose_destinations(version: int, sender: Sender) -> tuple[bytes, ...]:
-    go_on = nft.goto(_name_snat_chain(version, sender))
-    excepted = (nft.daddr_in(each) + nft.ACCEPT for each in sender.exceptions if each.version == version)
-    named = (nft.daddr_in(each) + go_on for each in sender.destinations if each.version == version)
-    return (*excepted, *named) if sender.destinations else (*excepted, go_on)
+def _build_destination_chain(version: int, pod_snat: PodSnat) -> tuple[bytes, ...]:
+    to_snat = nft.goto(_name_snat_chain(version, pod_snat))
+    excepted = (nft.daddr_in(each) + nft.ACCEPT for each in pod_snat.exceptions if each.version == version)
+    named = (nft.daddr_in(each) + to_snat for each in pod_snat.destinations if each.version == version)
+    return (*excepted, *named) if pod_snat.destinations else (*excepted, to_snat)
 
 
 @lru_cache(maxsize=512)
-def _keep_udp_ports(address: Address, ports: tuple[tuple[range, range], ...]) -> tuple[bytes, ...]:
+def _build_udp_chain(address: Address, ports: tuple[tuple[range, range], ...]) -> tuple[bytes, ...]:
     udp = nft.meta_l4proto(IPPROTO_UDP)
-    keeping = (udp + nft.sport_in(own) + nft.snat(address, possible) for own, possible in ports)
-    return *keeping, nft.goto(_name_address(address))
+    preserving = (udp + nft.sport_in(own) + nft.snat(address, possible) for own, possible in ports)
+    return *preserving, nft.goto(_name_address(address))
 
 
 @lru_cache(maxsize=512)
 def _list_snat_chains(address: Address, ports: SourcePorts) -> Mapping[str, tuple[bytes, ...]]:
+    """Return the chain that SNATs to a VIP and, if there are reserve ports, the chain for bursts."""
     name = _name_address(address)
-    keeping = (
+    preserving = (
         nft.meta_l4proto(protocol) + nft.sport_in(each) + nft.snat(address, each)
         for protocol in _WITH_PORTS
-        for each in ports.kept
+        for each in ports.preserved
     )
     if not ports.reserve:
-        return {name: (*keeping, *_share_out(address, ports.shared_out))}
-    steady = tuple(each for each in ports.shared_out if each not in ports.reserve)
+        return {name: (*preserving, *_distribute_over_ranges(address, ports.assignable))}
+    steady = tuple(each for each in ports.assignable if each not in ports.reserve)
     # conntrack keeps a closed connection for two minutes, so these flows fill at most 3/8 of their ports.
     rate = max(1, sum(map(len, steady)) // 8)
     overflow = nft.limit_rate_over(per_minute=rate, burst=rate) + nft.goto(f"burst-{name}")
     return {
-        name: (overflow, *_share_out(address, steady)),
-        f"burst-{name}": tuple(_share_out(address, ports.reserve)),
+        name: (overflow, *_distribute_over_ranges(address, steady)),
+        f"burst-{name}": tuple(_distribute_over_ranges(address, ports.reserve)),
     }
 
 
-def _share_out(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
+def _distribute_over_ranges(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
     """Yield rules that give each range a part of the flows that fits its size."""
     protocols = [nft.meta_l4proto(each) for each in (*_WITH_PORTS, FAMILIES[address.version].icmp)]
-    left = sum(map(len, ranges))
+    ports_left = sum(map(len, ranges))
     for each in ranges:
-        chance = nft.numgen_random(left, below=len(each)) if len(each) < left else b""
+        chance = nft.numgen_random(ports_left, below=len(each)) if len(each) < ports_left else b""
         snat = nft.snat(address, each)
         yield from (protocol + chance + snat for protocol in protocols)
-        left -= len(each)
+        ports_left -= len(each)

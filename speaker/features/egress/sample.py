@@ -1,6 +1,8 @@
-"""Reduces one scan of conntrack to a sample of bounded size, for `evidence.py`.  Does no I/O.
+"""Reduces one scan of egress SNAT's conntrack entries to a sample of bounded size.  Does no I/O.
 
-An entry has no timestamp, and may be days old.  So only what has changed since the previous scan counts.
+`evidence.py` judges from the samples whether replies arrive.  It *watches* a few flows over several scans,
+and each scan proposes *candidates* for that.  A conntrack entry has no timestamp, and may be days old.  So
+only what has changed since the previous scan counts.
 """
 
 from __future__ import annotations
@@ -36,15 +38,23 @@ class Destination(NamedTuple):
 
 
 def is_replied(flow: Flow) -> bool:
-    """Demand a complete handshake of TCP, because that shows that the reply has reached the pod."""
+    """Return whether a flow has got a reply.  TCP needs a full handshake, which proves that the pod got
+    it.
+    """
     return bool(flow.status & (IPS_ASSURED if flow.protocol == IPPROTO_TCP else IPS_SEEN_REPLY))
 
 
-class Sample:
-    """Only the thread of the scan uses it, until that has ended.  VIPs and pods are packed addresses."""
+class ScanSample:
+    """The result of one scan, to which `add` adds each flow.  VIPs and pods are packed addresses.
+
+    Only the thread of the scan may use it, until the scan has ended.
+    """
 
     def __init__(self, began_at: float, seen_before: bytearray | None, watched: Container[int]) -> None:
-        """`seen_before`: `seen` of the previous scan; empty if all entries are new, None if unknown."""
+        """Start an empty sample.  `watched`: the conntrack IDs of the watched flows.
+
+        `seen_before`: the filter `seen` of the previous scan; empty if all entries are new, None if unknown.
+        """
         self.began_at = began_at
         self._seen_before, self._watched = seen_before, watched
         self.seen = bytearray(_FILTER_BITS // 8)
@@ -56,13 +66,14 @@ class Sample:
         self.watched: dict[int, Flow] = {}
         """The present state of the watched flows, by their conntrack ID."""
         self.candidates: dict[tuple[bytes, int, int], dict[Destination, Flow]] = defaultdict(dict)
+        """By VIP, protocol and TCP state: one flow for each destination."""
         self.pods_with_new_flows: set[bytes] = set()
         self.connections: Counter[bytes] = Counter()
         """The number of established TCP connections of each VIP."""
 
     def add(self, flow: Flow) -> None:
         has_reply = is_replied(flow)
-        is_new = self._mark(2 * flow.id + has_reply)
+        is_new = self._add_to_filter(2 * flow.id + has_reply)
         if is_new:
             self.pods_with_new_flows.add(flow.pod)
         if flow.protocol not in _WITH_PORTS:
@@ -77,7 +88,7 @@ class Sample:
         elif is_established or (not has_reply and (is_new or flow.protocol == IPPROTO_UDP)):
             self._propose(flow)
 
-    def _mark(self, number: int) -> bool:
+    def _add_to_filter(self, number: int) -> bool:
         """Add a number to the filter.  Return True if the previous scan has certainly not had it."""
         index, bit = divmod(number % _FILTER_BITS, 8)
         self.seen[index] |= 1 << bit

@@ -1,4 +1,9 @@
-"""Decides when conntrack is scanned.  Does no I/O."""
+"""Decides when egress SNAT scans conntrack.  Does no I/O.
+
+A scan counts the source ports in use, so that the node can claim more before they run out.  Scans are
+expensive, so their share of the CPU is limited.  In a *burst* of new flows they come earlier.  Some scans are
+followed by a *sweep*, which deletes UDP entries with an outdated SNAT.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +26,14 @@ class ScanSchedule:
 
     def __init__(self) -> None:
         self._due_at = -math.inf
-        self._rested_at = -math.inf
+        self._next_burst_scan_at = -math.inf
         self._swept_at = -math.inf
         self._entries = 0
 
     def note_scan(self, cpu_time: float, entries: int, now: float) -> None:
-        """`entries`: the size of conntrack before the scan."""
+        """Schedule the next scan.  `entries`: the size of conntrack before the scan that has just ended."""
         self._due_at = now + min(max(MIN_INTERVAL, cpu_time / CPU_SHARE), MAX_INTERVAL)
-        self._rested_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
+        self._next_burst_scan_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
 
     def take_sweep(self, now: float) -> bool:
         """Return whether this scan looks for stale entries, too.  Early scans rarely do, to stay cheap."""
@@ -38,6 +43,9 @@ class ScanSchedule:
         return True
 
     def is_due(self, entries: int, fewest_ports: int | None, now: float) -> bool:
-        """`fewest_ports`: see `EgressPlanner.fewest_shared_ports`."""
+        """Return whether to scan now.  `entries`: the present size of conntrack.
+
+        `fewest_ports`: the source ports of the VIP that has the fewest; None if the node cannot claim more.
+        """
         is_burst = fewest_ports is not None and entries - self._entries >= BURST_PART * fewest_ports
-        return now >= self._due_at or (is_burst and now >= self._rested_at)
+        return now >= self._due_at or (is_burst and now >= self._next_burst_scan_at)

@@ -1,4 +1,7 @@
-"""Finds the Services whose pods send from their addresses."""
+"""Finds the Services with `crier.dev/egress`, whose pods are SNATed to the Service's VIPs.  Does no I/O.
+
+Such a Service is called a *source* here, because it gives its pods their source address.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,12 @@ from speaker.controlplane.l2.plan import L2Plan, PlannedService
 
 
 class Source(NamedTuple):
-    """A Service that asks for egress."""
+    """A Service with egress SNAT, and its parsed annotations."""
 
     service: Service
     request: EgressRequest
     addresses: tuple[Address, ...]
-    """Empty while it has none that speakers would announce."""
+    """Its VIPs; empty while it has none that speakers would announce."""
     refused_pool: str = ""
     """The pool of its addresses, if `--egress-pools` does not name it.  Then `addresses` is empty."""
     udp_ports: frozenset[int] = frozenset()
@@ -48,7 +51,7 @@ class Sources(NamedTuple):
 
 
 def find_sources(plan: L2Plan, pools: PoolIndex, allowed_pools: AbstractSet[str]) -> Sources:
-    """`allowed_pools`: the names in `--egress-pools`; none allows all."""
+    """Read all Services of a plan.  `allowed_pools`: the names in `--egress-pools`; empty for all."""
     found, with_mistakes = [], set[Address]()
     for planned in plan.services.values():
         if EGRESS_ANNOTATION in planned.service.annotations:
@@ -84,7 +87,7 @@ def _find_addresses(
 
 
 def _add_udp_ports(sources: Sequence[Source]) -> tuple[Source, ...]:
-    """Users often have one Service for TCP and one for UDP."""
+    """Fill in `udp_ports` across Services with the same VIPs and pods: often one is TCP and one UDP."""
     groups = [
         (each.addresses, each.service.namespace, frozenset(each.request.selector.items())) for each in sources
     ]

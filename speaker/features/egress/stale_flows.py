@@ -1,4 +1,4 @@
-"""Deletes a pod's UDP entry in conntrack if its source is not what a new flow would get.
+"""Deletes a pod's UDP entry in conntrack if its source differs from what egress SNAT would give a new flow.
 
 NAT rules see only the first packet of a flow, and a UDP entry lives as long as its pod sends.  After the
 deletion, the next datagram gets the right source.  A TCP connection would not survive that, so it stays.
@@ -15,31 +15,36 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
-from crier.kube.model.egress_ports import PORTS_IN_BLOCK, REST, Blocks
+from crier.kube.model.egress_ports import CATCH_ALL, PORTS_IN_BLOCK, Blocks
 from crier.net.conntrack import IPS_SEEN_REPLY
 from crier.net.route_lookup import NextHop, find_next_hop
 from speaker.features.egress import flows
 from speaker.features.egress.flows import Flow
-from speaker.features.egress.rules import Translation
+from speaker.features.egress.rules import SnatPlan
 
 MAX_DELETIONS: Final = 4096
 """Limit for one sweep, and for the flows whose deletions are remembered."""
 MAX_TRIES: Final = 3
-"""A flow that returns stale so often is left alone.  Other NAT rules or fwmarks decide its source."""
+"""A flow that is stale again after this many deletions is left alone.  Other NAT rules or fwmarks decide its
+source.
+"""
 
 
 class WrittenPlan(NamedTuple):
     """The plan that the kernel's table has now."""
 
-    translation: Translation
+    snat_plan: SnatPlan
     held: Mapping[Address, Blocks]
-    """The ports whose replies come to this node."""
+    """The blocks of source ports that this node holds for each VIP.  Their replies come to this node."""
 
 
 class Mismatch(Enum):
+    """How a flow's source differs from that of a new flow."""
+
     ADDRESS = auto()
+    """It has the VIP and should not, or the reverse."""
     FOREIGN_PORT = auto()
-    """The replies go to another node."""
+    """This node no longer holds the port, so the replies go to another node."""
     REWRITTEN_PORT = auto()
     """A new flow would keep the pod's source port, if that is free."""
 
@@ -48,23 +53,23 @@ def find_mismatch(
     flow: Flow, plan: WrittenPlan, route: Callable[[Address, Address], NextHop | None]
 ) -> Mismatch | None:
     """Compare a flow with what the rules give to a new one.  `route` gets the destination and the pod."""
-    pod, server, around = ip_address(flow.pod), ip_address(flow.server), plan.translation.surroundings
-    sender = plan.translation.senders.get(pod)
-    if sender is None or sender.address is None or flow.is_to_service:
+    pod, server, boundary = ip_address(flow.pod), ip_address(flow.server), plan.snat_plan.boundary
+    pod_snat = plan.snat_plan.pod_snats.get(pod)
+    if pod_snat is None or pod_snat.address is None or flow.is_to_service:
         return None
-    gets_snat = sender.selects(server) and around.is_outside(server)
+    gets_snat = pod_snat.selects(server) and boundary.is_outside(server)
     if gets_snat:
         if (next_hop := route(server, pod)) is None:
             return None
-        gets_snat = around.leads_outside(next_hop)
-    if gets_snat != (flow.address == sender.address.packed):
+        gets_snat = boundary.leads_outside(next_hop)
+    if gets_snat != (flow.address == pod_snat.address.packed):
         return Mismatch.ADDRESS
     if not gets_snat:
         return None
-    if not plan.held[sender.address] & (REST | 1 << flow.port // PORTS_IN_BLOCK):
+    if not plan.held[pod_snat.address] & (CATCH_ALL | 1 << flow.port // PORTS_IN_BLOCK):
         return Mismatch.FOREIGN_PORT
-    kept = (*plan.translation.ports[sender.address].kept, *(own for own, _ in sender.udp_ports))
-    is_rewritten = flow.port != flow.pod_port and any(flow.pod_port in each for each in kept)
+    preserved = (*plan.snat_plan.ports[pod_snat.address].preserved, *(own for own, _ in pod_snat.udp_ports))
+    is_rewritten = flow.port != flow.pod_port and any(flow.pod_port in each for each in preserved)
     return Mismatch.REWRITTEN_PORT if is_rewritten else None
 
 
@@ -88,7 +93,7 @@ class StaleFlows:
 
     def _find(self, read_plan: Callable[[], WrittenPlan | None]) -> Iterator[Flow]:
         route, plan = lru_cache(maxsize=1024)(find_next_hop), read_plan()
-        for flow in flows.dump_udp(plan.translation.senders if plan else ()):
+        for flow in flows.dump_udp(plan.snat_plan.pod_snats if plan else ()):
             if (plan := read_plan()) is None:
                 continue
             key, stale = hash(flow.original_tuple), _list_stale(flow, find_mismatch(flow, plan, route))

@@ -1,4 +1,8 @@
-"""Plans the entries with which the BPF program passes each answer to the node of its port."""
+"""Plans the BPF maps with which a node forwards each reply of egress SNAT to the right node.  Does no I/O.
+
+Replies to a VIP arrive at its owner, but the pod may be on any node.  Each node lists its blocks of source
+ports, its *claim*, in its Lease.  So the reply's destination port says which node must get it.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from crier.kube.model.addresses import Address
-from crier.kube.model.egress_ports import BLOCK_COUNT, REST, Claim, list_blocks
+from crier.kube.model.egress_ports import BLOCK_COUNT, CATCH_ALL, Claim, list_blocks
 from speaker.features.egress.claims import PublishedClaims
 from speaker.features.egress.sources import Sources
 from speaker.features.persistence.contents import Steering
@@ -25,7 +29,11 @@ MAX_PODS: Final = 8192
 def plan_steering(
     sources: Sources, claims: PublishedClaims, dead: AbstractSet[str], pods: Iterable[Address]
 ) -> Steering:
-    """`pods`: the IP addresses of this node's pods that send from an address."""
+    """Return the entries of the maps.
+
+    `pods`: the IP addresses of this node's pods with SNAT.  The BPF program reports it if one leaves
+    unchanged.
+    """
     senders, ports = {}, {}
     for address in islice(filter(claims.of_address, sources.ports), MAX_ADDRESSES):
         of_nodes, text = claims.of_address(address), str(address)
@@ -33,30 +41,33 @@ def plan_steering(
         only_sender = _find_only_sender(of_nodes, dead)
         for each in sources.ports[address]:
             if each.protocol in PROTOCOLS:
-                may_answer_pod = each.protocol == "UDP" and each.port in sources.own_udp_ports[address]
-                ports[Port(text, each.protocol, each.port)] = only_sender if may_answer_pod else NO_NODE
+                may_be_pod_source = each.protocol == "UDP" and each.port in sources.own_udp_ports[address]
+                ports[Port(text, each.protocol, each.port)] = only_sender if may_be_pod_source else NO_NODE
     return Steering(senders, ports, {widen(pod.packed): b"" for pod in islice(pods, MAX_PODS)})
 
 
 def _find_only_sender(claims: Mapping[str, Claim], dead: AbstractSet[str]) -> bytes:
-    """Return the node that has all pods of an address.  Only its pods send from the Service's ports."""
-    living = claims.keys() - dead
-    return node_id(living.pop()) if len(living) == 1 else NO_NODE
+    """Return the only node with pods for a VIP, or `NO_NODE`.  Only then do pods send from Service ports."""
+    live_nodes = claims.keys() - dead
+    return node_id(live_nodes.pop()) if len(live_nodes) == 1 else NO_NODE
 
 
 @lru_cache(maxsize=MAX_ADDRESSES)
 def _list_nodes(claims: frozenset[tuple[str, Claim]]) -> bytes:
-    """Return the node of each block.
+    """Return the node ID for each block of ports, concatenated.
 
-    A node uses a block as soon as its question has come back.  So a question counts, too.
+    A node may use a block as soon as it sees its own request in the API, so requests count too.  A holder
+    wins over a request, the newest of several holders, and the oldest of several requests.
     """
     ranked = sorted(claims, key=lambda each: (each[1].serial, each[0]))
-    weakest_first = [(node, claim.asked) for node, claim in reversed(ranked)]
+    weakest_first = [(node, claim.requested) for node, claim in reversed(ranked)]
     weakest_first += [(node, claim.held) for node, claim in ranked]
-    of_rest = next((node_id(node) for node, blocks in reversed(weakest_first) if blocks & REST), NO_NODE)
-    nodes = [of_rest] * BLOCK_COUNT
+    catch_all_node = next(
+        (node_id(node) for node, blocks in reversed(weakest_first) if blocks & CATCH_ALL), NO_NODE
+    )
+    nodes = [catch_all_node] * BLOCK_COUNT
     for node, blocks in weakest_first:
-        its_id = node_id(node)
+        claimant = node_id(node)
         for block in list_blocks(blocks):
-            nodes[block] = its_id
+            nodes[block] = claimant
     return b"".join(nodes)

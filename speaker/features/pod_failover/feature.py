@@ -22,7 +22,7 @@ class PodFailover(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         async def start_when_nodes_are_known() -> None:
             await self._knows_nodes.wait()
-            nursery.start_soon(self.writer.ask_nodes)
+            nursery.start_soon(self.writer.probe_nodes)
             nursery.start_soon(self.writer.run)
 
         nursery.start_soon(start_when_nodes_are_known)

@@ -1,10 +1,10 @@
-"""Decides which nodes are down.  Does no I/O.
+"""Decides which nodes are down, for pod failover.  Does no I/O.
 
-A speaker that gossip cannot reach may have crashed, or may be replaced.  So this speaker asks the kernel of
-its node: it connects to the gossip port.  A kernel answers whether or not a program uses the port.  A node is
-down if both are silent, the speaker and the kernel.
+A speaker that gossip cannot reach may only have crashed, or be restarting.  So this speaker *probes* its
+node: it opens a TCP connection to the gossip port.  A live kernel replies, with a SYN-ACK or a reset, whether
+or not a program uses the port.  A node is down if both its speaker and its kernel are silent.
 
-A firewall may drop these connections.  So silence counts only if the port has answered this speaker before.
+A firewall may drop these connections.  So silence counts only if the port has replied to this speaker before.
 """
 
 from __future__ import annotations
@@ -21,23 +21,24 @@ from crier.kube.model.node_report import REPORTERS
 from speaker.ipc.messages import MemberStatus
 
 REPEAT_INTERVAL: Final = 1.0
-"""Seconds between two questions to a node that works without a speaker, because it may fail later."""
-FIRST_INTERVAL: Final = 0.1
-FIRST_TIME: Final = 2.0
-"""For this many seconds after the loss of a speaker, its node gets a question every `FIRST_INTERVAL` seconds.
-If the whole node is failing, its kernel may answer a little longer than its speaker."""
-PROOF_INTERVAL: Final = 60.0
-"""Seconds between two questions to a node whose speaker is reachable, but whose port has never answered."""
-MAX_QUESTIONS: Final = 16
-"""Largest number of questions at the same time.  Nodes without a reachable speaker come first."""
+"""Seconds between two probes of a node that works without a speaker, because it may fail later."""
+FAST_INTERVAL: Final = 0.1
+FAST_PERIOD: Final = 2.0
+"""For this many seconds after the loss of a speaker, its node is probed every `FAST_INTERVAL` seconds.  If
+the whole node is failing, its kernel may reply a little longer than its speaker.
+"""
+UNPROVEN_INTERVAL: Final = 60.0
+"""Seconds between two probes of a node whose speaker is reachable, but whose port has never replied."""
+MAX_CONCURRENT_PROBES: Final = 16
+"""Largest number of probes at the same time.  Nodes without a reachable speaker come first."""
 
 
 @lru_cache(maxsize=1)
 def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     """Return the nodes that this speaker reports; None in a small cluster, where it reports all.
 
-    They follow it in a ring that is sorted by hash.  So the reporters of a node are not in one rack.
-    `speakers`: the nodes that have a speaker's pod.  Gossip's members would differ in a partition.
+    These nodes follow this node in a ring that is sorted by hash.  So the reporters of a node are not in one
+    rack.  `speakers`: the nodes that have a speaker's pod.  Gossip's members would differ in a partition.
     """
     if len(speakers) <= 2 * REPORTERS:
         return None
@@ -46,25 +47,25 @@ def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
     return frozenset((ring + ring)[first : first + REPORTERS])
 
 
-class Answer(Enum):
+class ConnectResult(Enum):
     """Results of an attempt to connect to the gossip port."""
 
     REFUSED = auto()
     """The kernel works, and no program uses the port."""
     ACCEPTED = auto()
     """The kernel works, and a program has the port, but it may be stopped."""
-    NONE = auto()
+    TIMEOUT = auto()
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
-    """Asks the caller to connect to a node's gossip port, and to call `answered` with the result."""
+class Probe:
+    """Tells the caller to connect to a node's gossip port, and to call `handle_result`."""
 
     node: str
     address: str
     port: int
     changes: int
-    """Number of changes of the speaker's reachability before the question."""
+    """Number of changes of the speaker's reachability before the probe."""
 
 
 @dataclass(slots=True)
@@ -73,14 +74,14 @@ class _Node:
     port: int
     reachable: bool = True
     """True if gossip reaches the node's speaker."""
-    has_answered: bool = False
-    """True if the port has answered at this address."""
+    has_replied: bool = False
+    """True if the port has replied at this address."""
     changes: int = 0
     lost_at: float = -math.inf
     """Time at which gossip lost the speaker."""
     accepted: int = 0
     """Number of accepted connections since then."""
-    is_asked: bool = False
+    is_being_probed: bool = False
     due_at: float = 0.0
 
 
@@ -128,51 +129,55 @@ class LostNodes:
             node.changes += 1
             node.accepted = 0
             node.lost_at = now
-            # Silence has a meaning only if the port has answered, and a reachable speaker needs no question.
-            node.due_at = now if node.has_answered is not node.reachable else math.inf
+            # Silence has a meaning only if the port has replied, and a reachable speaker needs no probe.
+            node.due_at = now if node.has_replied is not node.reachable else math.inf
 
-    def due(self, now: float) -> list[Question]:
-        """Return the questions to ask now."""
-        free = MAX_QUESTIONS - sum(node.is_asked for node in self._nodes.values())
+    def due(self, now: float) -> list[Probe]:
+        """Return the probes to start now."""
+        free = MAX_CONCURRENT_PROBES - sum(node.is_being_probed for node in self._nodes.values())
         waiting = [
             (node.reachable, name)
             for name, node in self._nodes.items()
-            if node.due_at <= now and not node.is_asked
+            if node.due_at <= now and not node.is_being_probed
         ]
-        questions = []
+        probes = []
         for _, name in sorted(waiting)[: max(free, 0)]:
             node = self._nodes[name]
-            node.is_asked = True
-            questions.append(Question(name, node.address, node.port, node.changes))
-        return questions
+            node.is_being_probed = True
+            probes.append(Probe(name, node.address, node.port, node.changes))
+        return probes
 
     def next_deadline(self) -> float:
-        """Return the time of the next question.  An answer can make it earlier."""
-        waiting = [node.due_at for node in self._nodes.values() if not node.is_asked]
-        return min(waiting, default=math.inf) if len(self._nodes) - len(waiting) < MAX_QUESTIONS else math.inf
+        """Return the time of the next probe.  A result can make it earlier."""
+        waiting = [node.due_at for node in self._nodes.values() if not node.is_being_probed]
+        return (
+            min(waiting, default=math.inf)
+            if len(self._nodes) - len(waiting) < MAX_CONCURRENT_PROBES
+            else math.inf
+        )
 
-    def answered(self, question: Question, answer: Answer, now: float, time: float) -> None:
-        """Handle the result of a question.  `time`: the Unix time."""
-        node = self._nodes.get(question.node)
-        if node is None or (node.address, node.port) != (question.address, question.port):
+    def handle_result(self, probe: Probe, result: ConnectResult, now: float, time: float) -> None:
+        """Schedule the node's next probe, or record that it is down.  `time`: the Unix time."""
+        node = self._nodes.get(probe.node)
+        if node is None or (node.address, node.port) != (probe.address, probe.port):
             return
-        node.is_asked = False
-        had_answered = node.has_answered
-        node.has_answered |= answer is not Answer.NONE
-        if question.changes != node.changes:
-            # The speaker was lost or came back during the question.
-            node.due_at = now if node.has_answered is not node.reachable else math.inf
-        elif node.reachable and not node.has_answered:
-            node.due_at = now + PROOF_INTERVAL
-        elif not node.reachable and answer is Answer.REFUSED:
-            is_new = now < node.lost_at + FIRST_TIME
-            node.due_at = now + (FIRST_INTERVAL if is_new else REPEAT_INTERVAL)
-        elif not node.reachable and answer is Answer.ACCEPTED:
-            # A stopped program leaves the connections in its queue.  Ask less and less, so that it never
-            # becomes full.
+        node.is_being_probed = False
+        had_replied = node.has_replied
+        node.has_replied |= result is not ConnectResult.TIMEOUT
+        if probe.changes != node.changes:
+            # The speaker was lost or came back during the probe.
+            node.due_at = now if node.has_replied is not node.reachable else math.inf
+        elif node.reachable and not node.has_replied:
+            node.due_at = now + UNPROVEN_INTERVAL
+        elif not node.reachable and result is ConnectResult.REFUSED:
+            is_new = now < node.lost_at + FAST_PERIOD
+            node.due_at = now + (FAST_INTERVAL if is_new else REPEAT_INTERVAL)
+        elif not node.reachable and result is ConnectResult.ACCEPTED:
+            # A stopped program leaves the connections in its queue.  Probe less and less often, so that the
+            # queue never becomes full.
             node.due_at = now + REPEAT_INTERVAL * 2.0**node.accepted
             node.accepted += 1
         else:
             node.due_at = math.inf
-            if not node.reachable and had_answered and answer is Answer.NONE:
-                self.down[question.node] = time
+            if not node.reachable and had_replied and result is ConnectResult.TIMEOUT:
+                self.down[probe.node] = time

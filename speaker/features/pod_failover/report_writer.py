@@ -1,6 +1,8 @@
-"""Reports nodes that are down to the controller, in a Lease of this speaker.
+"""Probes the nodes whose speakers gossip has lost, and reports those that are down in a Lease of this
+speaker.
 
-The controller then takes the pods of such a node out of all Services (`allocator/pod_failover/driver.py`).
+The controller then takes the pods of such a node out of all Services (`allocator/pod_failover/driver.py`).  A
+probe is a TCP connection to the node's gossip port; `lost_nodes.py` decides when to send one.
 """
 
 from __future__ import annotations
@@ -24,35 +26,35 @@ from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.status.writers import Writer
-from speaker.features.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
 ATTEMPTS: Final = 8
-"""Number of connections for one question.  If a fifth of all packets is lost, one attempt in three fails."""
+"""Number of connections for one probe.  If a fifth of all packets is lost, one attempt in three fails."""
 ATTEMPT_INTERVAL: Final = 0.025
-ANSWER_TIME: Final = 0.25
+REPLY_TIMEOUT: Final = 0.25
 """Seconds from the first connection until a node counts as silent."""
 
 
-async def connect(address: str, port: int) -> Answer:
-    """Find out whether the kernel at an address answers.  Try several times, because packets may be lost."""
-    answer = Answer.NONE
+async def connect(address: str, port: int) -> ConnectResult:
+    """Find out whether the kernel at an address replies.  Try several times, because packets may be lost."""
+    result = ConnectResult.TIMEOUT
 
     async def attempt() -> None:
-        nonlocal answer
-        problem = await tcp_check.connect(address, port, ANSWER_TIME)
+        nonlocal result
+        problem = await tcp_check.connect(address, port, REPLY_TIMEOUT)
         if problem is None or isinstance(problem, ConnectionRefusedError):
-            answer = Answer.REFUSED if problem else Answer.ACCEPTED
+            result = ConnectResult.REFUSED if problem else ConnectResult.ACCEPTED
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.cancel_scope.deadline = trio.current_time() + ANSWER_TIME
+        nursery.cancel_scope.deadline = trio.current_time() + REPLY_TIMEOUT
         for _ in range(ATTEMPTS):
             nursery.start_soon(attempt)
             await trio.sleep(ATTEMPT_INTERVAL)
-        await trio.sleep(ANSWER_TIME)
-    return answer
+        await trio.sleep(REPLY_TIMEOUT)
+    return result
 
 
 log = logs.get(__name__)
@@ -61,7 +63,7 @@ FIELD_MANAGER: Final = "crier-speaker"
 
 
 class NodeReportWriter(Writer):
-    """Asks the nodes whose speakers gossip cannot reach, and writes the report."""
+    """Runs the probes, and writes the report."""
 
     kind = resources.LEASES.kind
 
@@ -82,6 +84,7 @@ class NodeReportWriter(Writer):
         """The UID of the speaker's Node, the reported nodes and `is_chosen`, as this process wrote them; None
         before the first write."""
         self._chosen: frozenset[str] | None = None
+        """In a large cluster, the nodes that this speaker reports; None for all."""
         self._is_read = False
         self._members_changed = Wakeup()
 
@@ -89,21 +92,21 @@ class NodeReportWriter(Writer):
         """Request a check of the gossip members, because they or the speakers' pods have changed."""
         self._members_changed.set()
 
-    async def ask_nodes(self) -> None:
-        """Ask the nodes of lost speakers whether they still work.  Never returns."""
+    async def probe_nodes(self) -> None:
+        """Probe the nodes of lost speakers, to see whether they still work.  Never returns."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._members_changed.wait(self._lost.next_deadline())
                 now = trio.current_time()
                 self._chosen = choose_nodes(self._node, self._list_speakers())
                 self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now, self._chosen)
-                for question in self._lost.due(now):
-                    nursery.start_soon(self._ask, question)
+                for probe in self._lost.due(now):
+                    nursery.start_soon(self._probe, probe)
                 self.wake()
 
-    async def _ask(self, question: Question) -> None:
-        answer = await connect(question.address, question.port)
-        self._lost.answered(question, answer, trio.current_time(), unix_time())
+    async def _probe(self, probe: Probe) -> None:
+        result = await connect(probe.address, probe.port)
+        self._lost.handle_result(probe, result, trio.current_time(), unix_time())
         self._members_changed.set()
 
     async def write(self) -> float:

@@ -1,6 +1,8 @@
-"""Attaches symmetric routing (`crier.dev/gateways`) to the control plane, and reports the gateways' states.
+"""Attaches symmetric routing to the control plane, and reports the gateways' states.
 
-The `Worker` runs while a pool has gateways, or while the node still has routing rules for former ones.
+With `crier.dev/gateways` on a pool, replies from the pool's VIPs leave by that gateway and not by the default
+route.  A gateway that is in use on this node is a *return path*. The `Worker` writes the routing rules for
+them.  It runs while a pool has gateways, or while the node still has rules for former ones.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Makes the kernel's rules, routes and marks match the return paths.  Call it in a thread.
+"""Writes the routing rules, routes and nftables table of symmetric routing to the kernel.
 
-All of that outlives the speaker.  Before each change, a file notes what a later speaker must undo, even with
-other settings.  Rules and routes of other programs, and of another installation, are never changed.
+Each *return path*, a pool's gateway on one interface, has a number, a routing table, and rules that select
+the table by fwmark (`rules.py`).  All of that outlives the speaker.  So before each change, a state file
+records what a later speaker must undo, even with other settings.  Rules and routes of other programs, and of
+another installation of Crier, are never changed.  The methods block, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -18,89 +20,96 @@ from crier.kube.model.addresses import Address
 from crier.net import policy_routing as ip
 from crier.net.nftables.table import KernelTable
 from speaker.features.symmetric_routing import rules
-from speaker.features.symmetric_routing.neighbors import find_taken_numbers
+from speaker.features.symmetric_routing.foreign_marks import find_conflicting_numbers
 from speaker.features.symmetric_routing.plan import ReturnPath
-from speaker.features.symmetric_routing.rules import Layout
+from speaker.features.symmetric_routing.rules import RoutingSettings
 
 MAX_FILE: Final = 1 << 16
 _Number = Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
 
 
-class Footprint(msgspec.Struct, frozen=True):
-    """What this installation may have changed on the node."""
+class InstalledState(msgspec.Struct, frozen=True):
+    """The content of the state file: what this installation may have changed on the node."""
 
     priorities: frozenset[_Number] = frozenset()
+    """The priorities of its routing rules."""
     tables: frozenset[tuple[Literal[4, 6], _Number]] = frozenset()
+    """The IP version and the number of each of its routing tables."""
     src_valid_mark: frozenset[str] = frozenset()
-    """The interfaces on which it was off before."""
+    """The interfaces on which it has turned on this sysctl, which makes rp_filter use the fwmark."""
     numbers: dict[str, _Number] = {}
-    """See `ReturnPathPlanner.numbers`."""
+    """The number of each gateway, by `gateway%interface`.  Open flows have it in their marks."""
 
 
 class KernelRouting:
     """Owns this installation's routing rules, routes and nftables table for symmetric routing."""
 
-    def __init__(self, table_name: str, file: Path, layout: Layout) -> None:
-        self._table, self._file, self._layout = KernelTable(table_name), file, layout
-        self.footprint = Footprint()
+    def __init__(self, table_name: str, file: Path, settings: RoutingSettings) -> None:
+        self._table, self._file, self._settings = KernelTable(table_name), file, settings
+        self.installed = InstalledState()
         with suppress(OSError, msgspec.DecodeError), file.open("rb") as stream:
-            self.footprint = msgspec.json.decode(stream.read(MAX_FILE), type=Footprint)
+            self.installed = msgspec.json.decode(stream.read(MAX_FILE), type=InstalledState)
 
     def close(self) -> None:
         self._table.close()
 
-    def find_taken_numbers(self) -> dict[int, str]:
+    def read_foreign_marks(self) -> dict[int, str]:
         """Return the gateway numbers whose marks other programs use, with the reasons.  Raises OSError."""
         present = (rule for version in (4, 6) for rule in ip.list_rules(version))
-        return find_taken_numbers((rule for rule in present if not self._is_own(rule)), self._layout.marks)
+        return find_conflicting_numbers(
+            (rule for rule in present if not self._is_own(rule)), self._settings.marks
+        )
 
     def _is_own(self, rule: ip.Rule) -> bool:
-        return rule.protocol == ip.RTPROT_CRIER and rule.priority in self.footprint.priorities
+        return rule.protocol == ip.RTPROT_CRIER and rule.priority in self.installed.priorities
 
     def write(
         self, paths: Collection[ReturnPath], own: Collection[Address], numbers: Mapping[str, int]
     ) -> None:
-        """Leave only these paths.  Raises OSError, also if another program has the mask or a table."""
-        layout, before = self._layout, self.footprint
+        """Install these return paths, and remove all others.  `own`: this node's addresses.
+
+        Raises OSError, also if another program uses one of the marks, tables or priorities.
+        """
+        settings, before = self._settings, self.installed
         if not paths and not before.tables and not self._file.exists():
             return
-        wanted_rules = dict.fromkeys(rule for path in paths for rule in rules.list_rules(path, layout))
-        wanted_routes = [route for path in paths for route in rules.list_routes(path, layout)]
-        filtering = {path.uplink.interface for path in paths if path.uplink.gateway.version == 4}
-        lacking_mark = {name for name in filtering if not ip.has_src_valid_mark(name)}
-        after = Footprint(
+        wanted_rules = dict.fromkeys(rule for path in paths for rule in rules.list_rules(path, settings))
+        wanted_routes = [route for path in paths for route in rules.list_routes(path, settings)]
+        ipv4_interfaces = {path.uplink.interface for path in paths if path.uplink.gateway.version == 4}
+        interfaces_to_enable = {name for name in ipv4_interfaces if not ip.has_src_valid_mark(name)}
+        after = InstalledState(
             frozenset(rule.priority for rule in wanted_rules),
             frozenset((route.destination.version, route.table) for route in wanted_routes),
-            before.src_valid_mark & filtering | lacking_mark,
+            before.src_valid_mark & ipv4_interfaces | interfaces_to_enable,
             dict(numbers),
         )
         present_rules, present_routes = self._read_own(after)
-        self._note(_unite(before, after))
+        self._save(_merge(before, after))
 
         _add(
             [rule for rule in wanted_rules if rule not in present_rules],
             [route for route in wanted_routes if route not in present_routes],
-            lacking_mark,
+            interfaces_to_enable,
         )
         if paths:
-            self._table.write(rules.build_table(paths, own, layout.marks))
+            self._table.write(rules.build_table(paths, own, settings.marks))
         else:
             self._table.remove()
         _undo(
             present_rules - wanted_rules.keys(),
             present_routes - {*wanted_routes},
-            before.src_valid_mark - filtering,
+            before.src_valid_mark - ipv4_interfaces,
         )
-        self._note(after)
+        self._save(after)
 
-    def _read_own(self, wanted: Footprint) -> tuple[set[ip.Rule], set[ip.Route]]:
+    def _read_own(self, wanted: InstalledState) -> tuple[set[ip.Rule], set[ip.Route]]:
         """Return this installation's rules and routes.  Raises OSError if those of others are in the way."""
-        noted = self.footprint
-        tables = noted.tables | wanted.tables
+        installed = self.installed
+        tables = installed.tables | wanted.tables
         own_rules, own_routes = set(), set()
         for version, table in tables:
             for route in ip.list_routes(version, table):
-                if route.protocol == ip.RTPROT_CRIER and (version, table) in noted.tables:
+                if route.protocol == ip.RTPROT_CRIER and (version, table) in installed.tables:
                     own_routes.add(route)
                 elif (version, table) in wanted.tables:
                     raise _conflict(f"routing table {table}", "--return-path-table")
@@ -112,28 +121,28 @@ class KernelRouting:
                     self._check_foreign(rule, wanted)
         return own_rules, own_routes
 
-    def _check_foreign(self, rule: ip.Rule, wanted: Footprint) -> None:
+    def _check_foreign(self, rule: ip.Rule, wanted: InstalledState) -> None:
         if rule.priority in wanted.priorities:
             raise _conflict(f"the rule priority {rule.priority}", "--return-path-priority")
         if (rule.version, rule.table) in wanted.tables:
             raise _conflict(f"routing table {rule.table}", "--return-path-table")
-        for number, user in find_taken_numbers([rule], self._layout.marks).items():
+        for number, user in find_conflicting_numbers([rule], self._settings.marks).items():
             if number in wanted.numbers.values():
                 raise OSError(errno.EEXIST, f"{user}: set --return-path-mask")
 
-    def _note(self, footprint: Footprint) -> None:
-        if not footprint.tables:
+    def _save(self, installed: InstalledState) -> None:
+        if not installed.tables:
             self._file.unlink(missing_ok=True)
-        elif footprint != self.footprint or not self._file.exists():
+        elif installed != self.installed or not self._file.exists():
             new = self._file.with_name(f"{self._file.name}.new")
-            new.write_bytes(msgspec.json.encode(footprint))
+            new.write_bytes(msgspec.json.encode(installed))
             new.replace(self._file)
-        self.footprint = footprint
+        self.installed = installed
 
 
-def _unite(old: Footprint, new: Footprint) -> Footprint:
+def _merge(old: InstalledState, new: InstalledState) -> InstalledState:
     interfaces = old.src_valid_mark | new.src_valid_mark
-    return Footprint(old.priorities | new.priorities, old.tables | new.tables, interfaces, new.numbers)
+    return InstalledState(old.priorities | new.priorities, old.tables | new.tables, interfaces, new.numbers)
 
 
 def _add(new_rules: Iterable[ip.Rule], new_routes: Iterable[ip.Route], interfaces: Iterable[str]) -> None:

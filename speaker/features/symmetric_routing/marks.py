@@ -1,4 +1,9 @@
-"""Divides the bits of `--return-path-mask`.  The two lowest say how to route, the others by which gateway."""
+"""The layout of the fwmarks and conntrack marks with which symmetric routing sends a flow by a pool's
+gateway.
+
+The marks use only the bits of `--return-path-mask`.  The two lowest of these bits hold a `RoutingMode` in a
+packet's mark, and a `FlowKind` in a conntrack mark.  The higher bits hold the gateway's number.
+"""
 
 from __future__ import annotations
 
@@ -6,25 +11,32 @@ from enum import IntEnum
 from typing import NamedTuple
 
 
-class Routing(IntEnum):
-    """In the mark of a packet."""
+class RoutingMode(IntEnum):
+    """How a marked packet is routed."""
 
     GATEWAY = 0
-    """By the gateway's table, unless the packet has come from that network.  Then only rp_filter uses it."""
+    """By the gateway's routing table.  If the packet has arrived from the gateway's network, only rp_filter
+    uses that table, and the packet is routed as usual.
+    """
     MAIN_FIRST = 1
     """By the main table, in which the gateway replaces the default route."""
     HAIRPIN = 2
-    """By the gateway's table, although the packet has come from that network: from a pod of another node."""
+    """By the gateway's table, although the packet has arrived from that network: it is the reply of a pod on
+    another node.
+    """
 
 
-class Flow(IntEnum):
-    """In the mark of a conntrack entry."""
+class FlowKind(IntEnum):
+    """Why a connection belongs to a gateway."""
 
     ASYMMETRIC = 0
-    """The main table would send the replies out of another interface."""
+    """A client's connection whose replies the main table would send out of another interface."""
     SYMMETRIC = 1
-    """It has the right interface, and may know a second router there."""
+    """A client's connection for which the main table has the right interface, and perhaps a better router
+    there.
+    """
     EGRESS = 2
+    """A pod's connection that egress SNAT has given an address of the gateway's pool."""
 
 
 class Marks(NamedTuple):
@@ -34,11 +46,12 @@ class Marks(NamedTuple):
 
     @property
     def gateway_mask(self) -> int:
+        """The bits that hold the gateway's number."""
         return self.mask & ~self.encode(0, 0b11)
 
     @property
     def max_gateways(self) -> int:
-        """For each IP version."""
+        """The largest number of gateways of each IP version."""
         return self.mask // self.encode(1)
 
     def list_bits(self, number: int) -> int:
@@ -46,6 +59,6 @@ class Marks(NamedTuple):
         return self.encode(number, 0b11)
 
     def encode(self, number: int, kind: int = 0) -> int:
-        """`number`: that of the gateway, from 1 on."""
+        """Return the mark for a gateway's number, from 1 on, and a `RoutingMode` or `FlowKind`."""
         lowest_bit = self.mask & -self.mask
         return (number << 2 | kind) * lowest_bit

@@ -1,4 +1,9 @@
-"""Finds the interface of each gateway, and decides which gateways are used.  Does no I/O."""
+"""Plans symmetric routing: finds the interface of each pool's gateway, and decides which gateways are used.
+
+With `crier.dev/gateways`, replies from a pool's VIPs leave by the pool's gateway.  An *uplink* is such a
+gateway on one interface of this node.  It becomes a *return path* when it replies to ARP or NDP and has a
+number, which identifies it in fwmarks and selects its routing table.  Does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +36,8 @@ class Uplink(NamedTuple):
 
 
 class PoolGateway(NamedTuple):
+    """One gateway of one pool, as this node reaches it."""
+
     pool: str
     gateway: Gateway
     uplink: Uplink | None
@@ -40,7 +47,7 @@ class PoolGateway(NamedTuple):
 
 
 class ReturnPath(NamedTuple):
-    """An uplink that is in use."""
+    """An uplink that is in use, with its number and the addresses of all pools that it serves."""
 
     number: int
     uplink: Uplink
@@ -50,7 +57,7 @@ class ReturnPath(NamedTuple):
 def read_annotations(
     texts: Mapping[str, str], before: Mapping[str, tuple[Gateway, ...]]
 ) -> dict[str, tuple[Gateway, ...]]:
-    """Return the gateways of each pool.  After a typo, which the controller reports, the last ones stay."""
+    """Parse each pool's gateways.  After a typo, which the controller reports, those of `before` stay."""
     found = {pool: before.get(pool, ()) for pool in texts}
     for pool, text in texts.items():
         with suppress(InvalidGateways):
@@ -118,7 +125,7 @@ class ReturnPathPlanner:
     """Chooses the gateways that reply to ARP or NDP, and gives each a stable number for its marks."""
 
     def __init__(self, max_gateways: int, numbers: Mapping[str, int]) -> None:
-        """`numbers`: those that the previous speaker has given to its uplinks."""
+        """Start with the `numbers` that the previous speaker has given to its uplinks."""
         self._max_gateways = max_gateways
         self.numbers = {key: number for key, number in numbers.items() if number <= max_gateways}
         """Open flows have the number of their uplink in their marks, so it stays as long as possible."""
@@ -146,25 +153,27 @@ class ReturnPathPlanner:
         return [
             ReturnPath(number, uplink, frozenset(of_uplink))
             for uplink, of_uplink in networks.items()
-            if (number := self.numbers.get(uplink.key) or self._give_number(uplink))
+            if (number := self.numbers.get(uplink.key) or self._assign_number(uplink))
         ]
 
-    def _give_number(self, uplink: Uplink) -> int | None:
-        """Give a number that no uplink of this IP version has had, or else that of one which is gone."""
-        holders = {number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)}
+    def _assign_number(self, uplink: Uplink) -> int | None:
+        """Assign a number that no uplink of this IP version has had, or else that of a silent uplink."""
+        key_by_number = {
+            number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)
+        }
         free = [
             each
             for each in range(1, self._max_gateways + 1)
-            if holders.get(each) not in self._replied_at and each not in self._taken
+            if key_by_number.get(each) not in self._replied_at and each not in self._taken
         ]
-        number = min(free, key=holders.__contains__, default=None)
+        number = min(free, key=key_by_number.__contains__, default=None)
         if number is not None:
-            self.numbers.pop(holders.get(number, ""), None)
+            self.numbers.pop(key_by_number.get(number, ""), None)
             self.numbers[uplink.key] = number
         return number
 
     def describe(self, wanted: Collection[PoolGateway], error: str, now: float) -> tuple[GatewayStatus, ...]:
-        """`error`: why the kernel has not taken the last plan."""
+        """Return the status of each gateway.  `error`: why the kernel has refused the last plan, or ""."""
         before, self._unusable_since = self._unusable_since, {}
         found = []
         for each in wanted:

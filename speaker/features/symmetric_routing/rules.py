@@ -1,4 +1,8 @@
-"""Plans the nftables table, the routing rules and the routes for the return paths.  Does no I/O.
+"""Builds the nftables table, the routing rules and the routes of symmetric routing.  Does no I/O.
+
+Replies from a pool's VIPs must leave by the pool's gateway, a *return path*. conntrack remembers the gateway
+in the flow's mark, the table copies it to each packet's fwmark, and a routing rule selects the gateway's
+routing table by that.  `marks.py` defines the values.  The chains, in the order of a packet:
 
     admit      before other programs: a packet that arrives for a pool gets the gateway's mark, so that it
                passes their reverse-path filters
@@ -23,7 +27,7 @@ from crier.net.nftables.expressions import FAMILIES, Meta
 from crier.net.nftables.intervals import list_intervals
 from crier.net.nftables.ruleset import Hook, Set, SetFlag, SetType, Table
 from crier.net.policy_routing import EVERYTHING, RT_TABLE_MAIN, Route, Rule
-from speaker.features.symmetric_routing.marks import Flow, Marks, Routing
+from speaker.features.symmetric_routing.marks import FlowKind, Marks, RoutingMode
 from speaker.features.symmetric_routing.plan import ReturnPath
 
 _HOOKS: Final = {
@@ -38,7 +42,7 @@ _HOOKS: Final = {
 }
 
 
-class Layout(NamedTuple):
+class RoutingSettings(NamedTuple):
     """The settings `--return-path-*`."""
 
     marks: Marks
@@ -53,22 +57,29 @@ class Layout(NamedTuple):
         return self.first_table + path.number - 1
 
 
-def list_routes(path: ReturnPath, layout: Layout) -> Iterator[Route]:
-    table, (gateway, _, ifindex) = layout.find_table(path), path.uplink
+def list_routes(path: ReturnPath, settings: RoutingSettings) -> Iterator[Route]:
+    """Yield the routes of a gateway's routing table: its subnet, and the default route."""
+    table, (gateway, _, ifindex) = settings.find_table(path), path.uplink
     if gateway.version == 4 or not gateway.ip.is_link_local:
         yield Route(table, gateway.network, ifindex)
     yield Route(table, EVERYTHING[gateway.version], ifindex, gateway.ip)
 
 
-def list_rules(path: ReturnPath, layout: Layout) -> Iterator[Rule]:
+def list_rules(path: ReturnPath, settings: RoutingSettings) -> Iterator[Rule]:
     """Yield the rules in an order in which each is harmless without the later ones."""
-    marks, version, (exceptions, lookup, end) = layout.marks, path.uplink.gateway.version, layout.priorities
-    gateway, main_first = (marks.encode(path.number, each) for each in (Routing.GATEWAY, Routing.MAIN_FIRST))
+    marks, version, (exceptions, lookup, end) = (
+        settings.marks,
+        path.uplink.gateway.version,
+        settings.priorities,
+    )
+    gateway, main_first = (
+        marks.encode(path.number, each) for each in (RoutingMode.GATEWAY, RoutingMode.MAIN_FIRST)
+    )
     yield Rule(end, version)
     # Not `lookup main`: the route to the pod may be in a table of the network plugin.
     yield Rule(exceptions, version, gateway, marks.mask, iif=path.uplink.interface, goto=end)
     yield Rule(exceptions, version, main_first, marks.mask, table=RT_TABLE_MAIN, suppresses_default=True)
-    yield Rule(lookup, version, gateway, marks.gateway_mask, table=layout.find_table(path))
+    yield Rule(lookup, version, gateway, marks.gateway_mask, table=settings.find_table(path))
 
 
 def build_table(paths: Iterable[ReturnPath], own: Collection[Address], marks: Marks) -> Table:
@@ -76,35 +87,35 @@ def build_table(paths: Iterable[ReturnPath], own: Collection[Address], marks: Ma
 
     `own`: the node's addresses.  A pool may contain them, but their flows are not for a Service.
     """
-    of_paths = [_PathRules(path, own, marks) for path in paths]
+    path_rules = [_PathRules(path, own, marks) for path in paths]
     unmarked_packet, unmarked_flow = nft.meta_mark(marks.gateway_mask, 0), nft.ct_mark(marks.gateway_mask, 0)
-    clear = (unmarked_packet + nft.ACCEPT, *(rule for each in of_paths for rule in each.clear()))
+    clear = (unmarked_packet + nft.ACCEPT, *(rule for each in path_rules for rule in each.clear()))
     chains = {
-        "admit": tuple(each.arrives_for_pool + nft.goto(f"admit-{each.name}") for each in of_paths),
+        "admit": tuple(each.arrives_for_pool + nft.goto(f"admit-{each.name}") for each in path_rules),
         "classify": (
             nft.ct_direction(reply=True) + nft.ACCEPT,
-            *(each.arrives_for_pool + nft.goto(f"classify-{each.name}") for each in of_paths),
+            *(each.arrives_for_pool + nft.goto(f"classify-{each.name}") for each in path_rules),
         ),
         "steer": (
             unmarked_packet + unmarked_flow + nft.ACCEPT,
-            *(each.is_inbound_flow + nft.goto(f"steer-{each.name}") for each in of_paths),
-            *(each.is_egress_flow + nft.goto(f"steer-egress-{each.name}") for each in of_paths),
-            *(rule for each in of_paths for rule in each.undo_admit()),
+            *(each.is_inbound_flow + nft.goto(f"steer-{each.name}") for each in path_rules),
+            *(each.is_egress_flow + nft.goto(f"steer-egress-{each.name}") for each in path_rules),
+            *(rule for each in path_rules for rule in each.undo_admit()),
         ),
         "steer-local": (
             unmarked_flow + nft.ACCEPT,
-            *(each.is_inbound_flow + nft.goto(f"reply-{each.name}") for each in of_paths),
+            *(each.is_inbound_flow + nft.goto(f"reply-{each.name}") for each in path_rules),
         ),
         "clear-input": clear,
         "clear-output": clear,
     }
-    for each in of_paths:
+    for each in path_rules:
         chains[f"admit-{each.name}"] = each.admit()
         chains[f"classify-{each.name}"] = each.classify()
         chains[f"steer-{each.name}"] = each.steer_inbound()
         chains[f"steer-egress-{each.name}"] = each.steer_egress()
         chains[f"reply-{each.name}"] = each.steer_reply()
-    return Table({f"pools-{each.name}": each.pools for each in of_paths}, chains, _HOOKS)
+    return Table({f"pools-{each.name}": each.pools for each in path_rules}, chains, _HOOKS)
 
 
 class _PathRules:
@@ -133,14 +144,14 @@ class _PathRules:
 
         self.arrives_for_pool = self._has_arrived + of_family + nft.daddr(family) + in_pool
         self.is_inbound_flow = self._is_marked + self._is_to_pool
-        self.is_egress_flow = self._is(Flow.EGRESS) + self._is_from_pool
+        self.is_egress_flow = self._is_flow_kind(FlowKind.EGRESS) + self._is_from_pool
 
     def admit(self) -> tuple[bytes, ...]:
-        return (*self._skip_own_addresses, self._route(Routing.GATEWAY))
+        return (*self._skip_own_addresses, self._mark_packet(RoutingMode.GATEWAY))
 
     def undo_admit(self) -> tuple[bytes, ...]:
         """Return rules that unmark an admitted packet that is untracked or of an unmarked flow."""
-        has_mark = self._has_routing(Routing.GATEWAY)
+        has_mark = self._has_routing(RoutingMode.GATEWAY)
         return (
             has_mark + self.arrives_for_pool + self._clear(),
             has_mark + self._has_arrived + self._is_to_pool + self._clear(),
@@ -151,8 +162,8 @@ class _PathRules:
         return (
             self._is_marked + nft.ACCEPT,
             *self._skip_own_addresses,
-            nft.fib_oifname(source=True) + self._is_interface + self._note(Flow.SYMMETRIC),
-            self._note(Flow.ASYMMETRIC),
+            nft.fib_oifname(source=True) + self._is_interface + self._mark_flow(FlowKind.SYMMETRIC),
+            self._mark_flow(FlowKind.ASYMMETRIC),
         )
 
     def steer_inbound(self) -> tuple[bytes, ...]:
@@ -169,42 +180,48 @@ class _PathRules:
 
         return (
             nft.ct_direction(reply=True) + nft.goto(f"reply-{self.name}"),
-            self._has_arrived + self._is(Flow.SYMMETRIC) + set_own_bits(0),
-            self._has_arrived + to_other_node + set_own_bits(self._marks.encode(number, Routing.MAIN_FIRST)),
-            self._has_arrived + set_own_bits(self._marks.encode(number, Routing.GATEWAY)),
+            self._has_arrived + self._is_flow_kind(FlowKind.SYMMETRIC) + set_own_bits(0),
+            self._has_arrived
+            + to_other_node
+            + set_own_bits(self._marks.encode(number, RoutingMode.MAIN_FIRST)),
+            self._has_arrived + set_own_bits(self._marks.encode(number, RoutingMode.GATEWAY)),
         )
 
     def steer_egress(self) -> tuple[bytes, ...]:
         """Return the rules for a pod's flow.  `egress/gateway_marks.py` marks its first packet."""
         return (
-            nft.ct_direction(reply=False) + self._route(Routing.MAIN_FIRST),
-            self._has_arrived + self._route(Routing.GATEWAY),
+            nft.ct_direction(reply=False) + self._mark_packet(RoutingMode.MAIN_FIRST),
+            self._has_arrived + self._mark_packet(RoutingMode.GATEWAY),
         )
 
     def steer_reply(self) -> tuple[bytes, ...]:
         return (
             nft.ct_direction(reply=False) + nft.ACCEPT,
-            self._is(Flow.ASYMMETRIC) + self._has_arrived + self._route(Routing.HAIRPIN),
-            self._is(Flow.ASYMMETRIC) + self._route(Routing.GATEWAY),
-            self._is(Flow.SYMMETRIC) + self._route(Routing.MAIN_FIRST),
+            self._is_flow_kind(FlowKind.ASYMMETRIC)
+            + self._has_arrived
+            + self._mark_packet(RoutingMode.HAIRPIN),
+            self._is_flow_kind(FlowKind.ASYMMETRIC) + self._mark_packet(RoutingMode.GATEWAY),
+            self._is_flow_kind(FlowKind.SYMMETRIC) + self._mark_packet(RoutingMode.MAIN_FIRST),
         )
 
     def clear(self) -> tuple[bytes, ...]:
-        awaits_snat = self._of_family + self._is(Flow.EGRESS) + self._has_routing(Routing.MAIN_FIRST)
+        awaits_snat = (
+            self._of_family + self._is_flow_kind(FlowKind.EGRESS) + self._has_routing(RoutingMode.MAIN_FIRST)
+        )
         return tuple(
             each + self._clear() for each in (self.is_inbound_flow, self.is_egress_flow, awaits_snat)
         )
 
-    def _is(self, flow: Flow) -> bytes:
+    def _is_flow_kind(self, flow: FlowKind) -> bytes:
         return nft.ct_mark(self._marks.mask, self._marks.encode(self._path.number, flow))
 
-    def _has_routing(self, routing: Routing) -> bytes:
+    def _has_routing(self, routing: RoutingMode) -> bytes:
         return nft.meta_mark(self._marks.mask, self._marks.encode(self._path.number, routing))
 
-    def _note(self, flow: Flow) -> bytes:
+    def _mark_flow(self, flow: FlowKind) -> bytes:
         return nft.ct_mark_set(self._marks.mask, self._marks.encode(self._path.number, flow)) + nft.ACCEPT
 
-    def _route(self, routing: Routing) -> bytes:
+    def _mark_packet(self, routing: RoutingMode) -> bytes:
         mark = self._marks.encode(self._path.number, routing)
         return nft.meta_mark_set(self._marks.mask, mark) + nft.ACCEPT
 

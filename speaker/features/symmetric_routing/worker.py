@@ -1,4 +1,9 @@
-"""Gives the planner what the API and the kernel say, and writes its result."""
+"""Does the work of symmetric routing, with which replies from a pool leave by the pool's gateway.
+
+In each round it finds the interface of each gateway, checks by ARP or NDP that the gateway is alive, and
+writes the routing rules for the *return paths*: the gateways that are usable.  A round also repairs what
+other programs have deleted.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +31,12 @@ from speaker.features.symmetric_routing.plan import (
     locate_gateways,
     read_annotations,
 )
-from speaker.features.symmetric_routing.rules import Layout
+from speaker.features.symmetric_routing.rules import RoutingSettings
 from speaker.installation import Installation
 from speaker.ipc.messages import LanLink, NodeAddresses
 from speaker.settings import Settings
 
-REPLY_TIME: Final = 0.1
+REPLY_TIMEOUT: Final = 0.1
 """Seconds that a gateway has to reply to ARP or NDP in this round."""
 
 
@@ -39,12 +44,14 @@ class Worker:
     """Runs one round of symmetric routing: resolves the gateways, plans, and writes to the kernel."""
 
     def __init__(self, settings: Settings, installation: Installation) -> None:
-        layout = Layout(
+        routing_settings = RoutingSettings(
             Marks(settings.return_path_mask), settings.return_path_table, settings.return_path_priority
         )
         self._node = settings.node_name
-        self._kernel = KernelRouting(installation.return_path_table, installation.return_path_file, layout)
-        self._planner = ReturnPathPlanner(layout.marks.max_gateways, self._kernel.footprint.numbers)
+        self._kernel = KernelRouting(
+            installation.return_path_table, installation.return_path_file, routing_settings
+        )
+        self._planner = ReturnPathPlanner(routing_settings.marks.max_gateways, self._kernel.installed.numbers)
         self._gateways: dict[str, tuple[Gateway, ...]] = {}
         self.paths: list[ReturnPath] = []
 
@@ -52,7 +59,7 @@ class Worker:
         self._kernel.close()
 
     async def remove(self) -> None:
-        """Raises OSError."""
+        """Remove all rules, routes and marks.  Raises OSError."""
         await trio.to_thread.run_sync(self._kernel.write, (), (), {})
 
     async def update(
@@ -63,7 +70,7 @@ class Worker:
         wanted, error = list(self._locate(view, own)), ""
         try:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
-            self._planner.avoid(await trio.to_thread.run_sync(self._kernel.find_taken_numbers))
+            self._planner.avoid(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
             paths = self._planner.plan(wanted, replying, trio.current_time())
             addresses = [ip_address(each.address) for each in own.addresses]
             await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)
@@ -73,6 +80,7 @@ class Worker:
         return self._planner.describe(wanted, error, trio.current_time())
 
     def _locate(self, view: ClusterView, own: NodeAddresses) -> Iterator[PoolGateway]:
+        """Yield each pool's gateways with their interfaces on this node."""
         assert view.configuration is not None
         node = view.nodes.get(self._node)
         known_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
@@ -101,13 +109,16 @@ def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) ->
 async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:
     replying = await trio.to_thread.run_sync(_resolve, uplinks)
     if replying != uplinks:
-        await trio.sleep(REPLY_TIME)
+        await trio.sleep(REPLY_TIMEOUT)
         replying |= await trio.to_thread.run_sync(_resolve, uplinks - replying)
     return replying
 
 
 def _resolve(uplinks: Iterable[Uplink]) -> set[Uplink]:
-    """Raises PermissionError.  Any other error concerns one uplink, whose interface may just have gone."""
+    """Return the uplinks whose gateway the kernel has resolved.  Raises PermissionError.
+
+    Any other error concerns only one uplink, whose interface may just have gone.
+    """
     found = set()
     for each in uplinks:
         try:

@@ -16,7 +16,7 @@ from allocator.pod_failover.node_failures import (
     Evidence,
     decide,
 )
-from speaker.features.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9
@@ -155,7 +155,7 @@ def test_pods_return_when_most_speakers_reach_the_node() -> None:
 class Node:
     core: LostNodes
     powered: bool = True
-    speaker: Answer = Answer.ACCEPTED
+    speaker: ConnectResult = ConnectResult.ACCEPTED
     """The answer of the kernel at the gossip port."""
     gossips: bool = True
     has_api: bool = True
@@ -201,7 +201,7 @@ class Cluster:
         ]
         node.core.update(members, self.names, self.now)
         for question in node.core.due(self.now):
-            node.core.answered(question, self.answer(name, question), self.now, self.now)
+            node.core.handle_result(question, self.answer(name, question), self.now, self.now)
         if node.has_api:
             node.lease = dict(node.core.down)
 
@@ -210,10 +210,10 @@ class Cluster:
         linked = peer.powered and {name, other} != self.cut
         return linked and peer.gossips and self.rng.random() > 0.01
 
-    def answer(self, name: str, question: Question) -> Answer:
+    def answer(self, name: str, question: Probe) -> ConnectResult:
         peer = self.nodes[question.node]
         if not peer.powered or {name, question.node} == self.cut or self.rng.random() < self.loss:
-            return Answer.NONE
+            return ConnectResult.TIMEOUT
         return peer.speaker
 
     def accident(self) -> None:
@@ -222,13 +222,13 @@ class Cluster:
         node = self.nodes[name]
         match self.rng.randrange(6):
             case 0:  # SIGKILL, or the pod is deleted
-                node.speaker, node.gossips = Answer.REFUSED, False
+                node.speaker, node.gossips = ConnectResult.REFUSED, False
             case 1:  # SIGSTOP
-                node.speaker, node.gossips = Answer.ACCEPTED, False
+                node.speaker, node.gossips = ConnectResult.ACCEPTED, False
             case 2:  # a new speaker, which reads its old report
                 node.core = LostNodes(name)
                 node.core.down = dict(node.lease)
-                node.speaker, node.gossips = Answer.ACCEPTED, True
+                node.speaker, node.gossips = ConnectResult.ACCEPTED, True
             case 3:
                 self.cut = frozenset({name, other})
             case 4:

@@ -11,11 +11,11 @@ import pytest
 from crier.net.conntrack import IPS_ASSURED, IPS_SEEN_REPLY
 from crier.net.packets import RST, SYN
 from speaker.features.egress import report
-from speaker.features.egress.evidence import MAX_WATCHED, RECENT, Evidence, Loss
+from speaker.features.egress.doubtful_networks import DoubtfulNetwork
+from speaker.features.egress.evidence import MAX_WATCHED, OBSERVATION_LIFETIME, Loss, ReplyEvidence
 from speaker.features.egress.exhaustion import Exhaustion
 from speaker.features.egress.flows import Flow
 from speaker.features.egress.problems import LastingProblems, NodeState
-from speaker.features.egress.return_paths import DoubtfulNetwork
 from speaker.features.egress.sample import MAX_DESTINATIONS, TCP_ESTABLISHED, TCP_SYN_RECV, TCP_SYN_SENT
 from speaker.features.persistence.kernel.layout import Arrival
 from tests.speaker.features.egress.builders import VIP, planned, pod, service, sources_of
@@ -28,7 +28,7 @@ UDP = {"protocol": IPPROTO_UDP, "tcp_state": 0}
 
 class Node:
     def __init__(self, *, inherits_flows=False):
-        self.evidence, self.problems = Evidence(inherits_flows=inherits_flows), LastingProblems()
+        self.evidence, self.problems = ReplyEvidence(inherits_flows=inherits_flows), LastingProblems()
         self.planner = planned(sources_of(service()), pod("mail", POD))
         self.now, self.ids, self.flows, self.arrivals = 1000.0, count(1), {}, {}
         self.doubts, self.alive, self.exhausted, self.events = (), (), {}, []
@@ -78,7 +78,7 @@ def test_a_reply_counts_only_while_it_is_recent(node):
     assert node.scan().replied_at is None
     node.open(SERVER, **REPLIED)
     assert node.scan().replying == (ip_network("192.0.2.0/24"),)
-    later = node.scan(int(RECENT / 5))
+    later = node.scan(int(OBSERVATION_LIFETIME / 5))
     assert (later.replied_at, later.connections) == (None, 1)
 
 
@@ -196,7 +196,7 @@ def test_a_handshake_ends_a_doubt_for_good(node):
     node.scan()
     assert node.problems.of_services
     node.open(DATABASE, **REPLIED)
-    node.scan(int(RECENT))
+    node.scan(int(OBSERVATION_LIFETIME))
     assert (node.problems.of_services, len(node.events)) == ({}, 1)
 
 

@@ -19,7 +19,7 @@ from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
 from speaker.features.egress import flows, rules
 from speaker.features.egress.exhaustion import ExhaustedPorts
-from speaker.features.egress.networks import Networks, describe_lan_addresses, find_doubts
+from speaker.features.egress.networks import BoundaryTracker, describe_lan_addresses, find_doubts
 from speaker.features.egress.planner import EgressPlanner
 from speaker.features.egress.stale_flows import MAX_TRIES, Mismatch, StaleFlows, WrittenPlan, _list_stale
 from speaker.ipc.messages import InterfaceAddress, InterfaceSubnet, LanLink, NodeAddresses
@@ -98,7 +98,7 @@ class Stage:
         self.table = stack.enter_context(closing(KernelTable("crier-test-egress")))
         stack.callback(self.inside, self.table.remove)
         stack.callback(self.inside, flush_conntrack)
-        self.networks, self.stale = Networks(), StaleFlows()
+        self.networks, self.stale = BoundaryTracker(), StaleFlows()
         self.listener = self.open(self.server, "::")
         self.port = self.listener.getsockname()[1]
 
@@ -111,16 +111,14 @@ class Stage:
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
         nodes = {"a": Node(name="a", internal_ips=NODES), "b": other}
         self.inside(lambda: self.networks.update(nodes, [NodeFacts(lan_addresses=published)], own))
-        self.plan = WrittenPlan(
-            self.planner.plan_translation(self.networks.surroundings), self.planner.list_held()
-        )
-        self.inside(lambda: self.table.write(rules.build_table(self.plan.translation, 3600)))
+        self.plan = WrittenPlan(self.planner.plan_snat(self.networks.boundary), self.planner.list_held())
+        self.inside(lambda: self.table.write(rules.build_table(self.plan.snat_plan, 3600)))
 
     def sweep(self):
         return self.inside(lambda: self.stale.sweep(lambda: self.plan))
 
     def scan(self):
-        return self.inside(lambda: flows.scan(self.planner.own, self.planner.may_keep_flows))
+        return self.inside(lambda: flows.scan(self.planner.claimers, self.planner.may_keep_flows))
 
     def nft(self, *words):
         return netns.run("nsenter", f"--net={netns.path(self.node)}", "nft", *words)
@@ -189,7 +187,7 @@ def test_connections_and_pings_get_ports_of_the_node(stage, version):
     assert ping.recv(99)
 
     usage = stage.inside(lambda: flows.scan([vip]))[vip]
-    ranges = set(stage.planner.ports[vip].shared_out) - set(stage.planner.ports[vip].reserve)
+    ranges = set(stage.planner.ports[vip].assignable) - set(stage.planner.ports[vip].reserve)
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
     assert all(any(port in each for each in ranges) for port in usage.ports)
@@ -336,7 +334,7 @@ def test_a_route_by_any_address_of_a_node_gets_no_snat(stage, version):
 
 def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(stage):
     def list_doubts():
-        (found,) = stage.inside(lambda: find_doubts(stage.planner.pods, stage.networks.surroundings)).values()
+        (found,) = stage.inside(lambda: find_doubts(stage.planner.pods, stage.networks.boundary)).values()
         return [(str(each.network), each.interface) for each in found]
 
     links = (*OWN.links, LanLink(0, "eth1", b""))

@@ -19,7 +19,7 @@ from speaker.features.egress.problems import (
     NodeState,
     find_bypassing,
 )
-from speaker.features.egress.rules import Surroundings
+from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
@@ -31,7 +31,7 @@ SECOND_NODE = f"{VIP}=1/ff00/0"
 
 
 def list_sources(planner):
-    return {str(each): sender.address and str(sender.address) for each, sender in planner.senders.items()}
+    return {str(each): sender.address and str(sender.address) for each, sender in planner.pod_snats.items()}
 
 
 def list_problems(planner, now=PROBLEM_GRACE_PERIOD, **state):
@@ -82,7 +82,7 @@ def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
     tcp, udp = service("a-tcp"), service("b-udp", ports=[("UDP", 5060)])
     other = service("other", ports=[("UDP", 123)], app="time")
     planner = planned(sources_of(tcp, udp, other), pod("mail", POD))
-    assert [list(own) for own, _ in planner.senders[ip_address(POD)].udp_ports] == [[5060]]
+    assert [list(own) for own, _ in planner.pod_snats[ip_address(POD)].udp_ports] == [[5060]]
     assert list_problems(planner) == []
 
 
@@ -91,8 +91,8 @@ def test_a_typing_error_ends_no_open_flow():
     planner = planned(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
     settle(planner, wrong, pods)
-    planner.own[VIP].begin_count()
-    planner.own[VIP].end_count({40000})
+    planner.claimers[VIP].begin_scan()
+    planner.claimers[VIP].end_scan({40000})
     settle(planner, wrong, pods)
     assert not planner.needs_table
     assert planner.may_keep_flows(ip_address(POD), VIP)
@@ -121,8 +121,8 @@ def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
     closed = {25, 40000, 64000, 64001}
     neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], sends=False)
     ports = planned(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
-    assert ports.shared_out
-    assert not any(port in each for port in closed for each in ports.shared_out + ports.kept)
+    assert ports.assignable
+    assert not any(port in each for port in closed for each in ports.assignable + ports.preserved)
 
 
 def test_only_the_single_node_with_pods_gets_the_answers_for_the_udp_port_of_the_service():
@@ -156,11 +156,11 @@ def test_a_node_without_ports_says_so():
 
 def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
     planner = planned(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
-    own, around = ip_address(POD), Surroundings(inside=frozenset({ip_network("10.244.0.0/16")}))
+    own, boundary = ip_address(POD), ClusterBoundary(inside=frozenset({ip_network("10.244.0.0/16")}))
 
     def find(target, before=frozenset(), translated=()):
         seen = {own: ip_address(target)} if target else {}
-        return find_bypassing(before, seen, planner.senders, around, set(translated))
+        return find_bypassing(before, seen, planner.pod_snats, boundary, set(translated))
 
     assert find("10.9.9.9") == find("", {own}) == {own}
     assert find("10.244.2.2") == find("192.0.2.1") == find("10.9.9.9", {own}, [own]) == set()

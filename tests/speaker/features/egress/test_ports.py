@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.kube.model.egress_ports import REST, Claim, format_claims, list_blocks, parse_claims
+from crier.kube.model.egress_ports import CATCH_ALL, Claim, format_claims, list_blocks, parse_claims
 from speaker.features.egress.planner import EgressPlanner
-from speaker.features.egress.ports import REST_TIME, between
+from speaker.features.egress.ports import CATCH_ALL_RELEASE_TIMEOUT, block_mask
 from speaker.features.egress.propagation import PROPAGATION_TIME, STARTUP_TIMEOUT, RestartingSpeakers
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
@@ -50,9 +50,9 @@ class Node:
             self.cluster.history.append(leases)
 
     def count(self):
-        if own := self.planner.own.get(VIP):
-            own.begin_count()
-            own.end_count(self.flows, len(self.flows))
+        if own := self.planner.claimers.get(VIP):
+            own.begin_scan()
+            own.end_scan(self.flows, len(self.flows))
             self.decide()
 
     def set_pod(self, has_pod):
@@ -62,16 +62,18 @@ class Node:
 
     def open_flow(self):
         if ports := self.planner.ports.get(VIP):
-            self.flows.add(self.cluster.rng.choice(self.cluster.rng.choice(ports.shared_out + ports.kept)))
+            self.flows.add(
+                self.cluster.rng.choice(self.cluster.rng.choice(ports.assignable + ports.preserved))
+            )
 
     @property
     def ports(self):
         found = self.planner.ports.get(VIP)
-        return {port for each in found.shared_out for port in each} if found else set()
+        return {port for each in found.assignable for port in each} if found else set()
 
     @property
     def keeps_source_ports(self):
-        return VIP in self.planner.ports and bool(self.planner.ports[VIP].kept)
+        return VIP in self.planner.ports and bool(self.planner.ports[VIP].preserved)
 
 
 class Cluster:
@@ -193,9 +195,9 @@ def test_others_get_ports_while_the_speaker_of_the_first_node_is_away():
         cluster.rest([second, third])
     assert second.ports
     assert not third.ports
-    assert third.planner.next_deadline(cluster.now) == REST_TIME
+    assert third.planner.next_deadline(cluster.now) == CATCH_ALL_RELEASE_TIMEOUT
 
-    cluster.now = REST_TIME
+    cluster.now = CATCH_ALL_RELEASE_TIMEOUT
     cluster.rest([second, third])
     assert third.ports
     cluster.check_flows()
@@ -233,7 +235,7 @@ def test_a_busy_node_gets_the_free_ports_and_returns_them(count):
     assert len(busy.ports) >= share + 28000
     assert all(len(node.ports) == share and busy.ports.isdisjoint(node.ports) for node in others)
     keep_busy(cluster, busy, 10)
-    assert busy.planner.own[VIP].claim.held.bit_count() * 256 == share
+    assert busy.planner.claimers[VIP].claim.held.bit_count() * 256 == share
 
 
 def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
@@ -250,7 +252,7 @@ def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
 def with_small_claims():
     """Return three nodes whose earlier speakers have claimed eight blocks each, and no reserve."""
     cluster = Cluster(3)
-    blocks = [between(first, first + 2048) for first in (63488, 51200, 24576)]
+    blocks = [block_mask(first, first + 2048) for first in (63488, 51200, 24576)]
     claims = [format_claims({VIP: Claim(serial, held)}) for serial, held in enumerate(blocks, 1)]
     cluster.history.append({node.name: claim for node, claim in zip(cluster.nodes, claims, strict=True)})
     for node in cluster.nodes:
@@ -320,7 +322,7 @@ def test_a_node_asks_ahead_while_its_flows_grow():
     busy = with_pods(3).nodes[0]
     busy.flows = set(sorted(busy.ports)[:2000])
     busy.count()
-    assert busy.planner.own[VIP].claim.asked
+    assert busy.planner.claimers[VIP].claim.requested
 
 
 def test_late_nodes_get_ports_although_bursts_have_left_flows_in_all_reserves():
@@ -362,9 +364,9 @@ def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
 
 def test_the_format_of_the_annotation():
     text = f"10.20.30.5=7/1{'0' * 64}/f0"
-    assert parse_claims(text) == {VIP: Claim(7, REST, 0xF0)}
+    assert parse_claims(text) == {VIP: Claim(7, CATCH_ALL, 0xF0)}
     assert format_claims(parse_claims(text)) == text
-    assert list(list_blocks(REST | 0xF0)) == [4, 5, 6, 7]
+    assert list(list_blocks(CATCH_ALL | 0xF0)) == [4, 5, 6, 7]
 
 
 @given(
@@ -372,4 +374,4 @@ def test_the_format_of_the_annotation():
     | st.from_regex(r"(10\.0\.0\.\d{1,3}=\d{1,17}/[0-9a-f]{1,67}/[0-9a-f]{1,67},?){1,3}", fullmatch=True)
 )
 def test_any_annotation_gives_claims_within_the_bounds(text):
-    assert all(max(each.held, each.asked) < 2 * REST for each in parse_claims(text).values())
+    assert all(max(each.held, each.requested) < 2 * CATCH_ALL for each in parse_claims(text).values())

@@ -5,14 +5,14 @@ from __future__ import annotations
 from math import inf
 
 from speaker.features.pod_failover.lost_nodes import (
-    FIRST_INTERVAL,
-    FIRST_TIME,
-    MAX_QUESTIONS,
-    PROOF_INTERVAL,
+    FAST_INTERVAL,
+    FAST_PERIOD,
+    MAX_CONCURRENT_PROBES,
     REPEAT_INTERVAL,
-    Answer,
+    UNPROVEN_INTERVAL,
+    ConnectResult,
     LostNodes,
-    Question,
+    Probe,
 )
 from speaker.ipc.messages import MemberStatus
 
@@ -24,29 +24,29 @@ def member(name: str, *, reachable: bool = True, address: str = "192.0.2.2") -> 
     return MemberStatus(name, address, 7946, "alive", reachable=reachable)
 
 
-def questions(core: LostNodes, now: float) -> list[str]:
-    return [question.node for question in core.due(now)]
+def probes(core: LostNodes, now: float) -> list[str]:
+    return [probe.node for probe in core.due(now)]
 
 
 def proven() -> LostNodes:
     """Return the state after the node `b` has answered once."""
     core = LostNodes("a")
     core.update([member("a"), member("b")], ["a", "b"], 0.0)
-    (question,) = core.due(0.0)
-    core.answered(question, Answer.ACCEPTED, 0.0, TIME)
+    (probe,) = core.due(0.0)
+    core.handle_result(probe, ConnectResult.ACCEPTED, 0.0, TIME)
     assert core.next_deadline() == inf
     return core
 
 
-def lose(core: LostNodes, now: float = 1.0) -> Question:
+def lose(core: LostNodes, now: float = 1.0) -> Probe:
     core.update([member("b", reachable=False)], ["a", "b"], now)
-    (question,) = core.due(now)
-    return question
+    (probe,) = core.due(now)
+    return probe
 
 
 def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
     core = proven()
-    core.answered(lose(core), Answer.NONE, 1.2, TIME)
+    core.handle_result(lose(core), ConnectResult.TIMEOUT, 1.2, TIME)
     assert core.down == {"b": TIME}
     core.update([], ["a", "b"], 100.0)
     assert core.down == {"b": TIME}, "gossip has forgotten the member"
@@ -56,7 +56,7 @@ def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
 
 def test_a_deleted_node_is_not_reported() -> None:
     core = proven()
-    core.answered(lose(core), Answer.NONE, 1.2, TIME)
+    core.handle_result(lose(core), ConnectResult.TIMEOUT, 1.2, TIME)
     core.update([], ["a"], 2.0)
     assert core.down == {}
 
@@ -65,75 +65,75 @@ def test_a_node_whose_port_never_answered_is_not_reported() -> None:
     """A firewall may drop the packets."""
     core = LostNodes("a")
     core.update([member("b")], ["a", "b"], 0.0)
-    (question,) = core.due(0.0)
-    core.answered(question, Answer.NONE, 0.2, TIME)
-    assert core.next_deadline() == 0.2 + PROOF_INTERVAL
+    (probe,) = core.due(0.0)
+    core.handle_result(probe, ConnectResult.TIMEOUT, 0.2, TIME)
+    assert core.next_deadline() == 0.2 + UNPROVEN_INTERVAL
     core.update([member("b", reachable=False)], ["a", "b"], 1.0)
-    assert questions(core, 1e6) == []
+    assert probes(core, 1e6) == []
 
 
 def test_a_new_address_must_answer_first() -> None:
     core = proven()
     core.update([member("b", reachable=False, address="192.0.2.9")], ["a", "b"], 1.0)
-    assert questions(core, 1e6) == []
+    assert probes(core, 1e6) == []
 
 
 def test_a_node_without_a_speaker_is_asked_again() -> None:
     """The node may lose power while its speaker restarts."""
     core = proven()
-    question, now, count = lose(core), 1.0, 1
-    while now < 1.0 + FIRST_TIME:  # the kernel of a failing node may answer a little longer than its speaker
-        core.answered(question, Answer.REFUSED, now, TIME)
-        assert core.next_deadline() == now + FIRST_INTERVAL
+    probe, now, count = lose(core), 1.0, 1
+    while now < 1.0 + FAST_PERIOD:  # the kernel of a failing node may answer a little longer than its speaker
+        core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
+        assert core.next_deadline() == now + FAST_INTERVAL
         now = core.next_deadline()
-        (question,) = core.due(now)
+        (probe,) = core.due(now)
         count += 1
     assert count < 25
-    core.answered(question, Answer.REFUSED, now, TIME)
+    core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
     assert core.down == {}
-    (question,) = core.due(now + REPEAT_INTERVAL)
-    core.answered(question, Answer.NONE, now + REPEAT_INTERVAL, TIME)
+    (probe,) = core.due(now + REPEAT_INTERVAL)
+    core.handle_result(probe, ConnectResult.TIMEOUT, now + REPEAT_INTERVAL, TIME)
     assert core.down == {"b": TIME}
 
 
 def test_a_stopped_speaker_gets_few_connections() -> None:
     """It accepts none, so that each one stays in its queue."""
     core = proven()
-    question, now, count = lose(core), 1.0, 1
+    probe, now, count = lose(core), 1.0, 1
     while now < 600:
-        core.answered(question, Answer.ACCEPTED, now, TIME)
+        core.handle_result(probe, ConnectResult.ACCEPTED, now, TIME)
         now = core.next_deadline()
-        (question,) = core.due(now)
+        (probe,) = core.due(now)
         count += 1
     assert count <= 12
     assert core.down == {}
-    core.answered(question, Answer.NONE, now, TIME)
+    core.handle_result(probe, ConnectResult.TIMEOUT, now, TIME)
     assert core.down == {"b": TIME}
 
 
 def test_silence_while_the_speaker_returned_does_not_count() -> None:
     core = proven()
-    question = lose(core)
+    probe = lose(core)
     core.update([member("b")], ["a", "b"], 1.1)
-    core.answered(question, Answer.NONE, 1.2, TIME)
+    core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
     assert (core.down, core.next_deadline()) == ({}, inf)
 
 
 def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
     core = proven()
-    question = lose(core)
+    probe = lose(core)
     core.update([member("b")], ["a", "b"], 1.1)
     core.update([member("b", reachable=False)], ["a", "b"], 1.15)
-    core.answered(question, Answer.NONE, 1.2, TIME)
+    core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
     assert core.down == {}
-    assert questions(core, 1.2) == ["b"]
+    assert probes(core, 1.2) == ["b"]
 
 
 def test_an_answer_about_a_forgotten_member_is_ignored() -> None:
     core = proven()
-    question = lose(core)
+    probe = lose(core)
     core.update([], ["a", "b"], 1.1)
-    core.answered(question, Answer.NONE, 1.2, TIME)
+    core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
     assert core.down == {}
 
 
@@ -143,8 +143,8 @@ def test_few_questions_at_a_time_and_lost_speakers_first() -> None:
     names = ["b", *(other.name for other in many)]
     core.update([member("b", reachable=False), *many], names, 1.0)
     first = core.due(1.0)
-    assert (len(first), first[0].node) == (MAX_QUESTIONS, "b")
+    assert (len(first), first[0].node) == (MAX_CONCURRENT_PROBES, "b")
     assert (core.due(1.0), core.next_deadline()) == ([], inf)
-    core.answered(first[1], Answer.ACCEPTED, 1.0, TIME)
+    core.handle_result(first[1], ConnectResult.ACCEPTED, 1.0, TIME)
     assert core.next_deadline() <= 1.0
     assert len(core.due(1.0)) == 1

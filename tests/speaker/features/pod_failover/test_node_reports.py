@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from crier.kube import resources
 from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
 from speaker.features.pod_failover.feature import PodFailover
-from speaker.features.pod_failover.lost_nodes import Answer, choose_nodes
+from speaker.features.pod_failover.lost_nodes import ConnectResult, choose_nodes
 from speaker.features.pod_failover.report_writer import connect
 from speaker.ipc.messages import Members, MemberStatus
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
@@ -42,11 +42,11 @@ def listening(port: int, *, silent: bool = False) -> Iterator[None]:
 
 async def test_the_answers_of_a_kernel() -> None:
     port = free_port()
-    assert await connect(HERE, port) is Answer.REFUSED
+    assert await connect(HERE, port) is ConnectResult.REFUSED
     with listening(port):
-        assert await connect(HERE, port) is Answer.ACCEPTED
+        assert await connect(HERE, port) is ConnectResult.ACCEPTED
     with listening(port, silent=True):
-        assert await connect(HERE, port) is Answer.NONE
+        assert await connect(HERE, port) is ConnectResult.TIMEOUT
 
 
 async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> None:

@@ -10,12 +10,12 @@ from crier.net.policy_routing import resolve_neighbor
 from lab.host import netns
 from speaker.features.symmetric_routing.kernel import KernelRouting
 from speaker.features.symmetric_routing.marks import Marks
-from speaker.features.symmetric_routing.rules import Layout
+from speaker.features.symmetric_routing.rules import RoutingSettings
 from tests.speaker.features.symmetric_routing.network import open_network
 from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
-LAYOUT = Layout(Marks(0x7C), 7946, 200)
+LAYOUT = RoutingSettings(Marks(0x7C), 7946, 200)
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def test_what_others_delete_returns_and_nothing_remains_at_the_end(network, writ
     assert network.describe() == written
     netns.nft(network.node, "flush ruleset\n" + network.run("nft", "list", "ruleset"))
     network.check("far")
-    write(paths, Layout(Marks(0x1F00), 5000, 300))
+    write(paths, RoutingSettings(Marks(0x1F00), 5000, 300))
     network.check("far")
     write([])
     assert network.describe() == before
@@ -155,7 +155,7 @@ def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
     with closing(KernelRouting("crier", tmp_path / "state", LAYOUT)) as kernel:
         (path, _) = network.list_paths([1])
         netns.inside(network.node, lambda: kernel.write([path._replace(number=3)], [], {path.uplink.key: 3}))
-        taken = netns.inside(network.node, kernel.find_taken_numbers)
+        taken = netns.inside(network.node, kernel.read_foreign_marks)
     assert taken == dict.fromkeys((1, 2), "NetBird uses fwmark 0x1bd00/0xffffffff")
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from crier.kube.model.gateways import explain_invalid, parse_gateways
 from crier.net.policy_routing import Rule
+from speaker.features.symmetric_routing.foreign_marks import find_conflicting_numbers
 from speaker.features.symmetric_routing.marks import Marks
-from speaker.features.symmetric_routing.neighbors import find_taken_numbers
 from speaker.features.symmetric_routing.plan import GATEWAY_GRACE_PERIOD, ReturnPathPlanner, locate_gateways
 from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.controlplane.builders import ad_object, configuration, pool_object
@@ -101,7 +101,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     ],
 )
 def test_the_marks_that_a_foreign_rule_takes(fwmark, fwmask, mask, taken):
-    assert find_taken_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
+    assert find_conflicting_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
 
 
 def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left():

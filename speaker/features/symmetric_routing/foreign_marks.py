@@ -1,7 +1,8 @@
-"""Finds the marks that other programs on the node use, by their routing rules.  Does no I/O.
+"""Finds the fwmarks that other programs on the node use, by their routing rules.  Does no I/O.
 
-A routing rule sees only a packet's mark, not who has set it.  So a gateway must not get a number whose mark
-another program sets, or that program's packets would leave by the gateway.
+Symmetric routing gives each gateway a number, and marks packets with it.  A routing rule sees only a packet's
+mark, not who has set it.  So a gateway must not get a number whose mark another program sets, or that
+program's packets would leave by the gateway.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _PROGRAMS_BY_RULE: Final = {
 """Known programs, by the fwmark and the mask of their rule."""
 
 
-def find_taken_numbers(foreign_rules: Iterable[Rule], marks: Marks) -> dict[int, str]:
+def find_conflicting_numbers(foreign_rules: Iterable[Rule], marks: Marks) -> dict[int, str]:
     """Return the gateway numbers that must stay unused, each with the program and the mark that takes it."""
     taken: dict[int, str] = {}
     for fwmark, fwmask in sorted({(rule.fwmark, rule.fwmask) for rule in foreign_rules if rule.fwmark}):

@@ -7,8 +7,8 @@ from ipaddress import ip_address, ip_network
 import msgspec
 
 from crier.kube.model.node import Node
-from speaker.features.egress.return_paths import find_doubtful_networks
-from speaker.features.egress.translation import find_surroundings
+from speaker.features.egress.doubtful_networks import find_doubtful_networks
+from speaker.features.egress.snat_plan import find_boundary
 from tests.speaker.features.egress.builders import VIPS, service, sources_of
 
 LAN, STORAGE, PODS = "10.20.30.0/24", "10.50.0.0/24", "10.244.1.0/24"
@@ -17,9 +17,9 @@ LAN, STORAGE, PODS = "10.20.30.0/24", "10.50.0.0/24", "10.244.1.0/24"
 def find(subnets, default="eth0", in_layer2=True, **annotations):
     (source,) = sources_of(service(addresses=VIPS[:1], **annotations)).services
     pairs = [(ip_network(each), name) for each, name in subnets.items()]
-    around = find_surroundings([Node(name="a", pod_ranges=(PODS,))], ["eth0", "eth1"], [], subnets=pairs)
+    boundary = find_boundary([Node(name="a", pod_ranges=(PODS,))], ["eth0", "eth1"], [], subnets=pairs)
     exits = {ip_network("0.0.0.0/0"): default}
-    found = find_doubtful_networks(source._replace(in_layer2=in_layer2), around, exits)
+    found = find_doubtful_networks(source._replace(in_layer2=in_layer2), boundary, exits)
     return [(each.kind, str(each.network), each.interface) for each in found]
 
 
@@ -47,16 +47,16 @@ def test_the_own_subnet_is_doubtful_for_a_routed_vip():
 def test_calico_names_the_next_hop_of_a_node_without_a_speaker():
     annotations = {"projectcalico.org/IPv4Address": "10.50.0.12/24", "projectcalico.org/IPv6Address": "?"}
     node = Node.decode(msgspec.json.encode({"metadata": {"name": "b", "annotations": annotations}}))
-    assert find_surroundings([node], ["eth0"], []).next_hops == {ip_address("10.50.0.12")}
+    assert find_boundary([node], ["eth0"], []).next_hops == {ip_address("10.50.0.12")}
 
 
 def test_no_node_can_claim_the_default_gateway():
-    around = find_surroundings([], ["eth0"], ["fe80::1"], lan_addresses=[ip_address("fe80::1")])
-    assert around.next_hops == set()
+    boundary = find_boundary([], ["eth0"], ["fe80::1"], lan_addresses=[ip_address("fe80::1")])
+    assert boundary.next_hops == set()
 
 
 def test_an_unused_pod_range_does_not_hide_the_lan():
     node = Node(name="a", internal_ips=("10.20.30.101",), pod_ranges=(LAN,))
-    around = find_surroundings([node], ["eth0"], [])
-    assert around.is_outside(ip_address("10.20.30.100"))
-    assert not around.is_outside(ip_address("10.20.30.101"))
+    boundary = find_boundary([node], ["eth0"], [])
+    assert boundary.is_outside(ip_address("10.20.30.100"))
+    assert not boundary.is_outside(ip_address("10.20.30.101"))

@@ -1,6 +1,8 @@
-"""Finds the networks of this node from which replies to a VIP are doubtful.  Does no I/O.
+"""Finds the *doubtful networks*: those that may have no working route back to a VIP.  Does no I/O.
 
-Flows to them get the VIP all the same: only the user knows whether their hosts expect it.
+With egress SNAT, a pod's packets leave with its Service's VIP as their source.  This node's subnets and
+routes suggest where replies to that address may get lost.  The result is only a warning, and the flows are
+SNATed anyway: only the user knows whether the hosts there expect the VIP.
 """
 
 from __future__ import annotations
@@ -11,13 +13,15 @@ from typing import Final, Literal, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.egress import EgressRequest
-from speaker.features.egress.rules import Surroundings
+from speaker.features.egress.rules import ClusterBoundary
 from speaker.features.egress.sources import Source
 
 EVERYTHING: Final[Mapping[int, Network]] = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
 
 
 class DoubtfulNetwork(NamedTuple):
+    """A network whose replies to the VIP `address` may get lost, and the interface that leads to it."""
+
     kind: Literal["other_subnet", "other_interface", "routed_vip"]
     """- `other_subnet`: it is directly connected, but the VIP is in another subnet.  It may have no router.
     - `other_interface`: its route, usually the default route, does not leave by the VIP's interface.
@@ -36,25 +40,28 @@ def list_destinations(request: EgressRequest, version: int) -> list[Network]:
 
 
 def find_doubtful_networks(
-    source: Source, around: Surroundings, exits: Mapping[Network, str]
+    source: Source, boundary: ClusterBoundary, exits: Mapping[Network, str]
 ) -> tuple[DoubtfulNetwork, ...]:
-    """`exits`: the interface of each of `list_destinations` that pods reach with SNAT by a router."""
-    found = (each for address in source.addresses for each in _list_doubts(address, source, around, exits))
+    """Return the doubtful networks for one Service, without those that get no SNAT.
+
+    `exits`: for each of `list_destinations` that lies behind an outside router, the outgoing interface.
+    """
+    found = (each for address in source.addresses for each in _list_doubts(address, source, boundary, exits))
     return tuple(
         each
         for each in dict.fromkeys(found)
-        if not around.contains(each.network)
+        if not boundary.contains(each.network)
         and not any(_contains(other, each.network) for other in source.request.exceptions)
     )
 
 
 def _list_doubts(
-    address: Address, source: Source, around: Surroundings, exits: Mapping[Network, str]
+    address: Address, source: Source, boundary: ClusterBoundary, exits: Mapping[Network, str]
 ) -> Iterator[DoubtfulNetwork]:
-    on_link = {name: subnet for subnet, name in around.subnets if source.in_layer2 and address in subnet}
+    on_link = {name: subnet for subnet, name in boundary.subnets if source.in_layer2 and address in subnet}
     vip_subnet = next(iter(on_link.values()), None)
     for destination in list_destinations(source.request, address.version):
-        for subnet, name in around.subnets:
+        for subnet, name in boundary.subnets:
             if (
                 subnet not in on_link.values()
                 and subnet.version == address.version
