@@ -12,7 +12,7 @@ import errno
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 
@@ -39,6 +39,24 @@ class InstalledState(msgspec.Struct, frozen=True):
     """The interfaces on which it has turned on this sysctl, which makes rp_filter use the fwmark."""
     numbers: dict[str, _Number] = {}
     """The number of each gateway, by `gateway%interface`.  Open flows have it in their marks."""
+
+
+class _WantedRouting(NamedTuple):
+    """What the return paths need in the kernel, beside the nftables table."""
+
+    rules: list[ip.Rule]
+    """In the order in which they must be added."""
+    routes: list[ip.Route]
+    ipv4_interfaces: set[str]
+    """The interfaces that need `src_valid_mark`."""
+
+
+def _list_wanted(paths: Collection[ReturnPath], settings: RoutingSettings) -> _WantedRouting:
+    return _WantedRouting(
+        rules=list(dict.fromkeys(rule for path in paths for rule in rules.list_rules(path, settings))),
+        routes=[route for path in paths for route in rules.list_routes(path, settings)],
+        ipv4_interfaces={path.uplink.interface for path in paths if path.uplink.gateway.version == 4},
+    )
 
 
 class KernelRouting:
@@ -70,36 +88,31 @@ class KernelRouting:
 
         Raises OSError, also if another program uses one of the marks, tables or priorities.
         """
-        settings, before = self._settings, self.installed
+        before = self.installed
         if not paths and not before.tables and not self._file.exists():
             return
-        wanted_rules = dict.fromkeys(rule for path in paths for rule in rules.list_rules(path, settings))
-        wanted_routes = [route for path in paths for route in rules.list_routes(path, settings)]
-        ipv4_interfaces = {path.uplink.interface for path in paths if path.uplink.gateway.version == 4}
-        interfaces_to_enable = {name for name in ipv4_interfaces if not ip.has_src_valid_mark(name)}
+        wanted = _list_wanted(paths, self._settings)
+        interfaces_to_enable = {name for name in wanted.ipv4_interfaces if not ip.has_src_valid_mark(name)}
         after = InstalledState(
-            frozenset(rule.priority for rule in wanted_rules),
-            frozenset((route.destination.version, route.table) for route in wanted_routes),
-            before.src_valid_mark & ipv4_interfaces | interfaces_to_enable,
-            dict(numbers),
+            priorities=frozenset(rule.priority for rule in wanted.rules),
+            tables=frozenset((route.destination.version, route.table) for route in wanted.routes),
+            src_valid_mark=(before.src_valid_mark & wanted.ipv4_interfaces) | interfaces_to_enable,
+            numbers=dict(numbers),
         )
         present_rules, present_routes = self._read_own(after)
-        self._save(_merge(before, after))
+        missing_rules = [rule for rule in wanted.rules if rule not in present_rules]
+        missing_routes = [route for route in wanted.routes if route not in present_routes]
+        obsolete_rules = present_rules.difference(wanted.rules)
+        obsolete_routes = present_routes.difference(wanted.routes)
 
-        _add(
-            [rule for rule in wanted_rules if rule not in present_rules],
-            [route for route in wanted_routes if route not in present_routes],
-            interfaces_to_enable,
-        )
+        # After a crash at any point, the state file lists all that is installed, and each mark has its rule.
+        self._save(_merge(before, after))
+        _add(missing_rules, missing_routes, interfaces_to_enable)
         if paths:
-            self._table.write(rules.build_table(paths, own, settings.marks))
+            self._table.write(rules.build_table(paths, own, self._settings.marks))
         else:
             self._table.remove()
-        _undo(
-            present_rules - wanted_rules.keys(),
-            present_routes - {*wanted_routes},
-            before.src_valid_mark - ipv4_interfaces,
-        )
+        _undo(obsolete_rules, obsolete_routes, before.src_valid_mark - wanted.ipv4_interfaces)
         self._save(after)
 
     def _read_own(self, wanted: InstalledState) -> tuple[set[ip.Rule], set[ip.Route]]:

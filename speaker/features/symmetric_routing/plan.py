@@ -72,28 +72,32 @@ def locate_gateways(
     own: NodeAddresses,
     known_subnets: Collection[Network],
 ) -> Iterator[PoolGateway]:
-    """Yield the gateways that concern this node.
+    """Yield those of a pool's gateways that this node should use, each with its interface if it has one.
 
-    `ads`: those that select the pool and this node.  `known_subnets`: those of all nodes.
+    `ads`: the L2Advertisements that select the pool and this node.  `own`: this node's interfaces and
+    subnets.  `known_subnets`: the subnets of all nodes.
     """
-    allowed = [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
-    if not allowed and any(ad.interfaces for ad in ads):
+    links = [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
+    if not links and any(ad.interfaces for ad in ads):
         return  # the node has none of the named interfaces, so it is not on the pool's network
-    connected = {each: _find_connected(each, pool, allowed, own) for each in gateways}
-    for gateway, link in connected.items():
-        others = [each for each in gateways if each != gateway and each.version == gateway.version]
-        networks = _list_served_networks(pool, gateway, others)
-        is_for_other_nodes = any(map(connected.get, others)) or any(
-            gateway.ip in each for each in known_subnets
-        )
-        if networks and (link or not is_for_other_nodes):
-            found = link or _find_unnumbered(allowed, ads, own)
-            yield PoolGateway(
-                pool.name, gateway, Uplink(gateway, found.name, found.index) if found else None, networks
-            )
+    connected_links = {gateway: _find_connected(gateway, pool, links, own) for gateway in gateways}
+    for gateway, link in connected_links.items():
+        alternatives = [other for other in gateways if other != gateway and other.version == gateway.version]
+        networks = _list_served_networks(pool, gateway, alternatives)
+        if not networks:
+            continue
+        if link is None:
+            uses_alternative = any(connected_links[other] is not None for other in alternatives)
+            is_in_subnet_of_other_nodes = any(gateway.ip in subnet for subnet in known_subnets)
+            if uses_alternative or is_in_subnet_of_other_nodes:
+                continue  # the gateway is meant for other nodes, as in another rack
+        outgoing = link or _find_unnumbered(links, ads, own)
+        uplink = Uplink(gateway, outgoing.name, outgoing.index) if outgoing else None
+        yield PoolGateway(pool.name, gateway, uplink, networks)
 
 
 def _list_served_networks(pool: Pool, gateway: Gateway, others: Collection[Gateway]) -> tuple[Network, ...]:
+    """Return the pool's networks for a gateway: all of its IP version, except those of other gateways."""
     return tuple(
         network
         for network in pool.networks
