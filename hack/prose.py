@@ -58,7 +58,6 @@ RETIRED_NAMES: Final = {
     "Spreading": "Balancer",
     "OwnPorts": "PortBlockClaimer",
     "REST": "CATCH_ALL",
-    "Surroundings": "ClusterBoundary",
     "PingAnswered": "PingAcked",
     "DOUBT": "a name that ends in _GRACE_PERIOD",
     "explain_keeping": "advise_on_bpf_problem",

@@ -212,10 +212,10 @@ async def test_egress_is_cleaned_up_without_the_flag(cluster, monkeypatch):
 async def test_pod_failover(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, PodFailover)
     hooks.watch(NodeReportWriter, "update", "wake")
-    monkeypatch.setattr(NodeReportWriter, "ask_nodes", MagicMock(wraps=trio.sleep_forever))
+    monkeypatch.setattr(NodeReportWriter, "probe_nodes", MagicMock(wraps=trio.sleep_forever))
     async with after_each_input(cluster, "--pod-failover"):
         await until(lambda: read_lease(cluster), lambda found: REPORT_ANNOTATION in found)
-    assert NodeReportWriter.ask_nodes.called
+    assert NodeReportWriter.probe_nodes.called
     hooks.check(
         handle_plan=[NodeReportWriter.wake],
         handle_members=[NodeReportWriter.update],

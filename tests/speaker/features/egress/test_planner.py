@@ -142,8 +142,10 @@ def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
     owners = dict.fromkeys(VIPS, "b")
     assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
     assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
-    assert list_problems(planner, owners=owners, not_passing={"c"}) == []
-    assert list_problems(planner, not_passing={"a", "c"}) == [("default/mail", "not_passed_on", "c")]  # BGP
+    assert list_problems(planner, owners=owners, not_forwarding={"c"}) == []
+    assert list_problems(planner, not_forwarding={"a", "c"}) == [
+        ("default/mail", "not_passed_on", "c")
+    ]  # BGP
     assert list_problems(planner, kernel_error="no such file") == [("default/mail", "no_rules")]
 
 

@@ -61,7 +61,7 @@ async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> Non
 async def wait_for_first_answer(speaker: Speaker) -> None:
     """Wait until the port of `iris2` has answered, because its silence has no meaning before."""
     nodes = speaker.find_feature(PodFailover).writer._lost._nodes
-    await until(lambda: "iris2" in nodes and nodes["iris2"].has_answered)
+    await until(lambda: "iris2" in nodes and nodes["iris2"].has_replied)
 
 
 async def wait_for_report(cluster: Cluster, *down: str) -> None:
@@ -108,7 +108,7 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
         await until(lambda: lost in speaker.program.watches.nodes.objects)
         await tell(names)  # the kernel refuses the connections, which is an answer
         await until(
-            lambda: {name for name, node in writer._lost._nodes.items() if node.has_answered} == chosen
+            lambda: {name for name, node in writer._lost._nodes.items() if node.has_replied} == chosen
         )
         assert writer._lost._nodes.keys() == chosen
         with listening(port, silent=True):
