@@ -1,4 +1,4 @@
-"""Answers the kubelet's probes `/healthz` and `/readyz`."""
+"""Serves the kubelet's liveness and readiness probes of the speaker, `/healthz` and `/readyz`."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ class Probes:
         return {"/healthz": self._healthy, "/readyz": self._ready}
 
     async def _healthy(self) -> Response:
-        """Answer "ok", but in a new cluster give the controller time to create the gossip key."""
+        """Return "ok", but in a new cluster give the controller time to create the gossip key."""
         while True:
             if not self._awaits_key() or trio.current_time() >= self._started_at + KEY_TIMEOUT:
                 return Response.text("ok")
             await trio.sleep(READY_INTERVAL)
 
     async def _ready(self) -> Response:
-        """Answer as soon as the speaker is ready, so that the kubelet reports no failure during its start."""
+        """Wait a little for readiness, so that the kubelet reports no failure during the start."""
         deadline = trio.current_time() + READY_TIMEOUT
         while True:
             awaited = self._awaited()
@@ -76,7 +76,8 @@ class Probes:
             awaited.append(f"gossip: {self._dataplane.members.problem}")
         if not self._was_ready and not awaited:
             awaited += self._find_missing()
-        # A mistake makes no speaker unready that works.  But a rollout must not go on if it would end VIPs.
+        # An invalid object never makes a running speaker unready.  But a new speaker that cannot announce its
+        # VIPs must stop the rollout.
         if not self._was_ready and (unusable := self._find_unusable()):
             awaited.append(f"a valid configuration: {printable(unusable)}")
         # If it were ready without the passwords, a rollout would go on and end the BGP sessions of all nodes.
@@ -86,7 +87,7 @@ class Probes:
         return awaited
 
     def _find_missing(self) -> list[str]:
-        """Return what this speaker lacks to answer for any VIP."""
+        """Return what this speaker lacks to respond for any VIP."""
         node, state = self._dataplane.hello.node, self._dataplane
         if node not in self._watches.nodes.objects:
             return [f"the Node {node}: check --node-name"]
@@ -99,7 +100,7 @@ class Probes:
         return []
 
     def _find_unusable(self) -> str:
-        """Return the errors because of which this speaker cannot do what others do; "" if it can."""
+        """Return the errors because of which this speaker cannot do what its peers do; "" if it can."""
         services = self._watches.services.objects.values()
         return self._config.unusable or self._bgp.unusable or self._config.find_lost_service(services)
 

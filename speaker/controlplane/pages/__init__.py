@@ -1,1 +1,5 @@
-"""Serves the speaker's documents over HTTP, and runs the tests that a request asks for."""
+"""The speaker's JSON pages, which the `crier` command and the status page read, and the tests behind them.
+
+`handlers.py` serves `/status`, `/why` and `/routes` (built by `build.py`) and `/host` (`host.py`).  The other
+modules run network tests when a request calls for them.
+"""

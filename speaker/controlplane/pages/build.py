@@ -1,7 +1,13 @@
-"""Makes the JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and people.
+"""Builds the speaker's JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and
+people.
 
-The whole `/status` and `/why` list the nodes for each VIP, which can be 100 MB.  So they are made in pieces.
-`crier` asks for views without these lists; see `crier/inspect/short_documents.py`.
+The whole `/status` and `/why` list the *candidates* of each VIP, the nodes that may own it, which can be 100
+MB.  So they are encoded in pieces.  `crier` requests shorter *views* (`crier/inspect/short_documents.py`):
+
+    all   every VIP and member, but with the rule that yields a VIP's candidates instead of their list
+    own   only this node's VIPs, and what looks wrong from here
+
+With `--balance`, a node's *share* is its part of a Service's new connections.
 """
 
 from __future__ import annotations
@@ -50,12 +56,13 @@ from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, Node
 MAX_UNUSUAL: Final = 32
 """Limit for the members that a speaker does not reach, and for other nodes' VIPs with a fault, in the view
 `own`."""
-ANSWERS: Final = 16
-"""Number of the LAN's answers for each VIP in the views `own` of all speakers, on average.  Each speaker asks
-for random VIPs, so one VIP in nine million gets none."""
+REPLIES_PER_VIP: Final = 16
+"""Number of ARP replies for each VIP that the views `own` of all speakers list together, on average.  Each
+speaker tests random VIPs, so one VIP in nine million gets none.
+"""
 
-_GAP: Final = msgspec.Raw(b"\0")
-"""Marks a place in a document.  JSON never contains this byte."""
+_PLACEHOLDER: Final = msgspec.Raw(b"\0")
+"""Marks where a document's long list goes.  JSON never contains this byte."""
 
 
 def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
@@ -84,10 +91,10 @@ class Snapshot:
         plan: L2Plan,
         find_weights: Callable[[str], NodeWeights] = lambda _: (),
     ) -> None:
-        """`find_weights` returns the nodes that serve a Service with `--balance`."""
+        """Capture the state.  `find_weights` returns the nodes that serve a Service with `--balance`."""
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
-        self._shareless: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}
+        self._without_share: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}
 
     @cached_property
     def _states(self) -> dict[str, VipStatus]:
@@ -117,32 +124,37 @@ class Snapshot:
         if view == "own":
             head = self._add_unusual_members(head, speakers)
             count = max(1, len(speakers), len(self._dataplane.member_statuses))
-            head, vips = replace(head, answers=self._list_answers(count)), self._choose_own()
+            head, vips = (
+                replace(head, answers=self._list_arp_replies(count)),
+                self._choose_vips_for_own_view(),
+            )
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
-            emptied = set() if view == "all" else self._find_emptied()
-            members = tuple(_member(each, emptied) for each in self._dataplane.member_statuses)
-            groups = tuple(map(self._group, self._plan.grouped.groups)) if view == "all" else ()
+            yielding = set() if view == "all" else self._find_yielding_nodes()
+            members = tuple(_describe_member(each, yielding) for each in self._dataplane.member_statuses)
+            groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
             head = replace(head, members=members, unannounced=unannounced, groups=groups)
             unrouted = [decisions[key] for each in unannounced for key in each.services if key in decisions]
         head = replace(head, unrouted=find_unrouted(unrouted, self._node))
-        reports = (self._vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
-        yield from _fill(replace(head, vips=_GAP), b"[]", map(msgspec.json.encode, reports))
+        reports = (self._describe_vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
+        yield from _encode_in_pieces(
+            replace(head, vips=_PLACEHOLDER), b"[]", map(msgspec.json.encode, reports)
+        )
 
     def _add_unusual_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
-        """Add this member, and the speakers that it does not reach."""
+        """Add this speaker as a member, and the speakers that it does not reach."""
         known = {each.name: each for each in self._dataplane.member_statuses}
         if self._node not in known:
             return head
         others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
         unusual = [each for each in others if not each.reachable and each.name != self._node]
-        members = tuple(map(_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
+        members = tuple(map(_describe_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
         lacks = len(unusual) > MAX_UNUSUAL
         return replace(head, members=members, reaches_others=not lacks, lacks_members=lacks)
 
-    def _choose_own(self) -> list[GroupedVip]:
-        """Return the VIPs of this node, and some of the others that have a fault."""
+    def _choose_vips_for_own_view(self) -> list[GroupedVip]:
+        """Return the VIPs of this node, and some VIPs of other nodes that have a fault."""
         states = self._dataplane.vip_statuses
         faulty = (
             each
@@ -153,17 +165,21 @@ class Snapshot:
         chosen.update(each.address for each in islice(faulty, MAX_UNUSUAL))
         return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
 
-    def _list_answers(self, speakers: int) -> tuple[LanAnswer, ...]:
-        """Return the newest answers that this node has got for the VIPs of others."""
+    def _list_arp_replies(self, speakers: int) -> tuple[LanAnswer, ...]:
+        """Return the newest ARP or NDP replies that this node has got for the VIPs of other nodes."""
         states = self._dataplane.vip_statuses
-        good = (each for each in states if each.owner != self._node and len(each.answered_by) == 1)
-        newest = nlargest(ceil(ANSWERS * len(states) / speakers), good, key=attrgetter("answered_at"))
+        with_one_responder = (
+            each for each in states if each.owner != self._node and len(each.answered_by) == 1
+        )
+        newest = nlargest(
+            ceil(REPLIES_PER_VIP * len(states) / speakers), with_one_responder, key=attrgetter("answered_at")
+        )
         return tuple(
             LanAnswer(each.address, each.owner, each.answered_by[0], each.answered_at) for each in newest
         )
 
-    def _find_emptied(self) -> set[str]:
-        """Return the nodes that own no VIP, although some are placed there."""
+    def _find_yielding_nodes(self) -> set[str]:
+        """Return the nodes that own no VIP, although the controller has placed some there."""
         vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
         placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
         return placed - {state.owner for state in self._states.values()}
@@ -184,14 +200,14 @@ class Snapshot:
                     causes.setdefault(cause, []).append(key)
         return tuple(replace(cause, services=tuple(keys)) for cause, keys in causes.items())
 
-    def _group(self, group: NodeGroup) -> CandidateGroup:
+    def _describe_group(self, group: NodeGroup) -> CandidateGroup:
         nodes = self._dataplane.availability
         unable = frozenset(
             node for node in nodes.list_impaired() if not nodes.judge(node, group.network_id).verdict
         )
         return CandidateGroup(group.tiers, unable)
 
-    def _vip(self, vip: GroupedVip, view: str) -> SpeakerVip:
+    def _describe_vip(self, vip: GroupedVip, view: str) -> SpeakerVip:
         group, candidates = self._plan.grouped.groups[vip.group], self._plan.find_candidates(vip)
         state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
         report = SpeakerVip(
@@ -205,44 +221,47 @@ class Snapshot:
         if view not in ("all", "own"):
             return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
         if weights and state.owner == self._node:  # only the owner's shares count
-            without = self._find_shareless(candidates.tiers, weights)
+            without = self._find_nodes_without_share(candidates.tiers, weights)
             report = replace(
                 report, shares_without=without, shares=find_portions(weights) if without is None else {}
             )
         rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
         return replace(report, rule=rule) if view == "all" else report
 
-    def _find_shareless(self, tiers: Tiers, weights: NodeWeights) -> tuple[str, ...] | None:
-        """Return the candidates without a share, if they are few and the others have equal shares."""
+    def _find_nodes_without_share(self, tiers: Tiers, weights: NodeWeights) -> tuple[str, ...] | None:
+        """Return the candidates without a share, if they are few and all shares are equal; else None."""
         key = tiers, weights
-        if key not in self._shareless:
+        if key not in self._without_share:
             without = tuple(sorted({*chain(*tiers)}.difference(name for name, _ in weights)))
             is_short = len({weight for _, weight in weights}) == 1 and len(without) < len(weights)
-            self._shareless[key] = without if is_short else None
-        return self._shareless[key]
+            self._without_share[key] = without if is_short else None
+        return self._without_share[key]
 
     # ------------------------------------------------------------------------------------------------ /why
 
     def why(self, head: WhyDocument, routes: Routes, query: Mapping[str, str]) -> Iterator[bytes]:
         """Yield the pieces of `/why`: the candidates for each Service, and why other nodes are none.
 
-        `query` can have `service` (one Service, with its VIPs), `only` (see `ReadOptions.why_only`; commas
-        separate several) and `view`.
+        `query` can have `service` (one Service, with its VIPs), `only` (a comma-separated list of `name`,
+        `namespace/` or `namespace/name`) and `view`.
         """
         keys = sorted(self._plan.services)
         if "service" in query:
             keys = [key for key in keys if key == query["service"]]
             vips = (vip for vip in self._plan.grouped.vips if query["service"] in vip.services)
-            found = tuple(self._vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
+            found = tuple(self._describe_vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
             head = replace(head, vips=found)
         elif only := set(filter(None, query.get("only", "").split(","))):
             names = ((key, *key.partition("/")) for key in keys)
             keys = [key for key, space, _, name in names if not only.isdisjoint((key, name, f"{space}/"))]
         is_own = query.get("view") == "own"
-        entries = (msgspec.json.encode({key: self._place(key, routes, is_own=is_own)})[1:-1] for key in keys)
-        yield from _fill(replace(head, time=unix_time(), services=_GAP), b"{}", entries)
+        entries = (
+            msgspec.json.encode({key: self._describe_placement(key, routes, is_own=is_own)})[1:-1]
+            for key in keys
+        )
+        yield from _encode_in_pieces(replace(head, time=unix_time(), services=_PLACEHOLDER), b"{}", entries)
 
-    def _place(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
+    def _describe_placement(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
         decision, routed = self._plan.decisions[key], routes.decisions.get(key)
         objection = (routed.objection or routed.root) if routed else None
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
@@ -264,15 +283,16 @@ def find_portions(weights: NodeWeights) -> dict[str, float]:
     return {name: weight / total for name, weight in weights}
 
 
-def _member(member: MemberStatus, emptied: Container[str] = ()) -> SpeakerMember:
+def _describe_member(member: MemberStatus, yielding: Container[str] = ()) -> SpeakerMember:
     return SpeakerMember(
-        **asdict(member), yields=member.name in emptied and (member.reachable or member.away)
+        **asdict(member), yields=member.name in yielding and (member.reachable or member.away)
     )
 
 
-def _fill(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the JSON of a document, with the entries of a list or an object in the place of `_GAP`."""
-    before, _, after = msgspec.json.encode(document).partition(bytes(_GAP))
+def _encode_in_pieces(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the JSON of a document, with the entries of a list or an object in the place of
+    `_PLACEHOLDER`."""
+    before, _, after = msgspec.json.encode(document).partition(bytes(_PLACEHOLDER))
     yield before + brackets[:1]
     for number, entry in enumerate(entries):
         yield b"," + entry if number else entry
@@ -291,5 +311,8 @@ def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> Route
             peers.append(peer)
             if GRACEFUL_SHUTDOWN in path.communities:
                 graceful_shutdown.append(peer)
-    listed = (SpeakerRoute(str(prefix), (*peers,), (*asked,)) for prefix, (peers, asked) in found.items())
+    listed = (
+        SpeakerRoute(str(prefix), (*peers,), (*draining_peers,))
+        for prefix, (peers, draining_peers) in found.items()
+    )
     return RoutesDocument(node, sent is not None, tuple(listed))

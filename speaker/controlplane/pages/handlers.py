@@ -1,4 +1,10 @@
-"""Answers requests for the JSON documents `/status`, `/why`, `/routes` and `/host`."""
+"""The HTTP handlers for the speaker's JSON documents, which the `crier` command and the status page read.
+
+/status   the VIPs, gossip members and BGP sessions, as this speaker sees them
+/why      for each Service, which nodes may announce it, and why the rest may not
+/routes   the routes that were sent to BGP peers
+/host     the node's kernel settings and interfaces, and tests of the other speakers' ports
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,7 @@ from speaker.controlplane.pages import build as http_documents
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
 from speaker.controlplane.pages.ping_requests import PingRequests
-from speaker.controlplane.pages.service_check import ask_lan, find_unasked, try_connections
+from speaker.controlplane.pages.service_check import find_vips_to_query, query_lan, try_connections
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.sender import StateSender
 
@@ -54,15 +60,15 @@ class Documents:
 
     def handlers(self) -> dict[str, Handler]:
         return {
-            "/status": Queried(self._status, self._ask_for_status),
-            "/why": Queried(lambda: self._why({}), self._ask_why),
+            "/status": Queried(self._status, self._status_with_query),
+            "/why": Queried(lambda: self._why({}), self._why_with_query),
             "/routes": lambda: Response.json(
                 http_documents.routes(self._dataplane.hello.node, self._bgp.backend.announced_routes())
             ),
             "/host": self._host,
         }
 
-    def _look(self) -> Snapshot:
+    def _take_snapshot(self) -> Snapshot:
         return Snapshot(copy(self._dataplane), self._planner.plan, self._features.find_weights)
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
@@ -83,46 +89,46 @@ class Documents:
         )
         head = self._features.add_status(head)
         return Response.long_json(
-            self._look().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
+            self._take_snapshot().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
         )
 
-    async def _ask_for_status(self, query: Mapping[str, str]) -> Response:
-        """Return a view of `/status`, perhaps after new queries on the LAN, or with the connections.
+    async def _status_with_query(self, query: Mapping[str, str]) -> Response:
+        """Return a view of `/status`.  With `lan`, first test VIPs by ARP; with `connections`, count those.
 
-        If there are many VIPs, this node asks only for those whose last answers are the oldest.
+        If there are many VIPs, this node tests only those whose last results are the oldest.
         """
         connections = await self._features.count_connections() if "connections" in query else None
         if "lan" in query and self._settings.self_check_interval:
-            vips = find_unasked(self._dataplane.vip_statuses, unix_time())
-            await ask_lan(self._dataplane, self._send, vips)
-            # one query can get lost
+            vips = find_vips_to_query(self._dataplane.vip_statuses, unix_time())
+            await query_lan(self._dataplane, self._send, vips)
+            # A single ARP request can get lost, so repeat those without a reply.
             silent = {each.address for each in self._dataplane.vip_statuses if not each.answered_by}
-            await ask_lan(self._dataplane, self._send, [vip for vip in vips if vip in silent])
+            await query_lan(self._dataplane, self._send, [vip for vip in vips if vip in silent])
         return self._status(query.get("view", ""), connections)
 
     def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:
         condition = self._planner.condition
         config_state = (condition.message or "in use") if condition else "not seen yet"
         head = WhyDocument(self._dataplane.hello.node, config_state, connections=tried)
-        return Response.long_json(self._look().why(head, self._bgp.routes, query))
+        return Response.long_json(self._take_snapshot().why(head, self._bgp.routes, query))
 
     async def _host(self) -> Response:
         speakers = self._watches.speaker_addresses()
         members = self._dataplane.member_statuses
         return Response.json(await host.document(self._settings, members, speakers, ping=self.pings.ping))
 
-    async def _ask_why(self, query: Mapping[str, str]) -> Response:
-        """Return a part of `/why`.  With `service`, first send queries and connections to its addresses."""
+    async def _why_with_query(self, query: Mapping[str, str]) -> Response:
+        """Return a part of `/why`.  With `service`, first test its VIPs by ARP, and connect to them."""
         key, node = query.get("service", ""), self._dataplane.hello.node
         planned = self._planner.plan.services.get(key)
         tried: tuple[Connection, ...] = ()
         if planned is not None:
             statuses = [each for each in self._dataplane.vip_statuses if each.address in planned.addresses]
             gets_packets = any(each.answering and not each.stand_in_for for each in statuses)
-            # One after the other, both can take longer than the server allows for a request.
+            # Run both tests at once.  In sequence, they could exceed the server's time limit for a request.
             async with trio.open_nursery() as nursery:
                 if self._settings.self_check_interval:
-                    nursery.start_soon(ask_lan, self._dataplane, self._send, planned.addresses)
+                    nursery.start_soon(query_lan, self._dataplane, self._send, planned.addresses)
                 if gets_packets or key in self._bgp.announced:
                     tried = await try_connections(self._api, key, node)
         return self._why(query, tried)

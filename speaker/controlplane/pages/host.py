@@ -1,7 +1,7 @@
-"""Makes the JSON document `/host` for `crier doctor`: the node's kernel settings, interfaces and clock,
-kube-proxy's mode, and whether the other speakers' gossip ports answer.
+"""Builds the speaker's JSON document `/host` for `crier doctor`.
 
-Values that cannot be read are left out.
+It has the node's kernel settings, interfaces, routes and clock, kube-proxy's mode, and the results of tests
+of the other speakers' gossip ports.  Values that cannot be read are left out.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from speaker.ipc.messages import MemberPinged, MemberStatus, PingMember
 from speaker.settings import Settings
 
 SYSCTLS: Final = ("rp_filter", "arp_ignore", "arp_announce", "forwarding")
-KERNEL: Final = (
+NODE_SYSCTLS: Final = (
     *(f"net.{family}.neigh.default.gc_thresh{number}" for family in ("ipv4", "ipv6") for number in (1, 2, 3)),
     "net.core.rmem_max",
     "net.ipv6.conf.all.forwarding",
@@ -38,16 +38,16 @@ KERNEL: Final = (
 """Settings for the whole node.  Only the host's network namespace has the first ones."""
 CHECKS_TIMEOUT: Final = 4.0
 """Longest time in seconds for all checks.  The server ends a request after 5 s."""
-LAST_LOOK: Final = 0.5
+NEIGHBOR_READ_TIMEOUT: Final = 0.5
 """Longest time in seconds for reading the MAC addresses of the other nodes after the checks."""
 CONNECT_TIMEOUT: Final = 1.2
 MAX_INTERFACES: Final = 512
-ALL_UP_TO: Final = 16
+MAX_PEERS_FOR_FULL_CHECK: Final = 16
 """If there are more other speakers, only some are checked."""
-NEIGHBOURS: Final = 3
-"""Number of speakers before and after this one, in the order of names, that are checked then."""
-MAX_DOUBTED: Final = 4
-"""Largest number of further speakers, which live but are not reachable."""
+RING_NEIGHBORS: Final = 3
+"""Number of speakers before and after this speaker, in the order of names, that are checked then."""
+MAX_UNREACHABLE: Final = 4
+"""Limit for further speakers to check: those that gossip lists as alive, but cannot reach."""
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFMTU: Final = 0x8921
 _SIOCGIFHWADDR: Final = 0x8927
@@ -98,9 +98,9 @@ async def document(
             nursery.start_soon(add_excluded)
             nursery.start_soon(add_routes)
             nursery.start_soon(read_kube_proxy_mode)
-            for member in _others(settings, members, speakers or {}):
+            for member in _choose_speakers(settings, members, speakers or {}):
                 nursery.start_soon(check, member)
-    with trio.move_on_after(LAST_LOOK):  # the checks have filled the table
+    with trio.move_on_after(NEIGHBOR_READ_TIMEOUT):  # the checks have filled the table
         await neighbours.read()
     ports.sort(key=lambda port: port.name)
     return HostDocument(
@@ -113,18 +113,18 @@ async def document(
         gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
         routes=tuple(routes),
         realtime_refused=settings.realtime and not is_realtime(os.getppid()),
-        kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in KERNEL}),
+        kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in NODE_SYSCTLS}),
         rp_filter_drops=drops,
         time=unix_time(),  # last: `crier` compares it with its own clock when the response arrives
     )
 
 
-def _others(
+def _choose_speakers(
     settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str]
 ) -> list[MemberStatus]:
     """Return the other speakers to check, with their addresses.
 
-    In a large cluster, not all pairs can be checked.  These neighbors check this node, too.
+    In a large cluster, not all pairs can be checked.  This node's neighbors in the ring check it, too.
     """
     others = {member.name: member for member in members if member.port}
     for name, address in speakers.items() if settings.membership else ():
@@ -133,10 +133,12 @@ def _others(
             others[name] = MemberStatus(name, address, port, "dead", reachable=False)
     others.pop(settings.node_name, None)
     ring = sorted(others.values(), key=lambda each: (each.name < settings.node_name, each.name))
-    if len(ring) <= ALL_UP_TO:
+    if len(ring) <= MAX_PEERS_FOR_FULL_CHECK:
         return ring
-    doubted = [each for each in ring[NEIGHBOURS:-NEIGHBOURS] if each.state == "alive" and not each.reachable]
-    return [*ring[:NEIGHBOURS], *doubted[:MAX_DOUBTED], *ring[-NEIGHBOURS:]]
+    unreachable = [
+        each for each in ring[RING_NEIGHBORS:-RING_NEIGHBORS] if each.state == "alive" and not each.reachable
+    ]
+    return [*ring[:RING_NEIGHBORS], *unreachable[:MAX_UNREACHABLE], *ring[-RING_NEIGHBORS:]]
 
 
 async def _check_speaker(
@@ -149,12 +151,14 @@ async def _check_speaker(
     tcp_error, lost_size, node_answers = "", 0, True
     is_heard = is_neighbour = False
 
-    async def look() -> None:
-        """Look for signs of the other node in the kernel.  They come and go while it tries to connect."""
+    async def read_kernel_tables() -> None:
+        """Look for the other node's SYNs and neighbor entry, which come and go while it tries to connect."""
         nonlocal is_heard, is_neighbour
-        heard = await trio.to_thread.run_sync(path_check.half_open, member.port, abandon_on_cancel=True)
+        half_open = await trio.to_thread.run_sync(
+            path_check.list_half_open_clients, member.port, abandon_on_cancel=True
+        )
         macs = await neighbours.read()
-        is_heard |= member.address in heard
+        is_heard |= member.address in half_open
         is_neighbour |= member.address in macs
 
     async def over_tcp() -> None:
@@ -163,8 +167,8 @@ async def _check_speaker(
         if not tcp_error:
             lost_size = await path_check.find_lost_size(member.address)
             return
-        await look()
-        node_answers = "refused" in tcp_error or await path_check.answers_at_all(
+        await read_kernel_tables()
+        node_answers = "refused" in tcp_error or await path_check.replies_to_tcp(
             member.address, settings.metrics_port or path_check.CLOSED_PORT
         )
 
@@ -172,7 +176,7 @@ async def _check_speaker(
         nursery.start_soon(over_tcp)
         udp = await ping(PingMember(member.name, member.address, member.port))
     if tcp_error:
-        await look()
+        await read_kernel_tables()
     return PortCheck(
         name=member.name,
         address=member.address,

@@ -1,6 +1,8 @@
-"""Connects to a Service for `crier why` as a client does: over the LAN, to other nodes that serve it.
+"""Tests a Service for `crier why` as a client would: with SYNs over the LAN, to other nodes that serve it.
 
-A connection through this node's kernel would never leave it, because kube-proxy sends it to a pod at once.
+A connection through this node's kernel would never leave the node, because kube-proxy sends it to a pod at
+once.  So this module sends raw frames.  The *hop* of a test is the IP address that it resolves by ARP or NDP
+to get the destination MAC address: the VIP for its owner, and otherwise the node's own address.
 """
 
 from __future__ import annotations
@@ -28,24 +30,24 @@ from speaker.controlplane.pages.client_flows import read_client_flows
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
 from speaker.ipc.dataplane_state import DataPlaneState
 
-QUERIES: Final = 3
-QUERY_TIMEOUT: Final = 0.3
+RESOLVE_ATTEMPTS: Final = 3
+RESOLVE_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
 SERVE_HERE_TTL: Final = 9
-"""A TTL by which the BPF program of `--balance` knows that its node must serve a SYN itself."""
+"""The TTL that tells the BPF program of `--balance` to serve a SYN on its own node, and not forward it."""
 
 
 class LanCheck:
-    """Answers `/why?service=NAMESPACE/NAME&to=NODE,NODE`, and passes other requests on to `why`."""
+    """Serves `/why?service=NAMESPACE/NAME&to=NODE,NODE`, and passes other requests on to `why`."""
 
     def __init__(
         self, why: Queried, api: Api, dataplane: DataPlaneState, plan: Callable[[], L2Plan], *, balance: bool
     ) -> None:
         self._why, self._api, self._dataplane, self._plan, self._balance = why, api, dataplane, plan, balance
         self._one_at_a_time = trio.Lock()
-        self.handler = Queried(why.page, self._answer)
+        self.handler = Queried(why.page, self._handle)
 
-    async def _answer(self, query: Mapping[str, str]) -> Response:
+    async def _handle(self, query: Mapping[str, str]) -> Response:
         if "to" not in query:
             return await self._why.answer(query)
         found: list[LanConnection] = []
@@ -74,8 +76,8 @@ def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConne
     if isinstance(planned.objection, Obstacle):  # then its addresses need not be of a pool
         return []
     ports = [port.port for port in planned.service.ports if port.protocol == "TCP"]
-    every = product(ports, planned.addresses, dict.fromkeys(nodes))
-    return [LanConnection(node, address, port) for port, address, node in islice(every, MAX_TARGETS)]
+    combinations = product(ports, planned.addresses, dict.fromkeys(nodes))
+    return [LanConnection(node, address, port) for port, address, node in islice(combinations, MAX_TARGETS)]
 
 
 async def check_nodes(
@@ -86,21 +88,21 @@ async def check_nodes(
     members = {each.name: each.address for each in dataplane.member_statuses if each.address}
     members.pop(dataplane.hello.node, None)
     owners = {each.address: each.owner for each in dataplane.vip_statuses}
-    ways: dict[tuple[str, str], dict[LanConnection, str]] = {}
+    hops_by_route: dict[tuple[str, str], dict[LanConnection, str]] = {}
     for target in find_targets(planned, [node for node in nodes if node in members]):
         found = (find_route(ip_address(each), routes) for each in (target.address, members[target.node]))
         interface = next((route.interface for route in found if route and not route.gateway), "")
-        # Clients ask for the VIP.  Routers, and nodes that pass a connection on, know the node itself.
+        # Clients resolve the VIP.  Routers, and nodes that forward a connection, resolve the node.
         hop = target.address if owners.get(target.address) == target.node else members[target.node]
-        ways.setdefault((interface, target.address), {})[target] = hop
+        hops_by_route.setdefault((interface, target.address), {})[target] = hop
     results: list[LanConnection] = []
 
     async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
-        # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this one.
+        # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this node.
         results.extend(await connect(interface, address, hops, SERVE_HERE_TTL if balance else USUAL_TTL))
 
     async with trio.open_nursery() as nursery:
-        for (interface, address), hops in ways.items():
+        for (interface, address), hops in hops_by_route.items():
             nursery.start_soon(check, interface, address, hops)
     return results
 
@@ -108,12 +110,12 @@ async def check_nodes(
 async def connect(
     interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL, syns: int = SYNS
 ) -> list[LanConnection]:
-    """Test targets with one address, each at the host that answers for its hop.  Return the results."""
+    """Send SYNs for one VIP, each to the MAC address of its target's hop.  Return the results."""
     with suppress(OSError), closing(SynSender(interface, ip_address(address))) as sender:
         macs = await _find_macs(interface, set(hops.values()))
         sent = [target for target, hop in hops.items() if hop in macs] * syns
-        places = [(macs[hops[target]], target.port) for target in sent]
-        replies = await sender.send(places, hardware_address(interface), SYN_TIMEOUT, ttl)
+        destinations = [(macs[hops[target]], target.port) for target in sent]
+        replies = await sender.send(destinations, hardware_address(interface), SYN_TIMEOUT, ttl)
         outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
         return [
             replace(
@@ -130,15 +132,15 @@ async def connect(
 async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, str]:
     macs: dict[str, str] = {}
 
-    async def ask(address: str) -> None:
+    async def resolve(address: str) -> None:
         with suppress(OSError), closing(AddressQuery(interface, ip_address(address))) as query:
-            for _ in range(QUERIES):
+            for _ in range(RESOLVE_ATTEMPTS):
                 query.send()
-                with trio.move_on_after(QUERY_TIMEOUT):
+                with trio.move_on_after(RESOLVE_TIMEOUT):
                     macs[address] = await query.receive()
                     return
 
     async with trio.open_nursery() as nursery:
         for address in addresses:
-            nursery.start_soon(ask, address)
+            nursery.start_soon(resolve, address)
     return macs

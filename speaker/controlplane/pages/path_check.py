@@ -1,6 +1,6 @@
 """Finds out which packets arrive between this node and another one, for `crier doctor`.
 
-One connection shows only that an answer is missing.  These checks show the direction in which packets are
+One connection shows only that a reply is missing.  These checks show the direction in which packets are
 lost, and whether only large ones are.
 """
 
@@ -18,13 +18,13 @@ from crier.net import kernel_tables
 from crier.net.tcp_check import connect
 
 TIMEOUT: Final = 0.4
-"""Longest time in seconds to wait for the answer to one datagram."""
+"""Longest time in seconds to wait for the reply to one datagram."""
 ATTEMPTS: Final = 2
 """Number of large datagrams that must be lost, because single packets get lost in every network."""
 CONNECT_TIMEOUT: Final = 1.0
 CLOSED_PORT: Final = 33434
-"""UDP port that no program uses.  It is the first one of traceroute, which relies on the same answer."""
-SMALL: Final = 64
+"""UDP port that no program uses.  It is the first one of traceroute, which relies on the same ICMP error."""
+SMALL_SIZE: Final = 64
 MAX_DATA: Final = 65507
 
 _IP_MTU_DISCOVER, _IP_MTU, _IPV6_MTU_DISCOVER, _IPV6_MTU = 10, 14, 23, 24
@@ -32,7 +32,7 @@ _PROBE: Final = 3
 """Send datagrams of any size that the interface accepts, and let no router split them (IP_PMTUDISC_PROBE)."""
 
 
-async def answers_at_all(address: str, port: int) -> bool:
+async def replies_to_tcp(address: str, port: int) -> bool:
     """Return whether a node accepts or refuses a TCP connection.  Both show that packets arrive."""
     return isinstance(await connect(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
 
@@ -40,8 +40,8 @@ async def answers_at_all(address: str, port: int) -> bool:
 async def find_lost_size(address: str) -> int:
     """Return the size in bytes of the largest packet that this node sends, if such packets get lost.
 
-    Return 0 if they arrive.  A node answers each datagram to a closed port with an ICMP error.  Return 0 also
-    if it answers none.
+    Return 0 if they arrive.  A node replies to each datagram to a closed port with an ICMP error.  Return 0
+    also if it replies to none.
     """
     version = ip_address(address).version
     family = socket.AF_INET6 if version == 6 else socket.AF_INET
@@ -55,17 +55,17 @@ async def find_lost_size(address: str) -> int:
         sock.setsockopt(level, discover, _PROBE)
         await sock.connect((address, CLOSED_PORT))
         size = min(sock.getsockopt(level, mtu), MAX_DATA + headers)
-        if not await _is_answered(sock, SMALL):
+        if not await _gets_icmp_reply(sock, SMALL_SIZE):
             return 0
         for _ in range(ATTEMPTS):
-            if await _is_answered(sock, size - headers):
+            if await _gets_icmp_reply(sock, size - headers):
                 return 0
-        # If the small ones are lost now, too, the node has only stopped to answer.
-        return size if await _is_answered(sock, SMALL) else 0
+        # If the small ones are lost now, too, the node has only stopped replying.
+        return size if await _gets_icmp_reply(sock, SMALL_SIZE) else 0
     return 0
 
 
-async def _is_answered(sock: trio.socket.SocketType, size: int) -> bool:
+async def _gets_icmp_reply(sock: trio.socket.SocketType, size: int) -> bool:
     """Send a datagram of `size` bytes, and return whether an ICMP error arrives."""
     with trio.move_on_after(TIMEOUT):
         try:
@@ -77,8 +77,8 @@ async def _is_answered(sock: trio.socket.SocketType, size: int) -> bool:
     return False
 
 
-def half_open(port: int) -> frozenset[str]:
-    """Return the hosts that try to connect to a TCP port of this node, but do not receive its answers."""
+def list_half_open_clients(port: int) -> frozenset[str]:
+    """Return the hosts that try to connect to a TCP port of this node, but do not receive its SYN-ACKs."""
     with suppress(OSError):
         return frozenset(map(str, kernel_tables.list_half_open(port)))
     return frozenset()
@@ -92,7 +92,7 @@ def neighbours() -> dict[str, str]:
 
 
 class SharedNeighbours:
-    """Reads `neighbours` in a thread.  Tasks that ask at the same time share a reading, which is slow."""
+    """Reads the kernel's neighbor table in a thread.  That is slow, so concurrent callers share a reading."""
 
     def __init__(self) -> None:
         self._lock = trio.Lock()

@@ -1,4 +1,8 @@
-"""Lets the data plane ping the gossip ports of other speakers, and waits for its answers."""
+"""Has the data plane ping the gossip ports of other speakers, for the page `/host`, and waits for the
+results.
+
+The control plane cannot send these pings itself, because it does not load the gossip library.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,12 @@ class PingRequests:
     """Sends `PingMember` requests to the data plane, and matches the results to their callers."""
 
     def __init__(self, send: Callable[[PingMember], None]) -> None:
-        """`send` passes a message to the data plane."""
+        """Start without requests.  `send` passes a message to the data plane."""
         self._send = send
         self._waiting: dict[trio.MemorySendChannel[MemberPinged], PingMember] = {}
 
     async def ping(self, member: PingMember) -> MemberPinged:
-        """Return the result.  Call it with a timeout, because the data plane drops what is too much."""
+        """Return the result.  Call it with a timeout, because the data plane drops excess requests."""
         sender, receiver = trio.open_memory_channel[MemberPinged](1)
         self._waiting[sender] = member
         try:

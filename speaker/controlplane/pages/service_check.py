@@ -1,6 +1,6 @@
-"""Tries a Service for `crier why`: who answers for it on the LAN, and whether this node serves its ports.
+"""Tests a Service for `crier why`: who responds to ARP for its VIPs, and whether this node serves its ports.
 
-This happens only when a user asks.  Regular connections would appear in the logs of the Service's pods.
+This happens only on a user's request.  Regular connections would appear in the logs of the Service's pods.
 """
 
 from __future__ import annotations
@@ -28,33 +28,33 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import AskLan, VipStatus
 
 RECENT: Final = 10.0
-"""Seconds for which an answer is good enough for `crier status`."""
+"""Seconds for which the result of an ARP request is fresh enough for `crier status`."""
 MAX_VIPS: Final = 25
-"""Largest number of VIPs for which `crier status` lets each speaker ask."""
+"""Largest number of VIPs that each speaker tests by ARP for one `crier status`."""
 LAN_TIMEOUT: Final = 2.0
-"""Longest time in seconds until the data plane has asked the LAN."""
+"""Longest time in seconds to wait for the data plane's ARP requests."""
 POLL_INTERVAL: Final = 0.05
 CONNECT_TIMEOUT: Final = 1.5
 DATAGRAM_TIMEOUT: Final = 3.5
 """Seconds to wait for an error after a datagram.  If kube-proxy does not forward it, the kernel looks for the
 address on the LAN, and gives up after 3 s."""
 _RECEIVE_ERRORS: Final = {4: (socket.IPPROTO_IP, 11), 6: (socket.IPPROTO_IPV6, 25)}
-"""IP_RECVERR and IPV6_RECVERR, which also report that no host answered; Python has no names for them."""
+"""IP_RECVERR and IPV6_RECVERR, which also report that no host replied; Python has no names for them."""
 PROTOCOLS: Final = ("TCP", "UDP")
 MAX_PORTS: Final = 4
 MAX_PODS: Final = 12
 
 
-def find_unasked(statuses: Iterable[VipStatus], now: float) -> list[str]:
-    """Return the VIPs for which this node has not asked lately, the oldest answers first."""
+def find_vips_to_query(statuses: Iterable[VipStatus], now: float) -> list[str]:
+    """Return the VIPs that this node has not tested by ARP lately, the oldest results first."""
     old = (status for status in statuses if status.owner and status.answered_at < now - RECENT)
     return [status.address for status in sorted(old, key=attrgetter("answered_at"))[:MAX_VIPS]]
 
 
-async def ask_lan(
+async def query_lan(
     dataplane: DataPlaneState, send: Callable[[AskLan], None], addresses: Sequence[str]
 ) -> None:
-    """Let the data plane ask the LAN who answers for these VIPs, and wait for the results."""
+    """Have the data plane send ARP requests or neighbor solicitations for these VIPs, and wait for it."""
     if not addresses:
         return
     began, wanted = unix_time(), frozenset(addresses)
@@ -62,15 +62,15 @@ async def ask_lan(
     with trio.move_on_after(LAN_TIMEOUT):
         while True:
             await trio.sleep(POLL_INTERVAL)
-            asked = [status for status in dataplane.vip_statuses if status.address in wanted]
-            if all(status.answered_at >= began for status in asked):
+            statuses = [status for status in dataplane.vip_statuses if status.address in wanted]
+            if all(status.answered_at >= began for status in statuses):
                 return
 
 
 async def try_connections(api: Api, service: str, node: str) -> tuple[Connection, ...]:
     """Connect to the ports of a Service, and to its pods, as kube-proxy on this node does.
 
-    Returns nothing if the API server does not answer.
+    Returns nothing if the API server does not respond.
     """
     namespace, _, name = service.partition("/")
     slices: list[EndpointSlice] = []

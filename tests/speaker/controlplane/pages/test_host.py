@@ -114,12 +114,13 @@ async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
 def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> None:
     members = [MemberStatus(f"n{number:03}", "127.0.0.1", 1, "alive", True) for number in range(100)]
     checked = {
-        each.name: [m.name for m in host._others(settings(each.name), members, {})] for each in members
+        each.name: [m.name for m in host._choose_speakers(settings(each.name), members, {})]
+        for each in members
     }
     assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
     assert all(name in checked[other] for name, others in checked.items() for other in others)
     members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", False)
-    assert "n050" in [each.name for each in host._others(settings("n001"), members, {})]
+    assert "n050" in [each.name for each in host._choose_speakers(settings("n001"), members, {})]
 
 
 async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
@@ -143,7 +144,7 @@ async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytes
 
 async def test_large_packets_arrive_on_this_machine() -> None:
     assert await path_check.find_lost_size("127.0.0.1") == 0
-    assert await path_check.answers_at_all("127.0.0.1", free_port())
+    assert await path_check.replies_to_tcp("127.0.0.1", free_port())
 
 
 async def test_tasks_share_a_reading_of_the_neighbours_but_get_no_old_one(

@@ -21,9 +21,9 @@ from speaker.controlplane.kube_proxy import KubeProxyWatch, Reply
 from speaker.controlplane.pages.service_check import (
     LAN_TIMEOUT,
     MAX_VIPS,
-    ask_lan,
     find_targets,
-    find_unasked,
+    find_vips_to_query,
+    query_lan,
     try_connect,
     try_datagram,
 )
@@ -170,7 +170,7 @@ def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
         return VipStatus(f"192.0.2.{number}", owner, False, (), False, 0, 0, 0, answered_at=now - age)
 
     statuses = [status(number, 20 + number) for number in range(40)]
-    found = find_unasked([*statuses, status(50, 5), status(51, 99, None)], now)
+    found = find_vips_to_query([*statuses, status(50, 5), status(51, 99, None)], now)
     assert found == [f"192.0.2.{number}" for number in range(39, 39 - MAX_VIPS, -1)]
 
 
@@ -187,12 +187,12 @@ async def test_the_answer_waits_for_the_data_plane(autojump_clock: object) -> No
             state.record(VipChanges((new,)))
 
         nursery.start_soon(answer)
-        await ask_lan(state, sent.append, ["192.0.2.1"])
+        await query_lan(state, sent.append, ["192.0.2.1"])
         assert state.vip_statuses[0].answered_by == ("n1",)
     assert sent == [AskLan(("192.0.2.1",))]
     began = trio.current_time()
     state.record(VipStatuses(1, (old,)))
-    await ask_lan(state, sent.append, ["192.0.2.1"])
+    await query_lan(state, sent.append, ["192.0.2.1"])
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
         "a node that is no candidate gets no answer"
     )

@@ -128,7 +128,7 @@ async def test_a_node_without_a_speaker_is_not_reported() -> None:
             await wait_for_first_answer(speaker)
         await report_members(speaker, port, reachable=False)
         lost = speaker.find_feature(PodFailover).writer._lost
-        await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_asked)
+        await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_being_probed)
         assert lost.down == {}
         await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker
 
