@@ -242,7 +242,7 @@ _GATEWAY_PROBLEMS: Final = {
     ),
     "refused": (
         "the rules for the gateway {0.gateway} cannot be written: {0.error}",
-        "see docs/return-path.md#marks-tables-and-priorities",
+        "see docs/symmetric-routing.md#marks-tables-and-priorities",
     ),
 }
 """The problem and its fix for each faulty state of a `GatewayStatus`."""

@@ -28,7 +28,7 @@ CHECKOUT = Path(__file__).parents[2]
 DOCUMENTS = (
     "README.md", "docs/configuration.md", "docs/migrating.md", "docs/operating.md", "docs/maintenance.md",
     "docs/telemetry.md", "docs/security.md", "docs/api-server-vip.md", "docs/trying.md", "docs/failover.md",
-    "docs/second-network.md", "docs/connections.md", "docs/egress.md", "docs/pod-failover.md",
+    "docs/symmetric-routing.md", "docs/connections.md", "docs/egress.md", "docs/pod-failover.md",
     "docs/upgrading.md", "docs/installation.md",
 )  # fmt: skip
 """The documents in the order in which they are tested.  The last one uninstalls Crier."""

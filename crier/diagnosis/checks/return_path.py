@@ -22,7 +22,7 @@ from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid
 from crier.kube.model.network_policy import is_within
 from crier.ops.remedies import Remedy, edit
 
-GUIDE: Final = "docs/second-network.md"
+GUIDE: Final = "docs/symmetric-routing.md"
 _EBPF_PLUGIN_INTERFACES: Final = frozenset({"cilium_host", "bpfin.cali"})
 """Interfaces which show that Cilium or Calico's eBPF data plane runs on a node."""
 _GATEWAYS_BYPASSED: Final = f"{GATEWAYS_ANNOTATION} has no effect if an eBPF plugin replaces kube-proxy"
