@@ -126,7 +126,7 @@ class Config:
     """Time between two pings of a watcher, 0.01 to 10.  It should be longer than the round-trip time.  All
     members know of a crash after 2.1 to 3.1 times this interval."""
     failover_time: float | None = None
-    """Longest time from the failure of a host until all members know it, 0.02 to 10.  All times of the
+    """Longest time from the failure of a host until all members know it, 0.01 to 10.  All times of the
     watchers follow from it (`failover_time.py`).  None is 1.25 times `watch_interval`: 0.1 on a LAN.  Needs
     `watch`; a shorter time than that also needs `ping_hosts`."""
 
@@ -309,7 +309,7 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
     (
         "failover_time",
         lambda value: value is None or _seconds(MIN_FAILOVER_TIME, MAX_FAILOVER_TIME)(value),
-        "None or seconds, 0.02 to 10",
+        "None or seconds, 0.01 to 10",
     ),
     *(
         (name, lambda value: isinstance(value, bool), "True or False")

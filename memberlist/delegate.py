@@ -84,7 +84,7 @@ class Delegate:
         return ()
 
     def failover_time(self, node: Node) -> float | None:  # noqa: ARG002
-        """Return the failover time for this member, 0.02 to 10 seconds, or None for `Config.failover_time`.
+        """Return the failover time for this member, 0.01 to 10 seconds, or None for `Config.failover_time`.
 
         Called about once a second for each watched member, and for each probe.
         """

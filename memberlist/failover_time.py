@@ -12,12 +12,12 @@ hosts reply to ICMP pings.  At worst, the host fails just after its last reply:
 The votes always need the same time.  The steps before them share the rest of T, in the proportions of the
 default:
 
-    T                                  20 ms     100 ms (default)     2 s
-    between two pings to the host       7 ms      40 ms               40 ms
-    until the host is silent          3.7 ms      22 ms               0.46 s
-    silent host, until suspected        9 ms      56 ms               1.96 s
-    silent process, until suspected   160 ms     160 ms               3.2 s
-    longest pause that is learned     200 ms       1 s                20 s
+    T                                  10 ms      20 ms     100 ms (default)     2 s
+    between two pings to the host       3 ms       7 ms      40 ms               40 ms
+    until the host is silent            2 ms     3.7 ms      22 ms               0.46 s
+    silent host, until suspected        3 ms       9 ms      56 ms               1.96 s
+    silent process, until suspected   160 ms     160 ms     160 ms               3.2 s
+    longest pause that is learned     100 ms     200 ms       1 s                20 s
 
 There are three exceptions to this scaling:
 
@@ -33,12 +33,14 @@ from dataclasses import dataclass
 from typing import Final
 
 DEFAULT_FAILOVER_TIME: Final = 0.1
-MIN_FAILOVER_TIME: Final = 0.02
+MIN_FAILOVER_TIME: Final = 0.01
 MAX_FAILOVER_TIME: Final = 10.0
 WATCH_INTERVALS: Final = 1.25
 """The failover time in watch intervals, if only `Config.watch_interval` is set."""
 ROUND_TRIPS: Final = 10
 """The least failover time, in measured round-trip times.  This raises it at most to the default."""
+MIN_HOST_SILENCE: Final = 0.002
+"""Seconds.  The shortest failover time applies up to a round trip of 1.5 ms, which must not look silent."""
 VOTING_TIME: Final = 0.004
 """Seconds from the first suspicion until the application has acted on the decisive vote."""
 
@@ -63,7 +65,8 @@ class HostTiming:
     def derive(cls, failover_time: float) -> HostTiming:
         scale = _scale(failover_time)
         interval = round(0.04 * min(scale, 1.0), 3)  # the cheapest way to wait counts milliseconds
-        return cls(interval, retry_interval=min(0.008 * scale, interval), silent_after=0.022 * scale)
+        silent_after = max(0.022 * scale, MIN_HOST_SILENCE)
+        return cls(interval, retry_interval=min(0.008 * scale, interval), silent_after=silent_after)
 
 
 DEFAULT_HOST_TIMING: Final = HostTiming.derive(DEFAULT_FAILOVER_TIME)

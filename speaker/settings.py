@@ -192,7 +192,7 @@ class Settings(CommonSettings):
         "--failover-time",
         env="CRIER_FAILOVER_TIME",
         default="100ms",
-        minimum="20ms",
+        minimum="10ms",
         maximum="10s",
         needs="--ml-watch",
         help="target for the time from a node's failure until others take its VIPs; a shorter time than the"

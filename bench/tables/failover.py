@@ -12,6 +12,7 @@ from typing import Final
 SYSTEMS: Final = (
     "crier",
     "crier-20ms",
+    "crier-10ms",
     "crier-2s",
     "metallb",
     "keepalived",

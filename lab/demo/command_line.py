@@ -109,7 +109,7 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
         "--failover-time",
         type=_failover_time,
         metavar="TIME",
-        help="the speakers' --failover-time, 20ms to 10s (100ms)",
+        help="the speakers' --failover-time, 10ms to 10s (100ms)",
     )
     flags.add_argument(
         "--api",
@@ -136,7 +136,7 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
 
 def _failover_time(text: str) -> str:
     try:
-        parse_seconds(text, minimum="20ms", maximum="10s")
+        parse_seconds(text, minimum="10ms", maximum="10s")
     except ValueError as problem:
         raise argparse.ArgumentTypeError(str(problem)) from None
     return text

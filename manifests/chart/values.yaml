@@ -189,7 +189,7 @@ speaker:
   conflictPolicy: defend
   # choose the node of each VIP by hash, as MetalLB does, instead of the node with the fewest VIPs
   metallbElection: false
-  # target for the time from a node's failure until others take its VIPs, 20ms to 10s; below 100ms it needs keepConnections
+  # target for the time from a node's failure until others take its VIPs, 10ms to 10s; below 100ms it needs keepConnections
   failoverTime: 100ms
   # open connections stay with their node when a VIP moves; false leaves the capabilities, so that speakers remove their program
   keepConnections: true

@@ -235,13 +235,17 @@ class HostPings:
         """
         interval = monitor.shortest_interval
         interval_ms = round(1000 * interval)
-        reply_timeout_ms = int(round(1000 * min(timings[host.address].retry_interval for host in hosts), 3))
+        reply_timeout = min(timings[host.address].retry_interval for host in hosts)
+        reply_timeout_ms = int(round(1000 * reply_timeout, 3))
         for due in itertools.cycle(_plan_rounds(hosts, timings, interval)):
             pinged_at = time.monotonic()
             for host in due:
                 host.ping()
             for number, host in enumerate(due):
-                has_replied = host.read() if host.readable.poll(reply_timeout_ms) else None
+                is_readable = host.readable.poll(reply_timeout_ms)
+                if not is_readable and not reply_timeout_ms:  # `poll` cannot wait for a part of a millisecond
+                    is_readable = _wait(host.readable, reply_timeout)
+                has_replied = host.read() if is_readable else None
                 if not has_replied:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:

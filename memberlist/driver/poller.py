@@ -24,26 +24,20 @@ LATEST_DEADLINE: Final = 4e9
 """Latest deadline that the timer gets, in seconds since the machine started: 127 years."""
 
 
-class TimerPoller:
-    """Waits with a kernel timer (timerfd).  Linux only."""
+class KernelTimer:
+    """A file descriptor that is readable from a deadline on (timerfd).  Needs `has_kernel_timers()`."""
 
-    def __init__(self, udp: socket.socket) -> None:
+    def __init__(self) -> None:
         assert _create is not None
-        self._timer = _create(CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._timer < 0:
+        self.fd: int = _create(CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+        if self.fd < 0:
             raise OSError(ctypes.get_errno(), "timerfd_create")
-        self._either = select.epoll()
-        self._either.register(udp, select.EPOLLIN)
-        self._either.register(self._timer, select.EPOLLIN)
-        self._either_fd = self._either.fileno()
-        self._udp = select.poll()
-        self._udp.register(udp, select.POLLIN)
         self._setting = _Setting()
         self._at = 0.0
         self._offset = clock()() - time.monotonic()
 
     def set(self, at: float) -> None:
-        """Set the deadline for the current or next `wait`, on the event loop's clock."""
+        """Replace the deadline.  `at` is a time on the event loop's clock."""
         if at == self._at:
             return
         self._at = at
@@ -51,7 +45,31 @@ class TimerPoller:
         setting = self._setting
         setting.seconds = whole = max(int(seconds), 0)
         setting.nanoseconds = max(int((seconds - whole) * 1e9), 1)  # zero would stop the timer
-        _set(self._timer, ABSOLUTE, setting, None)
+        _set(self.fd, ABSOLUTE, setting, None)
+
+    def close(self) -> None:
+        os.close(self.fd)
+
+
+def has_kernel_timers() -> bool:
+    return _create is not None
+
+
+class TimerPoller:
+    """Waits for a socket and a `KernelTimer` at once.  Linux only."""
+
+    def __init__(self, udp: socket.socket) -> None:
+        self._timer = KernelTimer()
+        self._either = select.epoll()
+        self._either.register(udp, select.EPOLLIN)
+        self._either.register(self._timer.fd, select.EPOLLIN)
+        self._either_fd = self._either.fileno()
+        self._udp = select.poll()
+        self._udp.register(udp, select.POLLIN)
+
+    def set(self, at: float) -> None:
+        """Set the deadline for the current or next `wait`, on the event loop's clock."""
+        self._timer.set(at)
 
     async def wait(self) -> None:
         """Wait until the socket is readable or the deadline has passed."""
@@ -67,7 +85,7 @@ class TimerPoller:
     def close(self) -> None:
         anyio.notify_closing(self._either_fd)
         self._either.close()
-        os.close(self._timer)
+        self._timer.close()
 
 
 class ScopePoller:
@@ -96,7 +114,7 @@ Poller: TypeAlias = TimerPoller | ScopePoller
 
 def poller(udp: socket.socket) -> Poller:
     """Return the poller that this system supports."""
-    return TimerPoller(udp) if _create is not None else ScopePoller(udp)
+    return TimerPoller(udp) if has_kernel_timers() else ScopePoller(udp)
 
 
 class _Setting(ctypes.Structure):

@@ -19,7 +19,19 @@ from typing import Final
 
 import msgspec
 
-from memberlist import Conflict, Died, Event, Joined, Lagged, Left, Node, Reachable, Unreachable, UserMessage
+from memberlist import (
+    Conflict,
+    Died,
+    Event,
+    Joined,
+    Lagged,
+    Left,
+    Node,
+    Reachable,
+    Silent,
+    Unreachable,
+    UserMessage,
+)
 from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.effects import (
     Command,
@@ -133,16 +145,20 @@ class DataPlaneCore:
         """Do the work that is due.  Facts come first, so that `Ownership` decides with the newest ones."""
         if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
-        yield from self._apply_member_changes(now)
-        if now >= self.peers.away_nodes.next_deadline():
-            yield from map(ResolveNode, self.peers.tick(now))
-            yield from self._apply_member_changes(now)
+        yield from self._ping_nodes(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
         if now >= self.ownership.next_deadline():
             yield from self._emit(self.ownership.tick(now), now)
         if now >= self.self_checks.round_at:
             yield from self._run_self_checks(now)
+
+    def _ping_nodes(self, now: float) -> Effects:
+        """Send the ARP pings that are due to nodes whose speaker is silent, and act on the results."""
+        yield from self._apply_member_changes(now)
+        if now >= self.peers.away_nodes.next_deadline():
+            yield from map(ResolveNode, self.peers.tick(now))
+            yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:
         if effects := self.self_checks.evaluate(now):
@@ -263,6 +279,8 @@ class DataPlaneCore:
         elif what := _MEMBER_EVENTS.get(type(event)):
             yield ReportEvent(what, event.node.name, f"{event.node.address}:{event.node.port}")
         yield from self._emit(self.peer_protocol.handle(event, now, unix_time), now)
+        if isinstance(event, Silent) and self.failover.is_short:
+            yield from self._ping_nodes(now)  # the takeover waits for these pings, so do not wait for `tick`
 
     def merge_state(self, state: bytes, clock: Callable[[], float], unix_time: float) -> Effects:
         """Handle the records of a push/pull.  Yields checkpoints.  Raises BadPeerMessage."""

@@ -31,6 +31,7 @@ from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.performer import Performer
+from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import (
@@ -103,7 +104,7 @@ class DataPlane:
             on_answering or (lambda *_: None),
         )
         self._decoder = DesiredStateDecoder(settings.node_name)
-        self._wakeup = Wakeup()
+        self._wakeup = PreciseWakeup()
         """Wakes up `run_timers`, because a deadline may have changed."""
         self._performed = Wakeup()
         """Wakes up `leave` after each input of the core."""
@@ -241,11 +242,13 @@ class DataPlane:
 
     async def run_timers(self) -> None:
         """Call the core at each of its deadlines.  Never returns."""
-        while True:
-            await self._wakeup.wait(self.core.next_deadline())
-            for effect in self.core.tick(trio.current_time()):
-                self._performer.perform(effect)
-            self._performed.set()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._wakeup.run)
+            while True:
+                await self._wakeup.wait(self.core.next_deadline())
+                for effect in self.core.tick(trio.current_time()):
+                    self._performer.perform(effect)
+                self._performed.set()
 
     async def repeat_announcements(self, interval: float, rng: random.Random) -> None:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""

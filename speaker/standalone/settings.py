@@ -119,7 +119,7 @@ class Settings:
     failover_time: float = flags.duration(
         "--failover-time",
         default="100ms",
-        minimum="20ms",
+        minimum="10ms",
         maximum="10s",
         help="target time from a machine's failure until another one takes its VIPs; a shorter time than the"
         " default has no effect, because each move ends the open connections",

@@ -27,7 +27,7 @@ async def read_timeouts(cluster):
 
 
 async def test_a_short_time_applies_to_the_owner_while_all_keep_connections_and_a_long_one_always():
-    cluster = Cluster(run_directory.create(), ClusterSettings(3, (CATALOGUE["web"],), failover_time="20ms"))
+    cluster = Cluster(run_directory.create(), ClusterSettings(3, (CATALOGUE["web"],), failover_time="10ms"))
     try:
         await cluster.start(lambda _: None)
         async for attempt in eventually():

@@ -491,8 +491,8 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ({"speaker": {"balance": True, "keepConnections": False}}, "needs speaker.keepConnections"),
         ({"speaker": {"connectionWait": 3601}}, "at '/speaker/connectionWait': maximum"),
         ({"podFailover": {"maxNodesDown": 257}}, "at '/podFailover/maxNodesDown': maximum"),
-        ({"speaker": {"failoverTime": "19ms"}}, "speaker.failoverTime: 19ms is not in 20ms..10s"),
-        ({"speaker": {"failoverTime": "10.1s"}}, "speaker.failoverTime: 10.1s is not in 20ms..10s"),
+        ({"speaker": {"failoverTime": "9ms"}}, "speaker.failoverTime: 9ms is not in 10ms..10s"),
+        ({"speaker": {"failoverTime": "10.1s"}}, "speaker.failoverTime: 10.1s is not in 10ms..10s"),
         ({"speaker": {"balance": True, "netAdmin": False}}, "speaker.balance: needs speaker.netAdmin"),
         (
             {"speaker": {"egress": {"enabled": True}, "keepConnections": False}},
@@ -593,7 +593,7 @@ def test_a_value_turns_pings_off(values: dict[str, Any], variable: str | None, t
     assert read_environment(speaker).get("CRIER_ANSWER_PINGS") == variable
 
 
-@pytest.mark.parametrize("time", [None, "20ms", "0.5s", "10s"])
+@pytest.mark.parametrize("time", [None, "10ms", "0.5s", "10s"])
 def test_a_value_sets_the_failover_time(time: str | None, tmp_path: Path) -> None:
     values = {"failoverTime": time} if time else {}
     (speaker,) = pods(helm.render({"speaker": values}, tmp_path))["speaker"]["containers"]

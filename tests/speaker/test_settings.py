@@ -153,7 +153,7 @@ BAD = [
     ([], {"CRIER_DATAPLANE_FD": "x"}, "CRIER_DATAPLANE_FD"),
     ([], {"CRIER_CONTROLPLANE_COMMAND": "'"}, "CRIER_CONTROLPLANE_COMMAND"),
     (["--failover-time=20"], {}, "with a unit"),
-    (["--failover-time=19ms"], {}, f"{1000 * MIN_FAILOVER_TIME:g}ms..{MAX_FAILOVER_TIME:g}s"),
+    (["--failover-time=9ms"], {}, f"{1000 * MIN_FAILOVER_TIME:g}ms..{MAX_FAILOVER_TIME:g}s"),
     ([], {"CRIER_FAILOVER_TIME": "1m"}, "CRIER_FAILOVER_TIME"),
     (["--no-such-flag"], {}, "--no-such-flag"),
     (["--por=1"], {}, "--por"),

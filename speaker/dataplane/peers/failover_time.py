@@ -37,6 +37,11 @@ class FailoverTimes:
         """The value of `MemberMetadata.failover_ms`."""
         return 0 if self.setting == DEFAULT_FAILOVER_TIME else round(1000 * self.setting)
 
+    @property
+    def is_short(self) -> bool:
+        """True if a time below the default is in use."""
+        return self.in_use < DEFAULT_FAILOVER_TIME
+
     def update(self, view: PeerView) -> None:
         """Find out whether a short setting is safe."""
         if self.setting >= DEFAULT_FAILOVER_TIME:

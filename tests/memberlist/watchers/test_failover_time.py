@@ -35,7 +35,12 @@ def test_a_short_time_is_at_least_ten_round_trips_but_never_longer_than_the_defa
     assert times == [0.02, 0.05, 0.1]
 
 
-@pytest.mark.parametrize("settings", [{"failover_time": 0.019}, {"failover_time": 11}, {"watch": False}])
+@pytest.mark.parametrize("round_trip", [0.0001, 0.0014, 0.0024, 0.009])
+def test_a_host_has_time_to_reply_with_the_shortest_failover_time(round_trip: float) -> None:
+    assert Timing.derive(0.01, 0.08, round_trip).host.silent_after > round_trip
+
+
+@pytest.mark.parametrize("settings", [{"failover_time": 0.009}, {"failover_time": 11}, {"watch": False}])
 def test_a_time_without_effect_is_refused(settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="failover_time"):
         Config(**{"watch": True, "failover_time": 1.0, **settings})
@@ -43,7 +48,7 @@ def test_a_time_without_effect_is_refused(settings: dict[str, Any]) -> None:
 
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 10])
-@pytest.mark.parametrize("failover_time", [0.02, 0.5, 10.0])
+@pytest.mark.parametrize("failover_time", [0.01, 0.02, 0.5, 10.0])
 def test_all_members_know_of_a_failure_after_the_failover_time(
     seed: int, size: int, failover_time: float
 ) -> None:

@@ -69,7 +69,7 @@ def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, 
     assert lan.answering(lan.vip) == [lan.owner]
 
 
-@pytest.mark.parametrize(("failover_time", "at_least"), [(0.02, 0.0), (0.1, 0.02), (1.0, 0.1)])
+@pytest.mark.parametrize(("failover_time", "at_least"), [(0.01, 0.0), (0.02, 0.0), (0.1, 0.02), (1.0, 0.1)])
 def test_the_outage_after_a_power_loss_follows_the_failover_time(
     failover_time: float, at_least: float
 ) -> None:

@@ -58,12 +58,12 @@ def test_only_nodes_with_vips_get_a_short_time() -> None:
 
 
 def test_a_published_time_outside_the_range_counts_as_its_end() -> None:
-    times = speaker(0.02)
-    assert times.for_member(node("b", metadata.encode(MemberMetadata(failover_ms=1)))) == 0.02
+    times = speaker(0.01)
+    assert times.for_member(node("b", metadata.encode(MemberMetadata(failover_ms=1)))) == 0.01
     assert times.for_member(node("b", metadata.encode(MemberMetadata(failover_ms=2**32 - 1)))) == 10
 
 
-@pytest.mark.parametrize("setting", [0.02, 0.035, 0.1, 1.0, 10.0])
+@pytest.mark.parametrize("setting", [0.01, 0.02, 0.035, 0.1, 1.0, 10.0])
 def test_the_first_queries_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
     timing = Timing.derive(setting, 0.08)
     queries = FIRST_PINGS * speaker(setting).derive_arp_ping_times().first_interval

@@ -1,0 +1,29 @@
+"""Tests that a near deadline gets a kernel timer, which wakes the task without trio's own timeout."""
+
+from __future__ import annotations
+
+import contextlib
+
+import trio
+import trio.testing
+
+from speaker.dataplane import precise_wakeup
+from speaker.dataplane.precise_wakeup import PreciseWakeup
+from tests.tools.waiting import PATIENCE
+
+
+async def test_the_kernel_timer_ends_each_wait(nursery, monkeypatch):
+    monkeypatch.setattr(precise_wakeup, "NEAR", PATIENCE)
+    wakeup = PreciseWakeup()
+    nursery.start_soon(wakeup.run)
+    await trio.testing.wait_all_tasks_blocked()
+    with trio.fail_after(PATIENCE):
+        monkeypatch.setattr(trio, "move_on_at", lambda _: contextlib.nullcontext())
+        for _ in range(2):
+            now = trio.current_time()
+            monkeypatch.setattr(
+                trio, "current_time", lambda now=now: now
+            )  # a pause must not pass the deadline
+            await wakeup.wait(now + 0.0005)
+            monkeypatch.setattr(trio, "current_time", trio._core.current_time)
+            assert trio.current_time() >= now + 0.0004
