@@ -1,9 +1,9 @@
 """The logic of one BGP session (RFC 4271), without I/O.  Methods take an event and the time, and return
 effects.
 
-`driver.py` calls `connected`, `received`, `failed`, `lost` and `tick`, and carries out the effects.  When the
-socket is writable, it calls `next_octets` and writes the result.  Routes in `Session.rib` can be changed at
-any time, also without a connection.
+`driver/peer.py` calls `connected`, `received`, `failed`, `lost` and `tick`, and carries out the effects.
+When the socket is writable, it calls `next_octets` and writes the result.  Routes in `Session.rib` can be
+changed at any time, also without a connection.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class Running:
     low_ttl: int = 0
     """TTL of the last packet that was dropped because it came from too far away; 0 if there was none."""
     rejected: bool = False
-    """True if the peer has answered with an ICMP message that its port is closed."""
+    """True if the peer has replied with an ICMP message that its port is closed."""
 
     @property
     def problem(self) -> str:

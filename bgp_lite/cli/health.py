@@ -1,4 +1,4 @@
-"""Runs the health checks of `announce`."""
+"""Runs the health checks of the command `announce`, so that only working services are announced."""
 
 from __future__ import annotations
 

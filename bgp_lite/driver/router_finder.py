@@ -1,4 +1,8 @@
-"""Does the I/O for `router_discovery` with a raw ICMPv6 socket, which needs CAP_NET_RAW."""
+"""Finds the link-local address of an unnumbered peer from its IPv6 router advertisements.
+
+The logic is in `wire/router_discovery.py`.  This module does the I/O with a raw ICMPv6 socket, which needs
+CAP_NET_RAW.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class RouterFinder:
         return self.router
 
     def lost(self) -> None:
-        """Forget the router and search again, because it did not answer at its address."""
+        """Forget the router and search again, because it did not reply at its address."""
         if self._core is not None:
             self._core.lost(anyio.current_time())
             self._rearm.set()
@@ -119,6 +123,6 @@ def _open(interface: str) -> socket.socket:
 def _mac(sock: socket.socket, interface: str) -> bytes:
     """Return the MAC address of an interface, or b"" if it is not an Ethernet interface."""
     request = struct.pack("16sH14s", interface.encode()[:15], 0, b"")
-    answer = fcntl.ioctl(sock.fileno(), _SIOCGIFHWADDR, request)
-    ethernet = struct.unpack_from("H", answer, 16)[0] == 1
-    return answer[18:24] if ethernet else b""
+    response = fcntl.ioctl(sock.fileno(), _SIOCGIFHWADDR, request)
+    ethernet = struct.unpack_from("H", response, 16)[0] == 1
+    return response[18:24] if ethernet else b""

@@ -1,1 +1,1 @@
-"""Asks the local machine: addresses, socket options, priority and health checks."""
+"""Access to the local machine: addresses, socket options, priority and health checks."""

@@ -24,7 +24,7 @@ _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 _TEMPORARY, _DAD_FAILED, _DEPRECATED, _TENTATIVE, _PERMANENT = 0x01, 0x08, 0x20, 0x40, 0x80
 _UNUSABLE: Final = _TEMPORARY | _DEPRECATED | _TENTATIVE
 """Flags of addresses that must not be next hops.  Privacy addresses expire before the routes (RFC 8981).  The
-kernel does not answer for an address until duplicate address detection has finished.  For IPv4, the flag
+kernel does not use an address until duplicate address detection has finished.  For IPv4, the flag
 `_TEMPORARY` means "secondary address"."""
 _IFADDRMSG: Final = struct.Struct("=BBBBI")
 _GLOBAL_SCOPE: Final = 0
@@ -53,8 +53,8 @@ def addresses() -> list[Address]:
     ) as sock:
         sock.settimeout(1.0)
         body = _IFADDRMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-        answer = netlink.dump(sock, _RTM_GETADDR, body)
-    listed = (_address(message.body) for message in answer if message.kind == _RTM_NEWADDR)
+        response = netlink.dump(sock, _RTM_GETADDR, body)
+    listed = (_address(message.body) for message in response if message.kind == _RTM_NEWADDR)
     return [address for address in listed if address is not None]
 
 
@@ -126,7 +126,7 @@ def _address(payload: bytes) -> Address | None:
     values = dict(netlink.attributes(payload, _IFADDRMSG.size))
     if _IFA_FLAGS in values:
         (flags,) = struct.unpack("=I", values[_IFA_FLAGS])
-    # On a point-to-point link IFA_ADDRESS is the address of the other end, and IFA_LOCAL is ours.
+    # On a point-to-point link IFA_ADDRESS is the address of the other end, and IFA_LOCAL is the local one.
     octets = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS)
     if octets is None or flags & _DAD_FAILED:  # another host has the address
         return None

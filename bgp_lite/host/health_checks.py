@@ -22,14 +22,14 @@ from anyio.streams.tls import TLSStream
 FAILURES: Final = 2
 """Number of failures in a row after which a service counts as failed."""
 TIMEOUT: Final = 3
-"""Number of intervals that a check may take.  An API server answers late while etcd elects a leader."""
+"""Number of intervals that a check may take.  An API server responds late while etcd elects a leader."""
 RETRY_AFTER: Final = 0.25
 """Part of the interval after which a check is repeated when it has failed for the first time."""
 KILL_TIME: Final = 0.2
 """Seconds for which a check waits for the end of a command that it has killed."""
 REFUSALS: Final = (401, 403)
 """HTTP statuses of a server that works, but does not serve this page without credentials.  The API servers of
-k3s and RKE2 answer so."""
+k3s and RKE2 respond with these."""
 _MAX_STATUS_LINE: Final = 4096
 
 _CREDENTIALS: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/).*|[^\s/]*)@")
@@ -61,7 +61,7 @@ class TcpCheck:
 
 @dataclass(frozen=True, slots=True)
 class HttpCheck:
-    """Succeeds if the server answers with a status below 400, or requires credentials and gets none.
+    """Succeeds if the server responds with a status below 400, or requires credentials and gets none.
 
     The certificate is not verified, because the check only asks a server on this machine whether it works.
     """
@@ -93,10 +93,10 @@ class HttpCheck:
                     stream, server_side=False, hostname=name, ssl_context=context, standard_compatible=False
                 )
             await stream.send(self._request())
-            answer = b""
-            while b"\n" not in answer and len(answer) < _MAX_STATUS_LINE:
-                answer += await stream.receive(_MAX_STATUS_LINE)
-            return _judge(answer.partition(b"\n")[0], () if self.credentials else REFUSALS)
+            response = b""
+            while b"\n" not in response and len(response) < _MAX_STATUS_LINE:
+                response += await stream.receive(_MAX_STATUS_LINE)
+            return _judge(response.partition(b"\n")[0], () if self.credentials else REFUSALS)
         except anyio.EndOfStream:
             return "the server closed the connection without an answer"
         except (anyio.BrokenResourceError, ssl.SSLError) as problem:

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 ERROR, DONE = 2, 3
-"""Types of the messages that end an answer of the kernel."""
+"""Types of the messages that end a response of the kernel."""
 REQUEST, ACK, DUMP = 0x1, 0x4, 0x300
 """Flags of requests.  `DUMP` asks for all objects."""
 INTERRUPTED: Final = 0x10
-"""Flag of any message in an answer (NLM_F_DUMP_INTR).  The objects changed meanwhile, so some may be
+"""Flag of any message in a response (NLM_F_DUMP_INTR).  The objects changed meanwhile, so some may be
 missing."""
 MAX_DATAGRAM: Final = 65536
 _MAX_DUMPS: Final = 16
@@ -73,22 +73,22 @@ def dump(
     """Request all objects of one kind from the kernel, and return its messages.
 
     `keep` chooses the messages while they arrive, so that the others take no memory.  After `most` of them,
-    the rest of the answer stays in the socket.
+    the rest of the response stays in the socket.
 
-    Repeat the request if the objects change meanwhile, because the answer may be incomplete then.  Raises
-    OSError if the kernel refuses the request, and BadNetlink for an invalid answer.
+    Repeat the request if the objects change meanwhile, because the response may be incomplete then.  Raises
+    OSError if the kernel refuses the request, and BadNetlink for an invalid response.
     """
-    answer: list[Message] = []
+    response: list[Message] = []
     for sequence in range(1, _MAX_DUMPS + 1):
         sock.send(encode(kind, DUMP, body, sequence))
-        answer, is_complete = _read_dump(sock, sequence, keep, most)
+        response, is_complete = _read_dump(sock, sequence, keep, most)
         if is_complete:
             break
-    return answer
+    return response
 
 
 def confirm(sock: socket.socket, request: bytes) -> None:
-    """Send a request with the flag `ACK`, and wait for the answer.  Raises OSError if that is an error."""
+    """Send a request with the flag `ACK`, and wait for the response.  Raises OSError if that is an error."""
     sock.send(request)
     for message in messages(sock.recv(MAX_DATAGRAM)):
         if message.kind == ERROR and (error := read_error(message)).errno:
@@ -109,7 +109,7 @@ def read_error(message: Message) -> OSError:
 def _read_dump(
     sock: socket.socket, sequence: int, keep: Callable[[Message], bool], most: int | None
 ) -> tuple[list[Message], bool]:
-    """Return the answer to a request, and whether it is complete."""
+    """Return the response to a request, and whether it is complete."""
     found: list[Message] = []
     is_complete = True
     while True:

@@ -96,12 +96,12 @@ def decode(parameters: bytes) -> Capabilities:
                 hostname = _hostname(value)
             case _:
                 flags.add(code)
-    ours = {(int(family), UNICAST) for family in Family}
-    spoken = {Family(afi) for afi, _ in families & ours}
+    supported = {(int(family), UNICAST) for family in Family}
+    spoken = {Family(afi) for afi, _ in families & supported}
     return Capabilities(
         # RFC 4760 §8: without this capability the peer speaks IPv4 unicast.
         families=frozenset(spoken if families else {Family.IPV4}),
-        other_families=frozenset(families - ours),
+        other_families=frozenset(families - supported),
         asn=asn,
         route_refresh=Capability.ROUTE_REFRESH in flags,
         enhanced_refresh=Capability.ENHANCED_REFRESH in flags,

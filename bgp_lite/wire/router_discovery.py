@@ -32,8 +32,8 @@ BURST_PAUSE: Final = 3.0
 (RFC 4861 §10)."""
 ADVERTISE_EVERY: Final = 10.0
 """Seconds between later advertisements.  FRR uses the same interval for unnumbered peers."""
-ANSWER_WITHIN: Final = 0.5
-"""Longest random delay of the answer to a solicitation, in seconds (MAX_RA_DELAY_TIME in RFC 4861 §10)."""
+MAX_REPLY_DELAY: Final = 0.5
+"""Longest random delay of the reply to a solicitation, in seconds (MAX_RA_DELAY_TIME in RFC 4861 §10)."""
 
 _ADVERTISEMENT: Final = struct.Struct("!BBHBBHII")
 _SOURCE_LINK_ADDRESS: Final = 1
@@ -103,11 +103,11 @@ class Discovery:
                 self.router = str(address)
                 self._solicit_at = math.inf
             case 133:
-                soon = now + self._rng.uniform(0, ANSWER_WITHIN)
+                soon = now + self._rng.uniform(0, MAX_REPLY_DELAY)
                 self._advertise_at = min(self._advertise_at, max(soon, self._last_advertised + BURST_PAUSE))
 
     def lost(self, now: float) -> None:
-        """Forget the router and search again, because it did not answer at its address."""
+        """Forget the router and search again, because it did not reply at its address."""
         self.router = None
         self._pause = FIRST_PAUSE
         self._solicit_at = min(self._solicit_at, now)
