@@ -61,7 +61,7 @@ class Disseminator:
     # ------------------------------------------------------------------------ news about the local member
 
     def announce(self, meta: bytes | None, now: float) -> tuple[int, list[Effect]]:
-        """Broadcast this metadata with a higher incarnation.  Return the broadcast's token and the effects."""
+        """Broadcast this metadata with a higher incarnation.  Return its token and the effects."""
         changes = self._table.update(meta)
         if changes:
             self.send_urgently(self._table.me.alive(), now)
