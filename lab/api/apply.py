@@ -2,8 +2,8 @@
 
 A field manager sends the fields that it wants, and they are merged into the object.  `metadata.managedFields`
 records in the real format (FieldsV1) which manager owns which field.  Unlike in a real server, updates and
-other patches own no fields, so they cause no conflicts.  A field that a manager has applied before and now
-leaves out is removed, unless another manager has applied it, too.
+other patches cause no conflicts, and own only the annotations of Services (`annotation_owners.py`).  A field
+that a manager has applied before and now leaves out is removed, unless another manager has applied it, too.
 
 Most lists are replaced as a whole.  The items of a list with `x-kubernetes-list-type: map` are merged by
 their key.
@@ -77,6 +77,8 @@ def apply(
         mine_now["subresource"] = subresource
     if mine and mine[0]["fieldsV1"] == mine_now["fieldsV1"]:
         mine_now["time"] = mine[0]["time"]  # keep the time if nothing else changed
+    updates = [entry for entry in old["metadata"].get("managedFields") or () if _is_update(entry)]
+    kept = [*updates, *kept]
     merged["metadata"] = {**merged["metadata"], "managedFields": [*kept, mine_now] if wanted else kept}
     return merged
 
@@ -175,6 +177,10 @@ def _usable(entry: Any) -> bool:
         and isinstance(entry.get("manager"), str)
         and entry.get("operation") == "Apply"
     )
+
+
+def _is_update(entry: Any) -> bool:
+    return isinstance(entry, dict) and entry.get("operation") == "Update"
 
 
 def _is_from(entry: Object, manager: str, subresource: str) -> bool:

@@ -112,7 +112,10 @@ def parse_revision(query: Mapping[str, str]) -> int | None:
 
 def parse_write(call: Call, now: float) -> Write:
     force = call.query.get("force", "").lower() in ("true", "1")
-    return Write(now, manager=call.query.get("fieldManager", "")[:128], force=force)
+    manager = call.query.get("fieldManager", "")[:128]
+    client = call.request.headers.get("user-agent", "").partition("/")[0][:128]
+    is_apply = call.content_type == "application/apply-patch+yaml"
+    return Write(now, manager, force, updater="" if is_apply else manager or client or "unknown")
 
 
 def parse_delete_options(call: Call) -> Mapping[str, Any]:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from lab.api import errors
 from lab.api.admission import Admission
+from lab.api.annotation_owners import record_owners
 from lab.api.apply import apply as apply_fields
 from lab.api.crds import fill_in
 from lab.api.kinds import Kinds, ResourceKind
@@ -50,6 +51,8 @@ class Write:
     """The field manager."""
     force: bool = False
     """If True, a server-side apply takes over fields that other managers own."""
+    updater: str = ""
+    """The field manager of a write that is no server-side apply; "" for an apply."""
 
 
 class ObjectRegistry:
@@ -108,6 +111,8 @@ class ObjectRegistry:
             new.pop("status", None)
         fill_in(kind, new)
         self._admission.admit(kind, new, None, write.now)
+        if kind.resource == "services" and write.updater:
+            record_owners(None, new, write.updater, "")
         stored = self._store.put(kind.resource, (namespace, name), new)
         self._admission.changed(kind, None, stored)
         return stored
@@ -211,6 +216,8 @@ class ObjectRegistry:
         new = _merge_subresource(kind, subresource, old, new)
         fill_in(kind, new)
         self._admission.admit(kind, new, old, write.now)
+        if kind.resource == "services" and write.updater:
+            record_owners(old, new, write.updater, subresource)
         if kind.has_generation and _spec_of(kind, new) != _spec_of(kind, old):
             new["metadata"]["generation"] = before.get("generation", 0) + 1
         if new == old:  # nothing changed: no write, no event, the same revision

@@ -21,6 +21,7 @@ from crier.kube.model import annotations as notes
 from crier.kube.model import wire
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.field_managers import is_pinned
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
 _NULL: Final = msgspec.Raw(b"null")
@@ -73,6 +74,7 @@ class _MetaWire(msgspec.Struct, frozen=True, rename="camel"):
     labels: msgspec.Raw = _NULL
     """The JSON of the labels.  There can be many thousands, so they are decoded only if they are needed."""
     annotations: dict[str, str] | None = None
+    managed_fields: msgspec.Raw = _NULL
 
 
 class _ServiceWire(msgspec.Struct, frozen=True):
@@ -148,6 +150,8 @@ class Service(Namespaced):
     annotations: notes.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
+    is_pinned: bool = False
+    """True if a user, and not Crier, has set the annotation `crier.dev/node`."""
     resource_version: str = ""
     created: str = ""
     """Time of creation as text (RFC 3339, UTC). The texts of several Services sort by their age."""
@@ -289,6 +293,8 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         prefers_same_node=spec.traffic_distribution == "PreferSameNode",
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
+        is_pinned=bool((meta.annotations or {}).get(notes.NODE_ANNOTATION))
+        and is_pinned(meta.managed_fields),
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
     )

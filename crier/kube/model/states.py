@@ -46,6 +46,10 @@ NODE_LABEL: Final = "metallb.io/node"
 SERVICE_NAME_LABEL: Final = "metallb.io/service-name"
 SERVICE_NAMESPACE_LABEL: Final = "metallb.io/service-namespace"
 
+SAFE_HANDOVER_ANNOTATION: Final = "crier.dev/safe-handover-to"
+IDLE_AT_ANNOTATION: Final = "crier.dev/idle-at"
+"""These two annotations of a ServiceL2Status are its fields `safe_handover_to` and `idle_at`."""
+
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
 UNKNOWN_ERROR: Final = "UnknownError"
@@ -237,6 +241,10 @@ class ServiceL2Status(ServiceStatus):
     """Reports the interfaces on which a node responds to ARP or NDP for the addresses of a Service."""
 
     interfaces: tuple[str, ...] = ()
+    safe_handover_to: str = ""
+    """The other node that has all ready pods, if moving the Service's VIPs there resets no connection."""
+    idle_at: str = ""
+    """If that is true only because the VIPs have no connections: when the speaker has checked this."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
@@ -245,6 +253,8 @@ class ServiceL2Status(ServiceStatus):
         return cls(
             **_common(meta, status),
             interfaces=tuple(entry.name for entry in status.interfaces or ()),
+            safe_handover_to=(meta.annotations or {}).get(SAFE_HANDOVER_ANNOTATION, ""),
+            idle_at=(meta.annotations or {}).get(IDLE_AT_ANNOTATION, ""),
         )
 
 
