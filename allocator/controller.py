@@ -1,11 +1,18 @@
-"""Connects the allocator to the API: watches Services and pools, and lets it decide after each change.
+"""The controller's main loop: watches the cluster, and after each change runs a *pass*.
 
-`WriteQueue` writes the decisions.  While it writes to a Service, the allocator makes no decision about it.
+A pass lets the `Allocator` decide about addresses and `Placement` about nodes, and puts their decisions into
+the `WriteQueue`.  A Service is *busy* until its write has ended, and no pass decides about a busy Service.
+
+A long pass runs in batches (`allocator/steps.py`), so other tasks run in the middle of it.  Therefore:
+
+- A pass reads a copy of the Services, which the watch does not change.
+- Only a pass changes the allocator.  Other tasks leave their input for the next pass.
+- The allocation table is incomplete during a pass.  Other tasks read it only with `table_lock`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
@@ -25,8 +32,9 @@ from allocator.addresses.status_write import StatusWrite
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
 from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
-from allocator.placement import Placement
-from allocator.steps import run_at_once
+from allocator.placement.endpoint_index import SliceSummary
+from allocator.placement.placement import Placement
+from allocator.steps import Steps, run_in_batches
 from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
 from allocator.writes.queue import WriteQueue
 from allocator.writes.service_writer import is_in_place
@@ -35,7 +43,7 @@ from crier.election.own_addresses import find_own_addresses
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.events import Recorder, Reference
-from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.announcement import WHY
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
@@ -54,6 +62,7 @@ from crier.kube.model.taken_addresses import find_taken
 from crier.kube.resources import (
     BGP_PEERS,
     CONFIGURATION_STATES,
+    ENDPOINT_SLICES,
     IP_ADDRESS_POOLS,
     L2_ADVERTISEMENTS,
     LEASES,
@@ -72,11 +81,11 @@ log = logs.get(__name__)
 
 EVENT_REPEAT_INTERVAL: Final = 1800.0
 """Seconds after which warnings that still apply are recorded again.  The API deletes Events after an hour."""
-NODES_TIMEOUT: Final = 2.0
-"""Longest time in seconds that the first allocation waits for the nodes and L2Advertisements."""
-MAX_FOLLOWING: Final = 32
-"""While this many writes are under way, the controller changes no annotation because a VIP has moved.  After
-the failure of a node, thousands of VIPs can have moved, and new Services must not wait for them."""
+OPTIONAL_LISTS_TIMEOUT: Final = 2.0
+"""Longest time in seconds that the first allocation waits for the objects that only improve its choice."""
+MAX_BACKGROUND_WRITES: Final = 32
+"""While this many writes are under way, the controller starts none that changes only an annotation.  After
+the failure of a node, thousands of annotations must change, and new Services must not wait for them."""
 
 
 class _Changes(NamedTuple):
@@ -89,9 +98,7 @@ class _Changes(NamedTuple):
     moved: AbstractSet[str]
     """The Services whose ServiceL2Status has changed."""
     busy: AbstractSet[str]
-    """The Services with an unfinished write."""
-    has_first_peer: bool
-    """True if the cluster has just got its first BGPPeer."""
+    """The Services with an unfinished write when the pass began."""
 
 
 class Controller:
@@ -114,6 +121,10 @@ class Controller:
         self.peers: Mirror[BgpPeerObject] = Mirror(BgpPeerObject.decode)
         self.l2_advertisements: Mirror[L2AdvertisementObject] = Mirror(L2AdvertisementObject.decode)
         self.l2_statuses: Mirror[ServiceL2Status] = Mirror(ServiceL2Status.decode, keep_changes=True)
+        self.slices: Mirror[SliceSummary] = Mirror(SliceSummary.decode, keep_changes=True)
+        """The EndpointSlices.  If RBAC does not allow reading them, no VIP goes to its pods."""
+        self.table_lock = trio.Lock()
+        """Held during each pass.  Other tasks hold it while they read `allocator`."""
         self.problems: tuple[str, ...] = ()
         """Faults of the newest pools.  A pool with a fault is in use as far as it is valid."""
         self.reconciled = Wakeup()
@@ -136,23 +147,30 @@ class Controller:
             refused=self._on_refused,
             wake=self._wakeup.set,
         )
+        self._pass_services: dict[str, Service] = {}
+        """The Services as they were when the current or last pass began."""
+        self._confirmed_writes: list[str] = []
+        """The Services whose written status has released an address since the last pass began."""
         self._paused: dict[str, float] = {}
         """Services whose writes another client undoes, and the time at which to reconcile them again."""
         self._former_lease = FormerAddressesLease(api, namespace)
         self._former_changed = Wakeup()
         self._former_seen: object = None
         self._pools_seen: tuple[object, ...] | None = None
+        """Each field that ends in `_seen` holds an input as it was last read, to detect a change."""
         self._valid_pools = LastValid(read_pools)
         self._valid_advertisements = LastValid(read_l2_advertisements)
         self._namespaces_seen: dict[str, Namespace] | None = None
         self._nodes_changed = False
         self._node_addresses = ReservedNodeAddresses()
         self._taken_until = inf
-        """Unix time at which the first taken address is free again."""
+        """Unix time at which the first report of an address that another host has expires."""
         self._had_peers = False
+        self._knows_slices = False
         self._placement = Placement(options)
         self._egress = EgressWarnings(options.lb_class)
-        self._advertisements_seen: tuple[object, ...] | None = None
+        self._advertisements_seen: list[L2AdvertisementObject] = []
+        self._advertisements: Sequence[L2Advertisement] = ()
 
     @property
     def synced(self) -> bool:
@@ -169,27 +187,28 @@ class Controller:
         Calls `task_status.started` after the first reconciliation.
         """
         everywhere, changed = partial(watch, self.api), self._wakeup.set
-        ours = partial(everywhere, namespace=self._namespace)
+        in_namespace = partial(everywhere, namespace=self._namespace)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             async with trio.open_nursery() as first_lists:
                 for task in (
                     partial(everywhere, SERVICES, self.services, changed),
                     partial(everywhere, NAMESPACES, self.namespaces, changed),
-                    partial(ours, IP_ADDRESS_POOLS, self.pools, changed),
+                    partial(in_namespace, IP_ADDRESS_POOLS, self.pools, changed),
                 ):
                     first_lists.start_soon(nursery.start, task)
-                records = partial(ours, label_selector=SELECTOR)
+                node_leases = partial(in_namespace, label_selector=SELECTOR)
                 for watch_nodes, resource, mirror in (
                     (everywhere, NODES, self.nodes),
-                    (ours, CONFIGURATION_STATES, self.states),
-                    (records, LEASES, self.node_leases),
-                    (ours, BGP_PEERS, self.peers),
+                    (in_namespace, CONFIGURATION_STATES, self.states),
+                    (node_leases, LEASES, self.node_leases),
+                    (in_namespace, BGP_PEERS, self.peers),
                 ):
                     nursery.start_soon(watch_nodes, resource, mirror, self._on_node_change)
-                nursery.start_soon(ours, L2_ADVERTISEMENTS, self.l2_advertisements, changed)
-                nursery.start_soon(ours, SERVICE_L2_STATUSES, self.l2_statuses, changed)
-                first_lists.start_soon(self._wait_for_nodes)
+                nursery.start_soon(in_namespace, L2_ADVERTISEMENTS, self.l2_advertisements, changed)
+                nursery.start_soon(in_namespace, SERVICE_L2_STATUSES, self.l2_statuses, changed)
+                nursery.start_soon(everywhere, ENDPOINT_SLICES, self.slices, self._on_slice_change)
+                first_lists.start_soon(self._wait_for_optional_lists)
                 first_lists.start_soon(self._restore_former)
             nursery.start_soon(self._queue.run)
             nursery.start_soon(self._former_lease.run, self._former_changed, self._find_former)
@@ -201,29 +220,47 @@ class Controller:
         self._nodes_changed = True
         self._wakeup.set()
 
-    async def _wait_for_nodes(self) -> None:
-        deadline = trio.current_time() + NODES_TIMEOUT
+    def _on_slice_change(self) -> None:
+        """Start a pass only if the pods of a Service with a VIP have changed, or the first list is in."""
+        if (
+            self._placement.read_slices(self.slices.take_changes(), self.slices.objects)
+            or not self._knows_slices
+        ):
+            self._knows_slices = True
+            self._wakeup.set()
+
+    async def _wait_for_optional_lists(self) -> None:
+        deadline = trio.current_time() + OPTIONAL_LISTS_TIMEOUT
         needed = (self.nodes, self.states, self.node_leases, self.peers, self.l2_advertisements)
-        while not all(mirror.synced for mirror in needed) and trio.current_time() < deadline:
+        while trio.current_time() < deadline:
+            # MetalLB's roles do not allow reading EndpointSlices.
+            if all(mirror.synced for mirror in needed) and (self.slices.synced or self.slices.problem):
+                return
             await self._wakeup.wait(deadline)
 
     async def _restore_former(self) -> None:
         self.allocator.restore(await self._former_lease.read(), self._now())
 
-    def _find_former(self) -> Iterator[Reservation]:
-        """Yield the former addresses that no annotation contains, and the addresses that another load
-        balancer removes from a status."""
+    async def _find_former(self) -> list[Reservation]:
+        """Return the reservations to store in the Lease, because no Service's annotation or status has them.
+
+        They include the addresses that another load balancer keeps removing from a status.
+        """
         table = self.allocator.table
-        yield from (each for each in table.reservations.values() if not each.exclusive)
-        for key, until in self._paused.items():
-            if (assignment := table.get(key)) is not None:
-                yield Reservation(key, assignment.addresses, until + RESERVATION_DURATION, exclusive=False)
+        async with self.table_lock:
+            reservations = [each for each in table.reservations.values() if not each.exclusive]
+            for key, paused_until in self._paused.items():
+                if (assignment := table.get(key)) is not None:
+                    until = paused_until + RESERVATION_DURATION
+                    reservations.append(Reservation(key, assignment.addresses, until, exclusive=False))
+        return reservations
 
     # ------------------------------------------------------------------ reconciling
 
     async def _reconcile_changes(self, task_status: trio.TaskStatus[None]) -> None:
         while True:
-            self._reconcile()
+            async with self.table_lock:
+                await run_in_batches(self._reconcile())
             if self.reconciliations == 1:
                 task_status.started()
             timed = self.allocator, self.allocator.trials, self._placement, self._node_addresses, self._egress
@@ -233,60 +270,93 @@ class Controller:
     async def _repeat_warnings(self) -> None:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
-            for event in (*self.allocator.reported.warnings, *self._egress.reported.warnings):
-                self._report(event)
-            # The other load balancer may write no more.
-            self._paused |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
+            async with self.table_lock:
+                for event in (*self.allocator.reported.warnings, *self._egress.reported.warnings):
+                    self._report(event)
+                # Try again without the other load balancer's addresses: it may have stopped writing.
+                self._paused |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
             self._wakeup.set()
 
-    def _reconcile(self) -> None:
+    def _reconcile(self) -> Steps[None]:
         """Run one pass: collect the changes, allocate addresses, report events, and queue the writes."""
         now = self._now()
         changes = self._collect_changes(now)
-        plan = self._allocate(changes, now)
-        for event in (*plan.events, *self._egress.review(self.services.objects, changes.received_at, now)):
+        knows_pods = self._knows_slices and self.l2_statuses.synced
+        observed = (changes.services | changes.moved) - changes.busy
+        if (yield from self._read_configuration(now)):
+            changes.services.update(self._pass_services, self.allocator.table.assignments)
+        for key in observed:
+            self._placement.observe(key, self._pass_services.get(key), now)
+            yield
+        plan = yield from self._allocate(changes, now)
+        for event in (*plan.events, *self._egress.review(self._pass_services, changes.received_at, now)):
             self._report(event)
-        self._queue_writes(plan, changes, now)
+            yield
+        yield from self._queue_writes(plan, changes, now, knows_pods=knows_pods)
         self.reconciliations += 1
         self.reconciled.set()
         self._signal_changed_reservations()
 
     def _collect_changes(self, now: float) -> _Changes:
-        """Read what the watches and the write queue have delivered since the last pass."""
+        """Read what the watches and the write queue have delivered since the last pass, all at one moment."""
         services = self.services.objects
         received_at = self.services.take_change_times()
+        for key in received_at:
+            if (service := services.get(key)) is not None:
+                self._pass_services[key] = service
+            else:
+                self._pass_services.pop(key, None)
+                self.overwrites.forget(key)
+        while self._confirmed_writes:
+            self.allocator.confirm_write(self._confirmed_writes.pop())
         finished = self._queue.take_finished(received_at.keys(), self.services.restores)
         changed = received_at.keys() | finished | self._end_pauses(now)
-        for key in received_at:  # a difference of the two views would visit every Service
-            if key not in services:
-                self.overwrites.forget(key)
-        busy = self._queue.busy
         moved = self._placement.read_statuses(self.l2_statuses.take_changes(), self.l2_statuses.objects)
-        observed = (changed | moved) - busy
-        if self._read_pools(now) | self._read_namespaces():
-            changed |= services.keys() | self.allocator.table.assignments.keys()
+        return _Changes(changed, received_at, moved, frozenset(self._queue.busy))
+
+    def _read_configuration(self, now: float) -> Steps[bool]:
+        """Use the newest pools, namespaces, nodes and L2Advertisements.
+
+        Returns True if all Services must be reconciled.
+        """
+        # These objects must be read in the same batch as the Services: their selectors may need labels that
+        # an older copy of the Services lacks.
+        has_new_namespaces = self._read_namespaces()
+        advertisements = self._read_advertisements()
+        has_new_pools = yield from self._read_pools(now)
         if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
             self._read_nodes(now)
-        self._read_advertisements()
-        has_first_peer = self._read_peers()
-        self._placement.observe(observed, services, now)
-        return _Changes(changed, received_at, moved, busy, has_first_peer)
+        if has_new_pools or advertisements != self._advertisements:
+            self._advertisements = advertisements
+            self._placement.configure(self.allocator.table.pools.pools.values(), advertisements)
+        return has_new_pools or has_new_namespaces
 
-    def _allocate(self, changes: _Changes, now: float) -> AllocationPlan:
+    def _allocate(self, changes: _Changes, now: float) -> Steps[AllocationPlan]:
         """Plan the addresses of the changed Services, and of the Services whose address trial has ended."""
         trials = self.allocator.trials
-        keys = changes.services.union(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
-        plan = self.allocator.reconcile(self.services.objects, keys, changes.busy, now=now)
-        self._review_trials(keys.union(changes.moved, trials.services if changes.has_first_peer else ()), now)
+        has_first_peer = self._read_peers()
+        keys = changes.services.union(trials.take_ended(self._background_capacity, now))
+        plan = yield from self.allocator.reconcile_in_steps(self._pass_services, keys, changes.busy, now=now)
+        self._review_trials(keys.union(changes.moved, trials.services if has_first_peer else ()), now)
         return plan
 
-    def _queue_writes(self, plan: AllocationPlan, changes: _Changes, now: float) -> None:
-        """Queue the planned statuses with their nodes, then the annotations that follow a moved VIP."""
-        services = self.services.objects
-        placed = (self._placement.place(write, services[write.service]) for write in plan.writes)
-        self._send(placed, changes.received_at, now)
-        blocked, limit = changes.busy | self._paused.keys(), MAX_FOLLOWING - self._queue.under_way
-        self._send(self._placement.follow(services, blocked, limit, now), {}, now)
+    def _queue_writes(
+        self, plan: AllocationPlan, changes: _Changes, now: float, *, knows_pods: bool
+    ) -> Steps[None]:
+        """Queue the planned statuses with their nodes, then the writes that change only a VIP's node."""
+        services, placement = self._pass_services, self._placement
+        for write in plan.writes:
+            self._send(placement.place(write, services[write.service]), changes.received_at, now)
+            yield
+        blocked = changes.busy | {*self._paused, *(write.service for write in plan.writes)}
+        yield from placement.plan_moves(services, blocked, now, knows_pods=knows_pods)
+        for write in placement.take_writes(services, blocked, self._background_capacity, self._now()):
+            self._send(write, {}, now)
+
+    @property
+    def _background_capacity(self) -> int:
+        """Number of writes that may be added now although they change only an annotation."""
+        return MAX_BACKGROUND_WRITES - self._queue.under_way
 
     def _signal_changed_reservations(self) -> None:
         """Wake the task that stores the reserved addresses and the paused writes, if these have changed."""
@@ -299,18 +369,18 @@ class Controller:
         """Use the newest nodes, and what their speakers publish."""
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
-        records = combine(self.node_leases.objects.values(), states)
-        hosts = find_other_hosts(records, self.peers.objects.values())
-        own = self._node_addresses.update(nodes.values(), records, now)
+        node_leases = combine(self.node_leases.objects.values(), states)
+        hosts = find_other_hosts(node_leases, self.peers.objects.values())
+        own = self._node_addresses.update(nodes.values(), node_leases, now)
         self.allocator.set_node_addresses({**hosts, **own})
-        subnets = chain.from_iterable(find_node_subnets(nodes, records).values())
-        taken = find_taken((record.taken for record in records), now)
+        subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
+        taken = find_taken((lease.taken for lease in node_leases), now)
         self._taken_until = min((each.until for each in taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspects(find_pod_ranges(nodes.values()), subnet_addresses, taken)
-        self._placement.set_nodes(nodes, states, records)
+        self._placement.set_nodes(nodes, states, node_leases)
         if self.node_leases.synced:
-            self._egress.set_speakers(states, records, now)
+            self._egress.set_speakers(states, node_leases, now)
 
     def _read_peers(self) -> bool:
         """Return True if the cluster has got its first BGPPeer."""
@@ -319,9 +389,10 @@ class Controller:
 
     def _expects_probe(self, service: Service, pool: str) -> bool:
         """Return False if only BGP announces the Service.  Without BGP, an L2Advertisement may still come."""
-        return not self._had_peers or self._placement.is_advertised(service, pool)
+        return not self._had_peers or self._placement.chooser.is_advertised(service, pool)
 
     def _review_trials(self, keys: set[str], now: float) -> None:
+        """Schedule when these Services' new addresses stop waiting for an ARP probe (`trials.py`)."""
         trials = self.allocator.trials
         trials.set_ends(keys, self._find_trial_time, now)
         for key in filter(self._placement.is_announced, keys):
@@ -335,28 +406,27 @@ class Controller:
         # A Service may wait long for its first pod or its L2Advertisement, and no speaker probes before.
         return BGP_TRIAL_TIMEOUT if self._had_peers else inf
 
-    def _send(self, writes: Iterable[StatusWrite], received: Mapping[str, float], now: float) -> None:
-        """Put writes into the queue, except those that another client undoes again and again.
+    def _send(self, write: StatusWrite, received_at: Mapping[str, float], now: float) -> None:
+        """Put a write into the queue, unless another client undoes it again and again.
 
-        `received`: for each changed Service, `monotonic()` when the watch delivered the change.
+        `received_at`: for each changed Service, `monotonic()` when the watch delivered the change.
         """
-        for write in writes:
-            service, overwrites = self.services.objects[write.service], self.overwrites
-            shared = replace(write, others=self._find_others(write, service))
-            if overwrites.is_shared(write.service) and is_in_place(shared, service):
-                continue
-            if pause := overwrites.check(write.service, write.content, now):
-                self._pause(write.service, pause)
-                continue
-            received_at = received.get(write.service, monotonic())
-            self._queue.put(shared if overwrites.is_shared(write.service) else write, received_at)
+        key, overwrites = write.service, self.overwrites
+        service = self._pass_services[key]
+        shared = replace(write, others=self._find_others(write, service))
+        if overwrites.is_shared(key) and is_in_place(shared, service):
+            return
+        if pause := overwrites.check(key, write.content, now):
+            self._pause(key, pause)
+            return
+        self._queue.put(shared if overwrites.is_shared(key) else write, received_at.get(key, monotonic()))
 
     def _find_others(self, write: StatusWrite, service: Service) -> frozenset[str]:
         """Return the addresses in the Service's status that another load balancer gave it."""
         own = find_own_addresses(service, self.allocator.table.pools)
         return frozenset(service.ingress_ips).difference(own, write.addresses)
 
-    def _read_pools(self, now: float) -> bool:
+    def _read_pools(self, now: float) -> Steps[bool]:
         """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled."""
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(self.pools.errors.items()))
         objects = sorted(self.pools.objects.values(), key=lambda pool: pool.name)
@@ -367,7 +437,7 @@ class Controller:
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
         self.problems = (*errors, *problems)
-        run_at_once(self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now))
+        yield from self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now)
         if self.allocator.configured:
             log.info("config_accepted", pools=[pool.name for pool in pools])
         if self.problems:
@@ -375,17 +445,15 @@ class Controller:
             log.error("config_rejected", problems=self.problems)
         return True
 
-    def _read_advertisements(self) -> None:
-        """Use the newest L2Advertisements and pools, as far as they are valid."""
+    def _read_advertisements(self) -> Sequence[L2Advertisement]:
+        """Return the newest L2Advertisements, as far as they are valid and their labels have been read."""
         objects = sorted(self.l2_advertisements.objects.values(), key=lambda found: found.name)
-        pools = self.allocator.table.pools
-        seen = (pools, *objects)
         selected = (key for each in objects for key in label_keys(each.spec.service_selectors))
-        if seen == self._advertisements_seen or not self._labels.need(selected):
-            return
-        self._advertisements_seen = seen
+        if objects == self._advertisements_seen or not self._labels.need(selected):
+            return self._advertisements
+        self._advertisements_seen = objects
         advertisements, _ = self._valid_advertisements.read(objects)  # the ConfigurationState has the errors
-        self._placement.configure(pools.pools.values(), advertisements)
+        return advertisements
 
     def _read_namespaces(self) -> bool:
         """Return True if a namespace or its labels changed."""
@@ -417,7 +485,8 @@ class Controller:
         if other_writer:
             self._report(events.status_shared(write.service, other_writer, write.addresses))
         frees_address = bool(self.allocator.table.pending_release(write.service))
-        self.allocator.confirm_write(write.service)
+        if frees_address:
+            self._confirmed_writes.append(write.service)
         return frees_address
 
     def _on_refused(self, key: str, problem: ApiError) -> None:

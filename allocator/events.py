@@ -169,6 +169,12 @@ def node_changed(service: str, before: str, after: str) -> ServiceEvent:
     return ServiceEvent(service, "Normal", "NodeChanged", message)
 
 
+def moved_to_pods(service: str, before: str, after: str) -> ServiceEvent:
+    """Return the Event for VIPs that the controller moves to the node of their pods."""
+    message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
+    return ServiceEvent(service, "Normal", "NodeChanged", message)
+
+
 def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEvent:
     """Return the Event for the annotation `crier.dev/node` that named an impossible node."""
     message = (

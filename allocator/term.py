@@ -195,11 +195,17 @@ class Terms:
             await self.current.run()
             nursery.cancel_scope.cancel()
 
-    def show_metrics(self) -> Response:
-        return self.current.show_metrics()
+    async def show_metrics(self) -> Response:
+        return await self._between_passes(Term.show_metrics)
 
-    def show_status(self) -> Response:
-        return self.current.show_status(self._rivals.running)
+    async def show_status(self) -> Response:
+        return await self._between_passes(lambda term: term.show_status(self._rivals.running))
+
+    async def _between_passes(self, show: Callable[[Term], Response]) -> Response:
+        """Build a response when the allocation table is complete, which it is not during a pass."""
+        term = self.current
+        async with term.controller.table_lock:
+            return show(term)
 
     def is_leading(self) -> bool:
         return self.current.is_leading()

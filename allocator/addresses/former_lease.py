@@ -7,7 +7,7 @@ overwriting.  The Lease is only storage: it has no holder.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from heapq import nlargest
 from typing import Any, Final
 
@@ -58,12 +58,12 @@ class FormerAddressesLease:
                 log.warning("former_addresses_not_read", error=problem, attempt=failures)
                 await trio.sleep(backoff(failures))
 
-    async def run(self, changed: Wakeup, find: Callable[[], Iterable[Reservation]]) -> None:
+    async def run(self, changed: Wakeup, find: Callable[[], Awaitable[Iterable[Reservation]]]) -> None:
         """Store the result of `find` after each change.  Never returns."""
         failures = 0
         while True:
             await changed.wait()
-            text = encode(find())
+            text = encode(await find())
             if text == self._stored:
                 continue
             try:

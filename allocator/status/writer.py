@@ -168,12 +168,13 @@ class ConfigStatusWriter:
     # ----------------------------------------------------------------------- counters
 
     async def _write_counters(self, key: str) -> None:
-        pool_object = self._controller.pools.objects.get(key)
-        table = self._controller.allocator.table
-        pool = table.pools.pools.get(pool_object.name) if pool_object else None
-        if pool_object is None or pool is None:
-            return  # deleted, or not in use
-        counters = status_document.counters(pool, table)
+        async with self._controller.table_lock:
+            pool_object = self._controller.pools.objects.get(key)
+            table = self._controller.allocator.table
+            pool = table.pools.pools.get(pool_object.name) if pool_object else None
+            if pool_object is None or pool is None:
+                return  # deleted, or not in use
+            counters = status_document.counters(pool, table)
         if pool_object.counters == counters:
             return
         next_at = self._counters_written.get(pool_object.uid, -inf) + COUNTERS_INTERVAL

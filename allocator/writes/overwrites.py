@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from crier.kube.model.field_managers import OWN_MANAGER
 from crier.ops.text import printable
 
 MAX_UNDONE: Final = 3
@@ -24,10 +25,6 @@ repeated at once, so that the VIP works most of the time."""
 FIRST_PAUSE: Final = 10.0
 MAX_PAUSE: Final = 300.0
 """Longest pause in seconds.  The pause doubles each time until it reaches this limit."""
-
-OWN_MANAGER: Final = "crier"
-"""Name of Crier's programs in `metadata.managedFields`.  The API server takes it from the start of the
-User-Agent header."""
 
 
 @dataclass(slots=True)

@@ -13,7 +13,8 @@ from allocator.addresses.former import ANNOTATION
 from allocator.addresses.reconcile import AllocationPlan, Allocator, NamespaceLabels
 from allocator.addresses.status_write import StatusWrite, addresses_in
 from allocator.events import ServiceEvent
-from allocator.placement import Placement
+from allocator.placement.placement import Placement
+from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement
@@ -151,7 +152,8 @@ class SimulatedCluster:
         changed, self._changed = self._changed, set()
         self._changed |= changed & self.under_way.keys()
         if self.placement is not None:
-            self.placement.observe(changed - self.under_way.keys(), self.services, self.now)
+            for name in changed - self.under_way.keys():
+                self.placement.observe(name, self.services.get(name), self.now)
         plan = self.allocator.reconcile(self.services, changed, self.under_way.keys(), now=self.now)
         if self.placement is not None:
             plan = replace(plan, writes=tuple(self._place(plan.writes)))
@@ -168,7 +170,8 @@ class SimulatedCluster:
         assert self.placement is not None
         yield from (self.placement.place(write, self.services[write.service]) for write in writes)
         blocked = {*self.under_way, *(write.service for write in writes)}
-        for write in self.placement.follow(self.services, blocked, 10, self.now):
+        run_at_once(self.placement.plan_moves(self.services, blocked, self.now, knows_pods=True))
+        for write in self.placement.take_writes(self.services, blocked, 10, self.now):
             self._following[write.service] = write
             yield write
 

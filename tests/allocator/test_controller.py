@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from allocator import controller as controller_module
-from allocator import placement
 from allocator.addresses.status_write import StatusWrite
+from allocator.placement import displaced
 from allocator.status import writer as report_module
 from allocator.writes import queue as write_queue
 from allocator.writes.service_writer import Done, Stale, write_service, write_services
@@ -23,6 +23,7 @@ from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_LABEL, SERVICE_NAME_LABEL, SERVICE_NAMESPACE_LABEL
 from crier.kube.resources import (
     CONFIGURATION_STATES,
+    ENDPOINT_SLICES,
     IP_ADDRESS_POOLS,
     L2_ADVERTISEMENTS,
     NODES,
@@ -156,7 +157,7 @@ async def test_warnings_that_still_apply_are_repeated(
 async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_failover(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(placement, "SETTLE_TIME", 0.05)
+    monkeypatch.setattr(displaced, "SETTLE_DELAY", 0.05)
     async with opened() as cluster:
 
         async def create(kind: Resource, name: str, **labels: str) -> None:
@@ -186,6 +187,44 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
             await cluster.api.delete(NODES, name)
 
 
+async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(opened: Opened) -> None:
+    """The API server's managedFields say who has written the annotation."""
+    async with opened() as cluster:
+
+        async def put_pod(service: str, node: str) -> None:
+            metadata = {"name": service, "labels": {"kubernetes.io/service-name": service}}
+            endpoints = [{"addresses": ["10.1.0.1"], "nodeName": node, "conditions": {"ready": False}}]
+            body = {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}
+            await cluster.api.create(ENDPOINT_SLICES, body, namespace="default")
+
+        nodes, services = ("pods-1", "pods-2"), ("early", "late", "pinned")
+        for name in nodes:
+            await cluster.api.create(NODES, {"metadata": {"name": name}})
+        await cluster.api.create(
+            L2_ADVERTISEMENTS, {"metadata": {"name": "all"}, "spec": {}}, namespace=SYSTEM
+        )
+        await cluster.add_pool("one", "192.0.2.0/29")
+        await put_pod("early", "pods-1")
+        async with open_controller(cluster):
+            for name in services:
+                await cluster.serve(name)
+            assert (cluster.node_of("early"), cluster.node_of("late")) == nodes
+            assert cluster.sent["PUT services status"] == 3, "the address and the node are one write"
+            chosen, avoided = sorted(nodes, key=cluster.node_of("pinned").__eq__)
+            pin = {"metadata": {"annotations": {"crier.dev/node": chosen}}}
+            await cluster.api.patch(SERVICES, "pinned", pin, namespace="default", field_manager="kubectl")
+            await cluster.rest()
+            await put_pod("pinned", avoided)
+            await put_pod("late", "pods-1")
+            await until(lambda: cluster.node_of("late") == "pods-1")
+            await cluster.rest()
+            assert cluster.node_of("pinned") == chosen
+        for name in services:
+            await cluster.api.delete(ENDPOINT_SLICES, name, namespace="default")
+        for name in nodes:
+            await cluster.api.delete(NODES, name)
+
+
 @on_virtual_clock
 async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_others(
     monkeypatch: pytest.MonkeyPatch,
@@ -197,7 +236,7 @@ async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_o
         return [refused if each.service == "default/old" else write_service(api, each) for each in writes]
 
     monkeypatch.setattr(write_queue, "write_services", write)
-    monkeypatch.setattr(controller_module, "MAX_FOLLOWING", 1)
+    monkeypatch.setattr(controller_module, "MAX_BACKGROUND_WRITES", 1)
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):

@@ -119,7 +119,7 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
     async def check_pause(service):
         await cluster.add_service(service)
         await trio.sleep(30)
-        status = json.loads(terms.show_status().body)
+        status = json.loads((await terms.show_status()).body)
         assert (status["leading"], status["waiting_for"]) == (False, ["metallb"])
         await cluster.api.delete(PODS, "metallb", namespace=SYSTEM)
         await trio.sleep(EXIT_GRACE_PERIOD / 2)

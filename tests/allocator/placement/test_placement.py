@@ -3,108 +3,21 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
 
 import pytest
 
-from allocator.addresses.status_write import StatusWrite
-from allocator.placement import ABSENCE_TIME, MINORITY_TIME, MOVE_TIME, SETTLE_TIME, Placement
+from allocator.placement.displaced import MINORITY_DELAY, MOVE_TIMEOUT, SETTLE_DELAY, TAINT_DELAY
+from allocator.placement.placement import Placement
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import rank
-from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
-from crier.kube.model.node import Node
-from crier.kube.model.pool import read_pools
 from crier.kube.model.scheduling import Taint
-from crier.kube.model.service import Service
-from crier.kube.model.states import ConfigurationState, ServiceL2Status
-from tests.speaker.controlplane.builders import ad_object, node, pool_object, service
-from tests.tools.strict import strict
-
-NODES = tuple(f"node-{number}" for number in range(1, 6))
-POOL = "lan"
-
-
-@dataclass
-class World:
-    """A cluster with a controller that places Services, and speakers that write statuses."""
-
-    placement: Placement = field(default_factory=lambda: Placement(ServiceOptions()))
-    services: dict[str, Service] = field(default_factory=dict)
-    statuses: dict[str, ServiceL2Status] = field(default_factory=dict)
-    now: float = 1000.0
-    events: list[str] = field(default_factory=list)
-
-    def configure(self, *nodes: Node, **spec: Any) -> None:
-        ads = [ad_object(**spec)] if spec.pop("announced", True) else []
-        pools = strict(read_pools([pool_object(POOL, "10.20.30.0/24")]))
-        self.placement.configure(pools, strict(read_l2_advertisements(ads)))
-        self.set_nodes(*(nodes or map(node, NODES)))
-
-    def set_nodes(self, *nodes: Node, minority: str = "") -> None:
-        states = [
-            ConfigurationState(
-                namespace="metallb-system",
-                name=found.name,
-                node=found.name,
-                in_minority=found.name == minority,
-            )
-            for found in nodes
-        ]
-        self.placement.set_nodes({found.name: found for found in nodes}, states)
-
-    def allocate(self, name: str, *ips: str, annotated: str = "", local: bool = False) -> str:
-        """Create a Service, write its addresses, and return its node."""
-        waiting = service(name, local=local, placed_on=annotated)
-        write = StatusWrite(
-            service=waiting.key, uid=waiting.uid, resource_version="1", addresses=ips, pool=POOL
-        )
-        self.apply(self.placement.place(write, waiting), waiting)
-        return self.node(name)
-
-    def apply(self, write: StatusWrite, before: Service) -> None:
-        written = {ALLOCATED_FROM: write.pool, NODE_ANNOTATION: write.node}
-        self.put(replace(before, ingress_ips=write.addresses, annotations=written))
-        self.events += [event.reason for event in write.events]
-
-    def put(self, changed: Service) -> None:
-        self.services[changed.key] = changed
-        self.placement.observe([changed.key], self.services, self.now)
-
-    def annotate(self, name: str, annotated: str) -> None:
-        before = self.services[f"default/{name}"]
-        self.put(replace(before, annotations={**before.annotations, NODE_ANNOTATION: annotated}))
-
-    def announce(self, name: str, *nodes: str) -> None:
-        """Let the Service have a status of each of these nodes, and no other."""
-        key = f"default/{name}"
-        before = {status for status, found in self.statuses.items() if found.service_key == key}
-        self.statuses = {status: found for status, found in self.statuses.items() if status not in before}
-        made = {f"{name}-{on}": _status(f"{name}-{on}", key, on) for on in nodes}
-        self.statuses |= made
-        changed = self.placement.read_statuses(before | made.keys(), self.statuses)
-        self.placement.observe(changed, self.services, self.now)
-
-    def wait(self, seconds: float, *, blocked: frozenset[str] = frozenset(), limit: int = 100) -> None:
-        self.now += seconds
-        for write in list(self.placement.follow(self.services, blocked, limit, self.now)):
-            before = self.services[write.service]
-            assert (write.addresses, write.pool) == (before.ingress_ips, before.annotations[ALLOCATED_FROM])
-            self.apply(write, before)
-
-    def node(self, name: str) -> str:
-        return self.services[f"default/{name}"].annotations[NODE_ANNOTATION]
-
-    def nodes(self) -> Mapping[str, int]:
-        return Counter(found.annotations[NODE_ANNOTATION] for found in self.services.values())
-
-
-def _status(name: str, key: str, on: str) -> ServiceL2Status:
-    return ServiceL2Status(namespace="metallb-system", name=name, node=on, node_label=on, service_key=key)
+from crier.kube.model.states import ConfigurationState
+from tests.allocator.placement.world import NODES, POOL, World
+from tests.speaker.controlplane.builders import node, service
 
 
 @pytest.fixture
@@ -122,7 +35,7 @@ def test_new_vips_are_spread_evenly_and_fill_the_gaps(world: World) -> None:
         assert max(counts) - min(counts) <= 1
     for key in rng.sample(sorted(world.services), 50):
         del world.services[key]
-        world.placement.observe([key], world.services, world.now)
+        world.placement.observe(key, None, world.now)
     for number in range(100, 150):
         world.allocate(f"s{number}", f"10.20.30.{number}")
     assert max(world.nodes().values()) - min(world.nodes().values()) <= 1
@@ -137,7 +50,7 @@ def test_services_of_another_load_balancer_class_do_not_count(world: World) -> N
     world.put(service("foreign", "10.20.30.7", lb_class="other", placed_on=first))
     assert world.allocate("web", "10.20.30.7") == first
     world.announce("web", NODES[0] if first != NODES[0] else NODES[1])
-    world.wait(SETTLE_TIME)
+    world.wait(SETTLE_DELAY)
     assert world.node("web") != first
     assert world.node("foreign") == first, "the annotation belongs to the other load balancer"
 
@@ -197,7 +110,7 @@ def test_services_that_share_an_address_get_the_same_node(world: World) -> None:
     assert world.placement.vips.counts[first] == 1
     other = next(name for name in NODES if name != first)
     world.announce("web", other)  # `mail` has no endpoints, so it has no status
-    world.wait(SETTLE_TIME)
+    world.wait(SETTLE_DELAY)
     assert world.node("web") == world.node("mail") == other
 
 
@@ -220,9 +133,9 @@ def test_the_annotation_follows_a_failover_after_a_while(world: World) -> None:
     world.wait(100.0)
     assert world.node("web") == dead
     world.announce("web", third)
-    world.wait(SETTLE_TIME - 0.1)
+    world.wait(SETTLE_DELAY - 0.1)
     world.announce("web", other)
-    world.wait(SETTLE_TIME - 0.1)
+    world.wait(SETTLE_DELAY - 0.1)
     assert world.node("web") == dead
     world.wait(0.2)
     assert world.node("web") == other
@@ -240,7 +153,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     world.set_nodes(*map(node, NODES), minority=NODES[0])
     for number in range(5):
         world.announce(f"s{number}", NODES[0])
-    world.wait(MINORITY_TIME - 1.0)
+    world.wait(MINORITY_DELAY - 1.0)
     assert world.nodes() == before
     for key, found in world.services.items():
         world.announce(key.partition("/")[2], found.annotations[NODE_ANNOTATION])
@@ -248,7 +161,7 @@ def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: Wo
     assert world.nodes() == before
     world.announce("s0", NODES[0])
     world.announce("s1", NODES[0])
-    world.wait(MINORITY_TIME)
+    world.wait(MINORITY_DELAY)
     assert world.nodes()[NODES[0]] == 2, "the others do not return"
 
 
@@ -257,7 +170,7 @@ def test_speakers_have_more_time_for_a_move_that_a_client_asked_for(world: World
     after = next(name for name in NODES if name != before)
     world.announce("web", before)
     world.annotate("web", after)
-    world.wait(MOVE_TIME - 0.1)
+    world.wait(MOVE_TIMEOUT - 0.1)
     assert world.node("web") == after
     world.wait(0.2)
     assert world.node("web") == before, "the speakers did not move it"
@@ -270,7 +183,7 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
         world.put(replace(service(name, f"10.20.30.{number}"), annotations={ALLOCATED_FROM: POOL}))
         world.announce(name, NODES[number % 2])
     assert world.allocate("new", "10.20.30.99") not in NODES[:2]
-    world.wait(SETTLE_TIME, limit=10)
+    world.wait(SETTLE_DELAY, limit=10)
     assert len([found for found in world.services.values() if found.annotations.get(NODE_ANNOTATION)]) == 11
     for _ in range(4):
         world.wait(0.0, limit=10)
@@ -285,7 +198,7 @@ def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment() -> None:
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
     world.announce("web", "b")
-    world.wait(ABSENCE_TIME - 1)
+    world.wait(TAINT_DELAY - 1)
     assert world.node("web") == "a"
     world.wait(1)
     assert world.node("web") == "b"
@@ -295,12 +208,12 @@ def test_a_busy_service_follows_later(world: World) -> None:
     before = world.allocate("web", "10.20.30.1")
     first, second = [name for name in NODES if name != before][:2]
     world.announce("web", first)
-    world.wait(SETTLE_TIME, blocked=frozenset({"default/web"}))
+    world.wait(SETTLE_DELAY, blocked=frozenset({"default/web"}))
     assert world.node("web") == before
     world.announce("web", second)  # it has moved again meanwhile
     world.wait(0.0)
     assert world.node("web") == before
-    world.wait(SETTLE_TIME)
+    world.wait(SETTLE_DELAY)
     assert world.node("web") == second
 
 
@@ -309,7 +222,7 @@ def test_a_vip_that_returns_before_the_annotation_could_follow_stays(world: Worl
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
     world.announce("web", other)
-    world.wait(SETTLE_TIME, limit=0)
+    world.wait(SETTLE_DELAY, limit=0)
     world.announce("web", home)
     world.wait(100.0)
     assert world.node("web") == home
@@ -320,7 +233,7 @@ def test_the_annotation_follows_when_the_controller_learns_of_the_node(world: Wo
     other = next(name for name in NODES if name != home)
     world.set_nodes(node(home))
     world.announce("web", other)
-    world.wait(SETTLE_TIME)
+    world.wait(SETTLE_DELAY)
     assert world.node("web") == home
     world.set_nodes(*map(node, NODES))
     world.wait(0.0)

@@ -1,0 +1,92 @@
+"""Decides when a Service's annotation `crier.dev/node` follows a VIP that is on another node.
+
+Such a VIP is *displaced*: a failover or a drain has moved it, or the annotated node cannot announce it.  Once
+the annotation names the new node, the VIP stays there, and does not fail back.  The controller waits first,
+because the VIP may be about to return.
+
+If a client removes the annotation, the VIP stays, because speakers remember it
+(`crier/election/annotated_nodes.py`), and the controller writes it again in the same way.  Terraform and
+`kubectl replace` remove all annotations that they do not know.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from math import inf
+from typing import Final
+
+from allocator.placement.node_choice import NodeChooser
+
+SETTLE_DELAY: Final = 3.0
+"""Seconds for which a VIP must be on another node before the annotation follows."""
+MOVE_TIMEOUT: Final = 30.0
+"""Replaces `SETTLE_DELAY` if the annotation has just changed, because the speakers need time for the move."""
+MINORITY_DELAY: Final = 60.0
+"""Replaces `SETTLE_DELAY` if the VIP's node reaches only a minority of the speakers.  When a whole cluster
+boots, the first speaker has all VIPs until the other speakers run."""
+TAINT_DELAY: Final = 60.0
+"""Replaces `SETTLE_DELAY` if a taint keeps the speaker away from the annotated node.  If that was only for a
+moment, the VIPs return."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Displacement:
+    announcing_node: str
+    annotated_node: str
+    since: float
+    """Unix time at which the controller noticed the difference."""
+    until: float
+    """Unix time at which the annotation follows."""
+
+
+class DisplacedVips:
+    """Times how long the VIPs of each Service have been on another node than the annotated one."""
+
+    def __init__(self, chooser: NodeChooser) -> None:
+        self._chooser = chooser
+        self._displacements: dict[str, _Displacement] = {}
+        """By Service."""
+        self._timers: list[tuple[float, str]] = []
+        """Heap of each `_Displacement.until`, with its Service."""
+
+    @property
+    def next_at(self) -> float:
+        """Unix time at which `take_settled` must be called."""
+        return self._timers[0][0] if self._timers else inf
+
+    def forget(self, service: str) -> None:
+        self._displacements.pop(service, None)
+
+    def note(self, service: str, announcing: str, annotated: str, *, is_requested: bool, now: float) -> bool:
+        """Record that a Service is displaced.  Return whether its annotation should have followed already.
+
+        `is_requested`: the annotation has changed, and the VIP has not moved yet.
+        """
+        known = self._displacements.get(service)
+        if known is not None and (known.announcing_node, known.annotated_node) == (announcing, annotated):
+            return known.until <= now
+        if self._chooser.repels_speaker(annotated):
+            delay = TAINT_DELAY
+        else:
+            delay = MOVE_TIMEOUT if is_requested else SETTLE_DELAY
+        self._schedule(service, _Displacement(announcing, annotated, now, now + delay))
+        return False
+
+    def take_settled(self, now: float) -> Iterator[tuple[str, str]]:
+        """Yield each Service whose annotation must follow now, with the node that announces it."""
+        while self.next_at <= now:
+            _, service = heapq.heappop(self._timers)
+            displacement = self._displacements.get(service)
+            if displacement is None or displacement.until > now:
+                continue
+            minority_until = displacement.since + MINORITY_DELAY
+            if displacement.announcing_node in self._chooser.in_minority and now < minority_until:
+                self._schedule(service, replace(displacement, until=minority_until))
+            else:
+                yield service, displacement.announcing_node
+
+    def _schedule(self, service: str, displacement: _Displacement) -> None:
+        self._displacements[service] = displacement
+        heapq.heappush(self._timers, (displacement.until, service))

@@ -1,0 +1,56 @@
+"""Indexes the nodes of each Service's pods, from the EndpointSlices, so that a VIP can go where its pods are.
+
+The controller watches all EndpointSlices of the cluster, and users can put 1,000 endpoints into each.  So it
+keeps only a summary of fixed size.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from crier.election.pod_nodes import PodNodes
+from crier.kube.model.endpoints import EndpointSlice
+
+
+class SliceSummary(NamedTuple):
+    """What the controller keeps of one EndpointSlice."""
+
+    service: str
+    """The Service, as `namespace/name`; "" if the EndpointSlice belongs to none."""
+    pods: PodNodes
+
+    @classmethod
+    def decode(cls, data: bytes) -> SliceSummary:
+        """Decode the JSON of an EndpointSlice.  Raises DecodeError if it is invalid."""
+        endpoint_slice = EndpointSlice.decode(data)
+        return cls(endpoint_slice.service_key, PodNodes.of([endpoint_slice]))
+
+
+class EndpointIndex:
+    """Groups the summaries of the EndpointSlices by their Service."""
+
+    def __init__(self) -> None:
+        self._summaries: dict[str, SliceSummary] = {}
+        """By the `namespace/name` of the EndpointSlice."""
+        self._slices: dict[str, tuple[str, ...]] = {}
+        """The EndpointSlices of each Service.  Most have one, and a tuple needs less memory than a set."""
+
+    def update(self, changed: Iterable[str], summaries: Mapping[str, SliceSummary]) -> set[str]:
+        """Read the changed EndpointSlices again.  Return the Services that they belong or belonged to."""
+        services: set[str] = set()
+        for key in changed:
+            if old := self._summaries.pop(key, None):
+                services.add(old.service)
+                if others := tuple(other for other in self._slices.pop(old.service) if other != key):
+                    self._slices[old.service] = others
+            if (new := summaries.get(key)) and new.service:
+                services.add(new.service)
+                self._summaries[key] = new
+                self._slices[new.service] = (*self._slices.get(new.service, ()), key)
+        return services
+
+    def find(self, services: Iterable[str]) -> PodNodes:
+        """Return where the pods of all these Services are."""
+        keys = (key for service in services for key in self._slices.get(service, ()))
+        return PodNodes.combine(self._summaries[key].pods for key in keys)

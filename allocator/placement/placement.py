@@ -1,0 +1,350 @@
+"""Decides which node the annotation `crier.dev/node` of each layer 2 Service names.  Does no I/O.
+
+Speakers announce a VIP from the annotated node if that node can.  They report the *announcing* node in the
+Service's ServiceL2Status.  The controller changes the annotation in three situations:
+
+- A Service gets an address, or its first L2Advertisement (`node_choice.py`).
+- Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
+- All ready pods of the Service are on another node (`pod_moves.py`), unless a user has set the annotation.
+
+Services that share an address form a *group*: they have one node, and their pods count together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from itertools import chain, islice
+
+from allocator import events
+from allocator.addresses.status_write import StatusWrite, addresses_in
+from allocator.events import ServiceEvent
+from allocator.placement.displaced import DisplacedVips
+from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
+from allocator.placement.node_choice import NodeChoice, NodeChooser
+from allocator.placement.pod_moves import PodMove, PodMoves, VipState
+from allocator.placement.vip_index import VipIndex
+from allocator.steps import Steps
+from crier.election.candidates import ServiceOptions, canonical_texts
+from crier.election.cluster_state import ObjectsByService
+from crier.election.own_addresses import with_own_addresses
+from crier.kube.model.addresses import parse_address
+from crier.kube.model.advertisement import L2Advertisement
+from crier.kube.model.annotations import ALLOCATED_FROM, FORMER_ADDRESSES, NODE_ANNOTATION, UNTRIED_ANNOTATION
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.pool import Pool
+from crier.kube.model.service import Service
+from crier.kube.model.states import ConfigurationState, ServiceL2Status
+
+
+class Placement:
+    """Places the VIPs of all Services on nodes.
+
+    In each pass of the controller, and at `next_at`: call `observe` for the changed Services, `place` for
+    each write of addresses, and then `plan_moves` and `take_writes`.
+    """
+
+    def __init__(self, options: ServiceOptions) -> None:
+        self.vips = VipIndex()
+        self.endpoints = EndpointIndex()
+        self.chooser = NodeChooser(options)
+        self._lb_class = options.lb_class
+        self._statuses: ObjectsByService[ServiceL2Status] = ObjectsByService()
+        self._displaced = DisplacedVips(self.chooser)
+        self._pod_moves = PodMoves()
+        self._due_annotations: dict[str, str] = {}
+        """The Services whose annotation must name the announcing node or a first node, with that node."""
+        self._due_moves: dict[str, PodMove] = {}
+        """The groups that must move to their pods, by their first Service."""
+        self._to_review: set[str] = set()
+        """The Services that may have to move to their pods."""
+        self._refused_moves: set[str] = set()
+        """The groups whose pods are on a node that may not get the VIP now, by their first Service."""
+        self._unplaced: set[str] = set()
+        """Services that got an address from this controller, but no node, because no L2Advertisement selected
+        them or no node existed."""
+        self._should_place_unplaced = False
+
+    @property
+    def next_at(self) -> float:
+        """Unix time at which `plan_moves` must be called even if nothing changes."""
+        return min(self._displaced.next_at, self._pod_moves.next_at)
+
+    def is_announced(self, service: str) -> bool:
+        """Return whether a node announces the Service in layer 2."""
+        return bool(self._statuses.groups.get(service))
+
+    # ---------------------------------------------------------------------------------------- input
+
+    def configure(self, pools: Iterable[Pool], advertisements: Iterable[L2Advertisement]) -> None:
+        self.chooser.configure(pools, advertisements)
+        self._handle_new_candidates()
+
+    def set_nodes(
+        self,
+        nodes: Mapping[str, Node],
+        states: Collection[ConfigurationState],
+        node_leases: Iterable[NodeFacts] = (),
+    ) -> None:
+        """Replace the nodes.  See `NodeChooser.set_nodes`."""
+        if self.chooser.set_nodes(nodes, states, node_leases):
+            self._handle_new_candidates()
+
+    def _handle_new_candidates(self) -> None:
+        self._should_place_unplaced = True
+        self._to_review.update(self._refused_moves, self._due_moves)
+
+    def read_statuses(self, changed: Iterable[str], statuses: Mapping[str, ServiceL2Status]) -> set[str]:
+        """Read changed ServiceL2Statuses.  Return their Services, for which `observe` must be called."""
+        services = self._statuses.update(changed, statuses)
+        self._to_review.update(filter(self.vips.addresses, services))
+        return services
+
+    def read_slices(self, changed: Iterable[str], summaries: Mapping[str, SliceSummary]) -> bool:
+        """Read changed EndpointSlices.  Return whether one belongs to a Service with a VIP.
+
+        This may be called at any time, also between two steps of `plan_moves`.
+        """
+        with_vip = set(filter(self.vips.addresses, self.endpoints.update(changed, summaries)))
+        self._to_review |= with_vip
+        return bool(with_vip)
+
+    def observe(self, key: str, service: Service | None, now: float) -> None:
+        """Compare the annotation of a Service with the node that announces it.  None: it was deleted."""
+        addresses = self._read_addresses(service) if service is not None else ()
+        if addresses != (old_addresses := self.vips.addresses(key)):
+            self._review_sharers(key, old_addresses)
+        if service is None or not addresses:
+            self._forget(key)
+            return
+        annotated, announcing = service.annotations.get(NODE_ANNOTATION, ""), self._announcing_node(key)
+        is_move_requested = annotated in self.chooser.nodes and self.vips.node(key) == announcing
+        self.vips.put(key, addresses, annotated or announcing)
+        self._to_review.add(key)
+        if announcing:
+            self._due_annotations.pop(key, None)
+        if announcing in ("", annotated):
+            self._displaced.forget(key)
+            return
+        self._unplaced.discard(key)
+        if self._displaced.note(key, announcing, annotated, is_requested=is_move_requested, now=now):
+            self._due_annotations[key] = announcing  # the last write did not take effect
+
+    def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:
+        """Review the group that a Service leaves: the pods of the remaining Services may be on one node."""
+        for address in addresses:
+            self._to_review.update(
+                islice((other for other in self.vips.holders([address]) if other != key), 1)
+            )
+
+    def _forget(self, key: str) -> None:
+        self.vips.put(key, (), "")
+        self._displaced.forget(key)
+        self._due_annotations.pop(key, None)
+        self._unplaced.discard(key)
+        self._to_review.discard(key)
+        self._forget_pod_move(key)
+
+    def _forget_pod_move(self, key: str) -> None:
+        self._pod_moves.forget(key)
+        self._due_moves.pop(key, None)
+        self._refused_moves.discard(key)
+
+    def _read_addresses(self, service: Service) -> tuple[str, ...]:
+        """Return the valid addresses in the Service's status, in canonical form.
+
+        Return () for Services of another loadBalancerClass: another load balancer announces them.
+        """
+        if not service.is_load_balancer or (service.load_balancer_class or "") != self._lb_class:
+            return ()
+        if self.chooser.configuration is not None:
+            service = with_own_addresses(service, self.chooser.configuration.pools)
+        return canonical_texts(addresses_in(service))
+
+    def _announcing_node(self, service: str) -> str:
+        """Return the node that announces a Service; "" if that is not clear.
+
+        The new owner deletes the status of the old one, which may be dead.  So while there are two, the VIP
+        is about to move.
+        """
+        nodes = {status.node or status.node_label for status in self._statuses.groups.get(service, ())}
+        return next(iter(nodes)) if len(nodes) == 1 else ""
+
+    # -------------------------------------------------------------------------------------- new VIPs
+
+    def place(self, write: StatusWrite, service: Service) -> StatusWrite:
+        """Add the node to a write that changes the addresses of a Service."""
+        if not write.addresses:
+            return write
+        key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
+        if write.addresses[0] in service.ingress_ips:
+            return replace(write, node=annotated or self.vips.node(key))
+        # Another client may have removed the address and the annotation.  The VIP still is where it was.
+        requested = annotated or self._announcing_node(key)
+        node, refusal = self._choose(service, write.addresses, write.pool, requested)
+        if not requested and next(self.vips.holders(write.addresses), None) is None:
+            self._pod_moves.note_new_address(key)
+        self.vips.put(key, write.addresses, node)
+        if not node:
+            self._unplaced.add(key)
+        elif refusal and annotated:
+            event = events.node_refused(key, annotated, refusal, node)
+            return replace(write, node=node, events=(*write.events, event))
+        return replace(write, node=node)
+
+    def _choose(self, service: Service, addresses: tuple[str, ...], pool: str, requested: str) -> NodeChoice:
+        """Choose a node for new addresses.  A Service that shares an address gets the node of its group."""
+        sharers = (other for other in self.vips.holders(addresses) if other != service.key)
+        if node := next(filter(None, map(self.vips.node, sharers)), ""):
+            return NodeChoice(node)
+        pod_node = self.endpoints.find([service.key]).expected_node
+        return self.chooser.choose(
+            service, addresses, pool, requested=requested, pod_node=pod_node, vip_counts=self.vips.counts
+        )
+
+    # ---------------------------------------------------------------------- VIPs that have an address
+
+    def plan_moves(
+        self, services: Mapping[str, Service], blocked: AbstractSet[str], now: float, *, knows_pods: bool
+    ) -> Steps[None]:
+        """Find the annotations that must change.  `take_writes` returns their writes.
+
+        `blocked`: the Services that may not be written now.  `knows_pods`: all EndpointSlices and
+        ServiceL2Statuses have been read.  Before that, a VIP in use could look unused.
+        """
+        yield from self._follow_displaced(now)
+        if self._should_place_unplaced:
+            self._should_place_unplaced = not self._unplaced.isdisjoint(blocked)
+            for key in sorted(self._unplaced - blocked):
+                self._place_late(services[key])
+                yield
+        if knows_pods:
+            keys, self._to_review = self._to_review.union(self._pod_moves.take_expired(now)), set()
+            for group in self.vips.groups(keys):
+                self._review_pods(group, services, now)
+                yield
+
+    def _follow_displaced(self, now: float) -> Steps[None]:
+        """Let the annotations follow the VIPs that have been on another node for long enough."""
+        followed: set[tuple[str, str]] = set()
+        for key, node in self._displaced.take_settled(now):
+            self._due_annotations[key] = node
+            # Services that share the address must follow, too.  Without endpoints, they have no status.
+            addresses = [address for address in self.vips.addresses(key) if (address, node) not in followed]
+            followed.update((address, node) for address in addresses)
+            for other in self.vips.holders(addresses):
+                if not self._announcing_node(other):
+                    self._due_annotations[other] = node
+            yield
+
+    def _place_late(self, service: Service) -> None:
+        """Choose a node for a Service that could not get one together with its address."""
+        addresses, pool = self._read_addresses(service), service.annotations.get(ALLOCATED_FROM, "")
+        if node := self._choose(service, addresses, pool, "").node:
+            self._unplaced.discard(service.key)
+            self._due_annotations[service.key] = node
+            self.vips.put(service.key, addresses, node)
+
+    def _review_pods(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
+        """Decide whether a group must move to the node of its pods."""
+        first = min(group)
+        for other in group - {first}:
+            self._forget_pod_move(other)
+        self._due_moves.pop(first, None)
+        self._refused_moves.discard(first)
+        members = [services[key] for key in group if key in services]
+        move = self._pod_moves.review(first, self._read_vip_state(group), now)
+        if move is None or not self.vips.node(first) or any(each.is_pinned for each in members):
+            return
+        if all(self._may_move(each, move.node) for each in members):
+            self._due_moves[first] = move
+        else:
+            self._refused_moves.add(first)
+
+    def _read_vip_state(self, group: set[str]) -> VipState:
+        placed_on = self.vips.node(min(group))
+        statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
+        targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
+        safe_target = targets.pop() if len(targets) == 1 else ""
+        idle_at = max((status.idle_at for status in statuses), default="")
+        return VipState(self.endpoints.find(group), placed_on, bool(statuses), safe_target, idle_at)
+
+    def _may_move(self, service: Service, node: str) -> bool:
+        addresses = self.vips.addresses(service.key)
+        configuration = self.chooser.configuration
+        pool = configuration.pools.containing(parse_address(addresses[0])) if configuration else None
+        return pool is not None and self.chooser.may_move_to(node, service, addresses, pool.name)
+
+    def take_writes(
+        self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int, now: float
+    ) -> list[StatusWrite]:
+        """Return at most `limit` writes that change only the annotation, for no Service in `blocked`."""
+        limit = max(0, limit)
+        writes = self._take_due_annotations(services, blocked, limit)
+        blocked = blocked | {write.service for write in writes} if writes else blocked
+        writable = (first for first in self._due_moves if first not in blocked)
+        for first in tuple(islice(writable, limit - len(writes))):
+            if len(writes) < limit:
+                writes += islice(self._start_move(first, services, blocked, now), limit - len(writes))
+        return writes
+
+    def _take_due_annotations(
+        self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
+    ) -> list[StatusWrite]:
+        # A node may be known later than its VIPs, for example after a restart of the controller.
+        nodes = self.chooser.nodes
+        writable = (
+            key for key, node in self._due_annotations.items() if key not in blocked and node in nodes
+        )
+        writes = []
+        for key in tuple(islice(writable, limit)):
+            node, service = self._due_annotations.pop(key), services.get(key)
+            if service is None or not service.ingress_ips:
+                continue
+            annotated = service.annotations.get(NODE_ANNOTATION, "")
+            if annotated in nodes and annotated != node:
+                writes.append(_annotate(service, node, events.node_changed(key, annotated, node)))
+            elif annotated and annotated != node:
+                event = events.node_refused(key, annotated, "there is no such node", node)
+                writes.append(_annotate(service, node, event))
+            elif not annotated:
+                writes.append(_annotate(service, node))
+        return writes
+
+    def _start_move(
+        self, first: str, services: Mapping[str, Service], blocked: AbstractSet[str], now: float
+    ) -> Iterator[StatusWrite]:
+        """Yield the writes that move a group to its pods.
+
+        Speakers obey the annotation of the group's oldest Service, so that comes first.  If the caller takes
+        only some of the writes, the other annotations follow the VIP later.
+        """
+        (group,) = self.vips.groups([first])
+        if not group.isdisjoint(blocked):
+            return
+        move = self._due_moves.pop(first)
+        if now >= move.valid_until:
+            return
+        if move.is_in_use:
+            self._pod_moves.note_move(first, self.endpoints.find(group))
+        for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
+            event = events.moved_to_pods(service.key, self.vips.node(service.key), move.node)
+            yield _annotate(service, move.node, event if move.is_in_use else None)
+
+
+def _annotate(service: Service, node: str, event: ServiceEvent | None = None) -> StatusWrite:
+    """Return the write that changes only the Service's annotation `crier.dev/node`."""
+    return StatusWrite(
+        service=service.key,
+        uid=service.uid,
+        resource_version=service.resource_version,
+        addresses=service.ingress_ips,
+        pool=service.annotations.get(ALLOCATED_FROM, ""),
+        former=service.annotations.get(FORMER_ADDRESSES, ""),
+        node=node,
+        untried=service.annotations.get(UNTRIED_ANNOTATION, ""),
+        events=(event,) if event else (),
+        document=service.document,
+    )

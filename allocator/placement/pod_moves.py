@@ -1,0 +1,167 @@
+"""Decides when a layer 2 VIP moves to the node on which all ready pods of its Service run.
+
+A move must reset no connection, so it needs one of two kinds of evidence:
+
+- The VIP is *unused*: its address is new, or its Service has had no pod at all, and no node has announced it
+  since.  Such a VIP goes to its pods at once, if possible before they are ready.
+- The speaker that has the VIP reports that a handover to the pods' node is safe, because connection
+  persistence works between the two nodes, or because the VIP is idle
+  (`speaker/features/persistence/safe_handovers.py`).
+
+A VIP in use must not bounce either.  So its ready pods must stay on that node for a delay, which is longer if
+the Service has replicas: they are on one node only for a while during a rolling update, or while a readiness
+probe flaps.
+
+Services that share an address move together, so this module sees them as one, under the name of the first.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import inf
+from typing import Final, NamedTuple
+
+from crier.election.pod_nodes import PodNodes
+
+SINGLE_POD_DELAY: Final = 5.0
+"""Seconds for which a Service's only pod must be the only ready one before the VIP follows it."""
+REPLICAS_DELAY: Final = 30.0
+"""Replaces `SINGLE_POD_DELAY` if the Service has further pods, or has just had them."""
+HOLD_DOWN_DELAY: Final = 600.0
+"""Replaces `REPLICAS_DELAY` once the VIP has moved among replicas.  It is longer than the five minutes for
+which a crashing container waits (CrashLoopBackOff).  Pods that stay on one node so long end the hold-down."""
+MAX_SURGE_TIME: Final = 10.0
+"""Seconds for which a rolling update of a single pod may have ready pods on two nodes.  If that lasts longer,
+the Service has replicas."""
+UNUSED_GRACE_PERIOD: Final = 1.0
+"""Seconds for which a VIP still counts as unused after its first pod is ready, unless a node reports it."""
+IDLE_REPORT_LIFETIME: Final = 0.25
+"""Seconds for which a report that a VIP is idle counts.  Then a client may have opened a connection."""
+
+
+class VipState(NamedTuple):
+    """What the controller knows about a VIP at one moment."""
+
+    pods: PodNodes
+    placed_on: str
+    """The node in the annotation `crier.dev/node`."""
+    is_announced: bool
+    """True if the Service has a ServiceL2Status."""
+    safe_target: str
+    """The node to which `placed_on` can hand the VIP over without a reset, as its speaker reports; or ""."""
+    idle_at: str = ""
+    """If the handover is safe only because the VIP is idle: the time of that report.  The speaker's clock may
+    be wrong, so it only shows whether the report is new."""
+
+
+class PodMove(NamedTuple):
+    """A move that is due."""
+
+    node: str
+    valid_until: float = inf
+    """Unix time from which the move might reset a connection."""
+    is_in_use: bool = False
+
+
+@dataclass(slots=True)
+class _History:
+    """Where the ready pods of a Service have been."""
+
+    pod_node: str | None = None
+    """The node of all ready pods; "" if they are on several nodes; None if none has been ready yet."""
+    since: float = 0.0
+    """Unix time at which `pod_node` last changed."""
+    min_delay: float = SINGLE_POD_DELAY
+    unused_until: float = -inf
+    """Unix time until which the VIP cannot have connections."""
+    idle_at: str = ""
+    """The last value of `VipState.idle_at`."""
+    safe_until: float = inf
+    """Unix time until which the speaker's last report counts."""
+    timer: float = inf
+    """The time of the Service's entry in the heap of timers."""
+
+
+class PodMoves:
+    """Remembers where the pods of each Service have been, and says when its VIP should move to them."""
+
+    def __init__(self) -> None:
+        self._histories: dict[str, _History] = {}
+        self._timers: list[tuple[float, str]] = []
+
+    @property
+    def next_at(self) -> float:
+        """Unix time at which the Services of `take_expired` must be reviewed again."""
+        return self._timers[0][0] if self._timers else inf
+
+    def take_expired(self, now: float) -> Iterator[str]:
+        """Yield the Services whose delay may be over."""
+        while self.next_at <= now:
+            at, service = heapq.heappop(self._timers)
+            if (history := self._histories.get(service)) is not None and history.timer == at:
+                history.timer = inf
+                yield service
+
+    def note_new_address(self, service: str) -> None:
+        self._histories[service] = _History(unused_until=inf)
+
+    def forget(self, service: str) -> None:
+        self._histories.pop(service, None)
+
+    def review(self, service: str, state: VipState, now: float) -> PodMove | None:
+        """Record the present state of a Service.  Return the move that is due, if any."""
+        history = self._histories.setdefault(service, _History())
+        _update_evidence(history, state, now)
+        _update_pod_node(history, state.pods, now)
+        if now < history.unused_until:
+            target = state.pods.expected_node
+            return PodMove(target, history.unused_until) if target not in ("", state.placed_on) else None
+        target = state.pods.ready_node
+        if target in ("", state.placed_on):
+            return None
+        due_at = history.since + _find_delay(history, state.pods)
+        if now >= due_at:
+            is_safe = state.safe_target == target and now < history.safe_until
+            return PodMove(target, history.safe_until, is_in_use=True) if is_safe else None
+        if due_at < history.timer:
+            history.timer = due_at
+            heapq.heappush(self._timers, (due_at, service))
+        return None
+
+    def note_move(self, service: str, pods: PodNodes) -> None:
+        """Record that a VIP in use was moved.  If it has replicas, hold it down."""
+        history = self._histories[service]
+        if _find_delay(history, pods) > SINGLE_POD_DELAY:
+            history.min_delay = HOLD_DOWN_DELAY
+
+
+def _find_delay(history: _History, pods: PodNodes) -> float:
+    return max(history.min_delay, REPLICAS_DELAY if pods.has_replicas else SINGLE_POD_DELAY)
+
+
+def _update_evidence(history: _History, state: VipState, now: float) -> None:
+    """Update how long a move is known to reset no connection."""
+    pods = state.pods
+    if state.idle_at != history.idle_at:
+        history.idle_at = state.idle_at
+        history.safe_until = now + IDLE_REPORT_LIFETIME if state.idle_at else inf
+    if state.is_announced:
+        history.unused_until = -inf
+    elif not pods.has_endpoints:
+        history.unused_until = inf
+    elif pods.ready:
+        history.unused_until = min(history.unused_until, now + UNUSED_GRACE_PERIOD)
+
+
+def _update_pod_node(history: _History, pods: PodNodes, now: float) -> None:
+    """Restart the delay if the ready pods have moved, and choose its minimum."""
+    if not pods.ready or pods.ready_node == history.pod_node:
+        return  # while no pod is ready, the delay goes on, so a VIP also reaches a pod whose probe flaps
+    duration = now - history.since
+    if history.pod_node == "" and duration > MAX_SURGE_TIME:
+        history.min_delay = max(history.min_delay, REPLICAS_DELAY)
+    elif history.pod_node and duration >= HOLD_DOWN_DELAY:
+        history.min_delay = SINGLE_POD_DELAY
+    history.pod_node, history.since = pods.ready_node, now

@@ -1,0 +1,47 @@
+"""Indexes on which node the controller has placed each Service, and counts the VIPs of each node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from crier.election.shared_addresses import SharedAddresses
+
+
+class VipIndex:
+    """The addresses and the node of each Service.  An address that several Services share counts once."""
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        """The number of VIPs on each node."""
+        self._shared = SharedAddresses()
+        self._nodes: dict[str, str] = {}
+
+    def put(self, service: str, addresses: tuple[str, ...], node: str) -> None:
+        """Replace the addresses and the node of a Service.  Without addresses, forget the Service."""
+        touched = {*self._shared.addresses(service), *addresses}
+        self._count(touched, -1)
+        self._shared.put(service, addresses)
+        self._nodes.pop(service, None)
+        if addresses:
+            self._nodes[service] = node
+        self._count(touched, 1)
+
+    def node(self, service: str) -> str:
+        return self._nodes.get(service, "")
+
+    def addresses(self, service: str) -> tuple[str, ...]:
+        return self._shared.addresses(service)
+
+    def holders(self, addresses: Iterable[str]) -> Iterator[str]:
+        """Yield the Services that have one of these addresses."""
+        return (service for address in addresses for service in self._shared.services(address))
+
+    def groups(self, services: Iterable[str]) -> Iterator[set[str]]:
+        """Yield each of these Services once, in a set with all Services that share addresses with it."""
+        return self._shared.groups(address for service in services for address in self.addresses(service))
+
+    def _count(self, addresses: Iterable[str], amount: int) -> None:
+        for address in addresses:
+            if holders := self._shared.services(address):
+                self.counts[self.node(next(iter(holders)))] += amount

@@ -1,0 +1,275 @@
+"""Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from allocator.placement.displaced import SETTLE_DELAY
+from allocator.placement.pod_moves import (
+    HOLD_DOWN_DELAY,
+    IDLE_REPORT_LIFETIME,
+    REPLICAS_DELAY,
+    SINGLE_POD_DELAY,
+    UNUSED_GRACE_PERIOD,
+)
+from tests.allocator.placement.world import NODES, World
+from tests.speaker.controlplane.builders import node
+
+VIP = "10.20.30.1"
+
+
+@pytest.fixture
+def world() -> World:
+    """A cluster in which node-1 announces the Service `web`, and has its only pod."""
+    made = World()
+    made.configure()
+    made.pods("web", node_1="ready")
+    assert made.allocate("web", VIP) == "node-1"
+    made.announce("web", "node-1")
+    made.wait(0.0)
+    made.wait(1000.0)
+    return made
+
+
+def reschedule(world: World, **states: str) -> None:
+    """Replace the pods of `web`, and let node-1 report that a handover to node-2 is safe."""
+    world.pods("web", **states)
+    world.announce("web", "node-1", safe_to="node-2")
+    world.wait(0.0)
+
+
+@pytest.mark.parametrize("state", ["ready", "unready"])
+def test_a_new_vip_gets_the_node_of_its_pods_with_its_address(world: World, state: str) -> None:
+    for number in range(2, 9):
+        world.pods(f"s{number}", node_1=state, node_2="terminating")
+        assert world.allocate(f"s{number}", f"10.20.30.{number}") == "node-1"
+    world.pods("spread", node_1=state, node_2=state)
+    assert world.allocate("spread", "10.20.30.9") != "node-1"
+
+
+@pytest.mark.parametrize("state", ["ready", "unready"])
+def test_an_unused_vip_goes_to_its_first_pod_at_once(world: World, state: str) -> None:
+    assert world.allocate("new", "10.20.30.2") != "node-1"
+    world.wait(100.0)
+    world.pods("new", node_1=state)
+    world.wait(0.0)
+    assert world.node("new") == "node-1"
+    assert not world.events
+
+
+def test_a_vip_is_unused_again_when_its_service_has_had_no_pod(world: World) -> None:
+    world.pods("web")
+    world.announce("web")
+    world.wait(0.0)
+    world.pods("web", node_2="unready")
+    world.wait(0.0)
+    assert world.node("web") == "node-2"
+
+
+@pytest.mark.parametrize("old_pod", ["unready", "terminating"])
+def test_a_pod_that_is_not_ready_may_still_have_connections(world: World, old_pod: str) -> None:
+    world.pods("web", node_3=old_pod)
+    world.announce("web")
+    world.wait(0.0)
+    world.pods("web", node_2="ready")
+    world.wait(0.0)
+    assert world.node("web") == "node-1"
+
+
+def test_a_delayed_move_of_an_unused_vip_is_dropped(world: World) -> None:
+    placed = world.allocate("new", "10.20.30.2")
+    world.pods("new", node_1="ready")
+    world.wait(0.0, limit=0)
+    world.wait(UNUSED_GRACE_PERIOD)
+    assert world.node("new") == placed != "node-1"
+
+
+def test_nothing_moves_before_all_endpoints_and_statuses_are_known(world: World) -> None:
+    placed = world.allocate("new", "10.20.30.2")
+    world.pods("new", node_1="ready")
+    world.wait(0.0, knows_pods=False)
+    assert world.node("new") == placed != "node-1"
+
+
+def test_a_vip_follows_its_rescheduled_pod(world: World) -> None:
+    reschedule(world, node_1="terminating", node_2="ready")
+    assert world.placement.next_at == world.now + SINGLE_POD_DELAY
+    world.wait(SINGLE_POD_DELAY - 0.1)
+    assert world.node("web") == "node-1"
+    world.wait(0.1)
+    assert (world.node("web"), world.events) == ("node-2", ["NodeChanged"])
+    world.wait(SETTLE_DELAY)
+    assert world.node("web") == "node-2", "the speakers have time for the handover"
+
+
+@pytest.mark.parametrize(
+    ("announcing", "safe_to"),
+    [(["node-1"], ""), (["node-1"], "node-3"), (["node-1", "node-3"], "node-2")],
+    ids=["an older speaker, or connections", "another node", "split brain"],
+)
+def test_a_vip_stays_unless_its_speaker_calls_the_move_safe(
+    world: World, announcing: list[str], safe_to: str
+) -> None:
+    world.pods("web", node_2="ready")
+    world.announce("web", *announcing, safe_to=safe_to)
+    world.wait(0.0)
+    world.wait(10_000.0)
+    assert world.node("web") == "node-1"
+    reschedule(world, node_2="ready")
+    assert world.node("web") == "node-2"
+
+
+def test_only_a_new_report_of_an_idle_vip_counts(world: World) -> None:
+    world.pods("web", node_2="ready")
+    world.announce("web", "node-1", safe_to="node-2", idle_at="1")
+    world.wait(0.0)
+    world.wait(SINGLE_POD_DELAY)
+    world.announce("web", "node-1", safe_to="node-2", idle_at="2")
+    world.wait(0.0, limit=0)
+    world.wait(IDLE_REPORT_LIFETIME)
+    assert world.node("web") == "node-1"
+    world.announce("web", "node-1", safe_to="node-2", idle_at="3")
+    world.wait(0.0)
+    assert world.node("web") == "node-2"
+
+
+def test_a_vip_leaves_an_unready_replica_later_and_returns_much_later(world: World) -> None:
+    reschedule(world, node_1="unready", node_2="ready")
+    world.wait(REPLICAS_DELAY - 1)
+    assert world.node("web") == "node-1"
+    world.wait(1)
+    assert world.node("web") == "node-2"
+    world.pods("web", node_1="ready", node_2="unready")
+    world.announce("web", "node-2", safe_to="node-1")
+    world.wait(0.0)
+    world.wait(HOLD_DOWN_DELAY - 1)
+    assert world.node("web") == "node-2"
+    world.wait(1)
+    assert world.node("web") == "node-1"
+
+
+def test_the_annotation_of_a_user_wins(world: World) -> None:
+    world.put(replace(world.services["default/web"], is_pinned=True))
+    reschedule(world, node_2="ready")
+    world.wait(10_000.0)
+    assert world.node("web") == "node-1"
+    world.pods("new", node_2="ready")
+    assert world.allocate("new", "10.20.30.2", annotated="node-3") == "node-3"
+
+
+@pytest.mark.parametrize(
+    "pod_node",
+    [
+        node("node-2"),
+        node("node-2", drain="*", tier="gold"),
+        node("node-2", drain=f"{VIP},10.20.30.2", tier="gold"),
+        node("node-2", excluded=True, tier="gold"),
+        replace(node("node-2", tier="gold"), leaving=True),
+    ],
+    ids=["less preferred", "drained", "being drained", "excluded", "cordoned"],
+)
+def test_a_vip_goes_to_its_pods_only_while_their_node_may_get_it(world: World, pod_node) -> None:
+    preferred = [{"weight": 1, "preference": {"matchLabels": {"tier": "gold"}}}]
+    world.configure(node("node-1", tier="gold"), pod_node, preferredNodeSelectors=preferred)
+    reschedule(world, node_2="ready")
+    world.wait(10_000.0)
+    world.pods("new", node_2="ready")
+    assert world.node("web") == world.allocate("new", "10.20.30.2") == "node-1"
+    world.set_nodes(node("node-1", tier="gold"), node("node-2", tier="gold"))
+    world.wait(0.0)
+    assert world.node("web") == "node-2"
+
+
+def test_a_shared_address_moves_only_if_the_pods_of_all_its_services_are_on_one_node(world: World) -> None:
+    world.pods("mail", node_2="ready")
+    assert world.allocate("mail", VIP) == world.allocate("without-pods", VIP) == "node-1"
+    for name in ("web", "mail"):
+        world.announce(name, "node-1", safe_to="node-2")
+    world.wait(0.0)
+    world.wait(10_000.0)
+    assert world.nodes() == {"node-1": 3}
+    del world.services["default/web"]
+    world.placement.observe("default/web", None, world.now)
+    world.wait(0.0)
+    world.wait(REPLICAS_DELAY, blocked=frozenset({"default/without-pods"}))
+    assert world.nodes() == {"node-1": 2}
+    world.wait(0.0)
+    assert world.nodes() == {"node-2": 2}
+
+
+# ------------------------------------------------------------------------------------ random histories
+
+
+class Speakers:
+    """Obey the annotation of `web`, call each move to its pods safe, and record where its VIP has been."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.owners = [world.node("web")]
+
+    def run(self, seconds: float, pods: dict[str, str]) -> None:
+        world, end = self.world, self.world.now + seconds
+        ready = [name for name, state in pods.items() if state == "ready"]
+        world.pods("web", **pods)
+        while True:
+            owner = world.node("web")
+            self.owners += [owner] if owner != self.owners[-1] else []
+            world.announce("web", *([owner] if ready else []), safe_to=ready[0] if len(ready) == 1 else "")
+            world.wait(0.0)
+            if world.node("web") == owner and world.now >= end:
+                return
+            if world.node("web") == owner:
+                world.wait(min(end, world.placement.next_at) - world.now)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_each_rolling_update_of_one_pod_moves_the_vip_once(world: World, seed: int) -> None:
+    rng, speakers, old = random.Random(seed), Speakers(world), "node-1"
+    for _ in range(10):
+        new = rng.choice([name for name in NODES if name != old])
+        surge = [
+            {old: "ready", new: "unready"},
+            {old: "ready", new: "ready"},
+            {old: "terminating", new: "ready"},
+        ]
+        recreate = [{old: "terminating"}, {}, {new: "unready"}]
+        flapping = [{new: "ready"}, {new: "unready"}] * rng.randrange(4)
+        before = len(speakers.owners)
+        for pods in rng.choice([surge, recreate]) + flapping:
+            speakers.run(rng.choice([0.0, rng.uniform(0, 3), rng.uniform(0, 100)]), pods)
+        speakers.run(HOLD_DOWN_DELAY, {new: "ready"})
+        assert speakers.owners[before:] == [new]
+        old = new
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_flapping_probes_of_replicas_move_the_vip_at_most_once(world: World, seed: int) -> None:
+    rng, speakers = random.Random(seed), Speakers(world)
+    pods = dict.fromkeys(rng.sample(NODES, rng.choice([2, 3])), "ready")
+    for _ in range(50):
+        speakers.run(rng.choice([rng.uniform(0, 10), rng.uniform(0, 150)]), pods)
+        name = rng.choice(sorted(pods))
+        pods[name] = "unready" if pods[name] == "ready" else "ready"
+        if "ready" not in pods.values():
+            pods[rng.choice(sorted(pods.keys() - {name}))] = "ready"
+    assert len(speakers.owners) <= 2, speakers.owners
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_rolling_update_of_two_replicas_moves_the_vip_at_most_once(world: World, seed: int) -> None:
+    """A StatefulSet removes each pod before it starts the next, so only one pod exists for a while."""
+    rng, speakers = random.Random(seed), Speakers(world)
+    pods = dict.fromkeys(rng.sample(NODES, 2), "ready")
+    speakers.run(1000.0, pods)
+    for old in sorted(pods):
+        del pods[old]
+        new = rng.choice([name for name in NODES if name not in pods])
+        for step in ({old: "terminating"}, {}, {new: "unready"}):
+            speakers.run(rng.uniform(0, rng.choice([5, 60])), pods | step)
+        pods[new] = "ready"
+        speakers.run(rng.uniform(0, 2), pods)
+    speakers.run(1000.0, pods)
+    assert len(speakers.owners) <= 2, speakers.owners

@@ -1,0 +1,130 @@
+"""A cluster for tests of `Placement`: it applies the writes, and lets a test play speakers and kubelets."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from allocator.addresses.status_write import StatusWrite
+from allocator.placement.endpoint_index import SliceSummary
+from allocator.placement.placement import Placement
+from allocator.steps import run_at_once
+from crier.election.candidates import ServiceOptions
+from crier.election.pod_nodes import PodNodes
+from crier.kube.model.advertisement import read_l2_advertisements
+from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.endpoints import Endpoint, EndpointSlice
+from crier.kube.model.node import Node
+from crier.kube.model.pool import read_pools
+from crier.kube.model.service import Service
+from crier.kube.model.states import ConfigurationState, ServiceL2Status
+from tests.speaker.controlplane.builders import ad_object, node, pool_object, service
+from tests.tools.strict import strict
+
+NODES = tuple(f"node-{number}" for number in range(1, 6))
+POOL = "lan"
+
+
+@dataclass
+class World:
+    """A cluster with a controller that places Services, and speakers that write statuses."""
+
+    placement: Placement = field(default_factory=lambda: Placement(ServiceOptions()))
+    services: dict[str, Service] = field(default_factory=dict)
+    statuses: dict[str, ServiceL2Status] = field(default_factory=dict)
+    now: float = 1000.0
+    events: list[str] = field(default_factory=list)
+
+    def configure(self, *nodes: Node, **spec: Any) -> None:
+        ads = [ad_object(**spec)] if spec.pop("announced", True) else []
+        pools = strict(read_pools([pool_object(POOL, "10.20.30.0/24")]))
+        self.placement.configure(pools, strict(read_l2_advertisements(ads)))
+        self.set_nodes(*(nodes or map(node, NODES)))
+
+    def set_nodes(self, *nodes: Node, minority: str = "") -> None:
+        states = [
+            ConfigurationState(
+                namespace="metallb-system",
+                name=found.name,
+                node=found.name,
+                in_minority=found.name == minority,
+            )
+            for found in nodes
+        ]
+        self.placement.set_nodes({found.name: found for found in nodes}, states)
+
+    def allocate(self, name: str, *ips: str, annotated: str = "", local: bool = False) -> str:
+        """Create a Service, write its addresses, and return its node."""
+        waiting = service(name, local=local, placed_on=annotated)
+        write = StatusWrite(
+            service=waiting.key, uid=waiting.uid, resource_version="1", addresses=ips, pool=POOL
+        )
+        self.apply(self.placement.place(write, waiting), waiting)
+        return self.node(name)
+
+    def apply(self, write: StatusWrite, before: Service) -> None:
+        written = {ALLOCATED_FROM: write.pool, NODE_ANNOTATION: write.node}
+        self.put(replace(before, ingress_ips=write.addresses, annotations=written))
+        self.events += [event.reason for event in write.events]
+
+    def put(self, changed: Service) -> None:
+        self.services[changed.key] = changed
+        self.placement.observe(changed.key, changed, self.now)
+
+    def annotate(self, name: str, annotated: str) -> None:
+        before = self.services[f"default/{name}"]
+        self.put(replace(before, annotations={**before.annotations, NODE_ANNOTATION: annotated}))
+
+    def announce(self, name: str, *nodes: str, safe_to: str = "", idle_at: str = "") -> None:
+        """Let the Service have a status of each of these nodes, and no other."""
+        key = f"default/{name}"
+        before = {status for status, found in self.statuses.items() if found.service_key == key}
+        self.statuses = {status: found for status, found in self.statuses.items() if status not in before}
+        made = {
+            f"{name}-{on}": replace(
+                _status(f"{name}-{on}", key, on), safe_handover_to=safe_to, idle_at=idle_at
+            )
+            for on in nodes
+        }
+        self.statuses |= made
+        for changed in self.placement.read_statuses(before | made.keys(), self.statuses):
+            self.placement.observe(changed, self.services.get(changed), self.now)
+
+    def wait(
+        self,
+        seconds: float,
+        *,
+        blocked: frozenset[str] = frozenset(),
+        limit: int = 100,
+        knows_pods: bool = True,
+    ) -> None:
+        self.now += seconds
+        run_at_once(self.placement.plan_moves(self.services, blocked, self.now, knows_pods=knows_pods))
+        for write in self.placement.take_writes(self.services, blocked, limit, self.now):
+            before = self.services[write.service]
+            assert (write.addresses, write.pool) == (before.ingress_ips, before.annotations[ALLOCATED_FROM])
+            self.apply(write, before)
+
+    def pods(self, name: str, **states: str) -> None:
+        """Replace the Service's pods: `node_1="ready"`, or "unready" or "terminating"."""
+        key = f"default/{name}"
+        endpoints = tuple(
+            Endpoint((), on.replace("_", "-"), ready=state == "ready", terminating=state == "terminating")
+            for on, state in states.items()
+        )
+        pods = PodNodes.of(
+            [EndpointSlice(namespace="default", name=name, service_key=key, endpoints=endpoints)]
+        )
+        self.placement.read_slices([key], {key: SliceSummary(key, pods)})
+
+    def node(self, name: str) -> str:
+        return self.services[f"default/{name}"].annotations[NODE_ANNOTATION]
+
+    def nodes(self) -> Mapping[str, int]:
+        return Counter(found.annotations[NODE_ANNOTATION] for found in self.services.values())
+
+
+def _status(name: str, key: str, on: str) -> ServiceL2Status:
+    return ServiceL2Status(namespace="metallb-system", name=name, node=on, node_label=on, service_key=key)
