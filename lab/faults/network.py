@@ -35,6 +35,7 @@ async def lose_one_way(stage: Stage) -> None:
     """Drop all frames from the VIP's node to another one, which has the Service's only pod."""
     here = await stage.owner("web")
     there = next(name for name in stage.lan.nodes if name != here)
+    stage.cluster.kubelet.pin("web", here)  # otherwise the VIP would follow the pod
     serve_on("web", there)(stage)
     drop_frames(f'iifname "{here}" oifname "{there}"')(stage)
 

@@ -267,6 +267,11 @@ class Kubelet:
         path = f"/api/v1/namespaces/{NAMESPACE}/services/{service}"
         self.api.merge(path, {"metadata": {"annotations": dict(annotations)}})
 
+    def pin(self, service: str, node: str) -> None:
+        """Keep a Service's VIP on a node as a user's choice, even if the controller has chosen that node."""
+        for value in (None, node):
+            self.annotate(service, {"crier.dev/node": value})
+
     def exclude(self, node: str, excluded: bool) -> None:
         """Take a node out of all load balancers, which is the way to drain it with MetalLB, or end that."""
         labels = {"node.kubernetes.io/exclude-from-external-load-balancers": "" if excluded else None}

@@ -363,6 +363,11 @@ class Paths:
             self._links[index] for (index, _), path in self._paths.items() if path.silent_since is not None
         }
 
+    def find_reached_nodes(self) -> frozenset[str]:
+        """Return the nodes with connection persistence to which a path is up."""
+        members = (self._members.get(node) for (_, node), path in self._paths.items() if path.is_up)
+        return frozenset(each.name for each in members if each is not None and each.keeps)
+
     def find_unreached_nodes(self) -> list[str]:
         """Return the working nodes with connection persistence to which there is no path."""
         if not self._list_tested_links():

@@ -1,0 +1,67 @@
+"""Finds in conntrack which of this node's VIPs are *idle*, so that they can move without the BPF program.
+
+A VIP is idle if it has no open connection or UDP flow, and has had no new one since the previous scan.
+`handover_reporter.py` scans only while a VIP is waiting to move to the node of its pods.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Collection, Iterator
+from ipaddress import ip_address
+from typing import Final
+
+from crier.net import conntrack
+from crier.net.netlink import BadNetlink
+from speaker.features.persistence.kernel.keys import PROTOCOLS
+
+MAX_CLOSED: Final = 10_000
+"""A VIP with more closed connections in conntrack counts as busy.  This limits the memory of a scan."""
+_CLOSED_STATES: Final = (7, 8)
+"""TIME_WAIT and CLOSE in the kernel's `enum tcp_conntrack`.  A half-closed connection still carries data."""
+
+
+class IdleVips:
+    """Compares each scan of conntrack with the previous one."""
+
+    def __init__(self) -> None:
+        self.has_seen_dnat = False
+        """True once conntrack has shown a connection to a VIP with DNAT.  A network plugin that replaces
+        kube-proxy may bypass conntrack, and then every VIP looks idle."""
+        self._closed: dict[str, set[int]] = {}
+        """For each VIP without open flows in the previous scan, the hashes of its closed connections."""
+
+    def forget(self) -> None:
+        """Forget the previous scan, because the next one will not follow soon."""
+        self._closed = {}
+
+    def scan(self, vips: Collection[str]) -> set[str]:
+        """Return those of the VIPs that are idle; none if conntrack cannot be read.  Blocks the thread."""
+        previous, closed = self._closed, {vip: set[int]() for vip in vips}
+        try:
+            for vip, entry in _read_entries(closed):
+                self.has_seen_dnat |= bool(entry.status & conntrack.IPS_DST_NAT)
+                if entry.tcp_state not in _CLOSED_STATES or len(closed[vip]) >= MAX_CLOSED:
+                    del closed[vip]
+                else:
+                    closed[vip].add(hash((entry.id, entry.original)))
+        except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
+            closed = {}
+        self._closed = closed
+        return {vip for vip, flows in closed.items() if vip in previous and flows <= previous[vip]}
+
+
+def _read_entries(vips: Collection[str]) -> Iterator[tuple[str, conntrack.Entry]]:
+    """Yield the conntrack entries of flows to these VIPs, except pings.  The caller may remove VIPs."""
+    addresses = {vip: ip_address(vip) for vip in vips}
+    by_packed = {address.packed: vip for vip, address in addresses.items()}
+    for version in sorted({address.version for address in addresses.values()}):
+        for body in conntrack.dump(version):
+            if not vips:
+                return
+            vip = by_packed.get(conntrack.peek_original_destination(body, version))
+            if vip is None or vip not in vips:
+                continue
+            entry = conntrack.decode(body, version)
+            if entry is not None and entry.original.protocol in PROTOCOLS.values():
+                yield vip, entry
