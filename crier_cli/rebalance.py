@@ -1,4 +1,8 @@
-"""`crier rebalance`: spreads the VIPs evenly over the nodes, and checks each move before the next one."""
+"""`crier rebalance`: spreads the layer 2 VIPs evenly over the nodes, and checks each move before the next.
+
+`crier/diagnosis/spread.py` plans the moves.  To move a VIP, the command writes the new node into its
+Service's annotation `crier.dev/node`, which the speakers obey.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ from crier_cli.drain.steps import Moved, Stuck
 EPILOG: Final = """\
 Open connections survive a move, except on nodes for which `crier status` reports no connection persistence,
 or with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
+A VIP whose ready pods are all on one node goes to that node, and stays there.
 After an interruption, run the command again: it continues.
 """
 
@@ -121,15 +126,15 @@ async def rebalance(
 
 async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Moved | Stuck | None:
     """Move some addresses.  Return None if their Services were deleted since the plan was made."""
-    group, patience = move.group, command.options.move_timeout
+    group, timeout = move.group, command.options.move_timeout
     if not await steps.place(command, group.services, move.after):
         command.say(f"{group}: deleted meanwhile")
         return None
     check = partial(steps.check_owner, command, cluster.speakers, group, to=move.after)
-    result = await steps.wait_for_check(check, patience)
+    result = await steps.wait_for_check(check, timeout)
     if result.fault:
         await steps.place(command, group.services, move.before)
-        command.say(f"{group} stays on {move.before}, because within {patience:g} s {result.fault}")
+        command.say(f"{group} stays on {move.before}, because within {timeout:g} s {result.fault}")
         return Stuck(group.addresses, group.services, result.fault)
     moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
     command.say(f"{group}: {move.before} -> {move.after} {moved.how}")

@@ -39,6 +39,8 @@ class Shift:
     bgp_before: tuple[str, ...]
     """Nodes that announce the addresses to BGP peers now."""
     bgp_after: tuple[str, ...]
+    later: str = ""
+    """The node to which the addresses move on from `after`, because all ready pods are there; or ""."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,21 +107,22 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
 def _shift(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp: tuple[str, ...]
 ) -> Shift:
-    later = after.plan.decisions[decision.service]
-    old_owner, new_owner = before.owner(decision), after.owner(later)
+    new_decision = after.plan.decisions[decision.service]
+    old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp if name != node)
     outcome: Outcome = "none"
     to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
-    why = after.why_no_owner(later, to_drain) if old_owner or not bgp else ""
+    why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
         if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.network_id):
-            outcome, why = "lost", after.list_obstacles(later)
+            outcome, why = "lost", after.list_obstacles(new_decision)
     elif bgp:
         outcome = _compare(bgp, bgp_after)
         if outcome == "moves" and _breaks(before, bgp, bgp_after, None):
             reasons = (f"{name}: {after.speakers.judge(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
+    pod_node = after.find_pod_node(new_decision) if new_owner else ""
     return Shift(
         service=decision.service,
         addresses=decision.addresses,
@@ -129,6 +132,7 @@ def _shift(
         why=why,
         bgp_before=bgp,
         bgp_after=bgp_after,
+        later=pod_node if pod_node != new_owner and not after.explain_avoided_pods(new_decision) else "",
     )
 
 
@@ -163,7 +167,7 @@ def render(command: Command, simulation: Simulation) -> None:
                 shift.before or tables.listed(shift.bgp_before),
                 shift.after or tables.listed(shift.bgp_after, "no node"),
                 Styled(shift.outcome, {"moves": "green", "lost": "bold red"}.get(shift.outcome, "")),
-                shift.why,
+                shift.why or (shift.later and f"then on to {shift.later}, which has all ready pods"),
             )
         command.table(table)
     for text in simulation.assumptions:

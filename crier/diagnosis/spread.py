@@ -1,4 +1,9 @@
-"""Finds the moves after which all nodes have about the same number of VIPs."""
+"""Plans the moves of `crier rebalance`, after which all nodes have about the same number of layer 2 VIPs.
+
+`crier status` suggests the command if there are many such moves.  Addresses that Services share move
+together, as one *group*.  A group whose ready pods are all on one node belongs on that node, where the
+controller puts it, too (`allocator/placement/`).  Only the other groups are spread.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,8 @@ from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
+from crier.election.cluster_state import group_by_service
+from crier.election.pod_nodes import PodNodes
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
@@ -34,12 +41,14 @@ class Relocation:
     group: AddressGroup
     before: str
     after: str
+    is_to_pods: bool = False
+    """True if the reason is that all their ready pods are on `after`, not that `before` has too many VIPs."""
 
 
 def find_moves(
     cluster: ClusterState, owners: Mapping[str, str], usable: AbstractSet[str]
 ) -> tuple[Relocation, ...]:
-    """Return the moves that spread the VIPs evenly over the `usable` nodes.
+    """Return the moves that bring VIPs to their pods, and spread the rest over the `usable` nodes.
 
     `owners`: the node of each healthy VIP.  A VIP moves only to a node that `preferredNodeSelectors` prefers
     as much as the present one.  If the speakers ignore the annotation `crier.dev/node`, no VIP moves.
@@ -59,19 +68,28 @@ def find_moves(
         return frozenset.intersection(*(_equal_nodes(tiers, usable - unable) for tiers, unable in options))
 
     def describe(address: str) -> tuple[Tiers, frozenset[str]]:
+        """Return the candidates for a VIP, and the nodes that cannot serve it now."""
         report = reports.get(address, SpeakerVip(address))
         unable = report.unable if failed[address] <= report.unable else report.unable | failed[address]
         return _find_tiers(report), unable
 
+    slices = group_by_service(cluster.slices)
+    to_pods: list[Relocation] = []
     for group in address_groups(cluster):
-        here = {owners.get(address, "") for address in group.addresses}
-        common = find_common(frozenset(map(describe, group.addresses)))
-        if len(here) == 1 and here <= common:
-            (owner,) = here
-            movable[group] = owner, Kind(len(group.addresses), common)
-            fixed[owner] -= len(group.addresses)
+        group_owners = {owners.get(address, "") for address in group.addresses}
+        candidates = find_common(frozenset(map(describe, group.addresses)))
+        if len(group_owners) != 1 or not group_owners <= candidates:
+            continue
+        (owner,), size = group_owners, len(group.addresses)
+        pod_node = PodNodes.of(each for key in group.services for each in slices.get(key, ())).ready_node
+        if pod_node not in candidates:
+            movable[group] = owner, Kind(size, candidates)
+            fixed[owner] -= size
+        elif pod_node != owner and not any(cluster.services[key].is_pinned for key in group.services):
+            to_pods.append(Relocation(group, owner, pod_node, is_to_pods=True))
+            fixed.update({owner: -size, pod_node: size})
     targets = spread_evenly(movable, fixed)
-    return tuple(
+    return tuple(to_pods) + tuple(
         Relocation(group, before, targets[group])
         for group, (before, _) in movable.items()
         if targets[group] != before
@@ -79,6 +97,7 @@ def find_moves(
 
 
 def _find_tiers(report: SpeakerVip) -> Tiers:
+    """Return a VIP's candidates in sets of equally preferred nodes; () if a hash alone elects the owner."""
     if report.tiers and isinstance(report.candidates, Candidates):
         return report.candidates.tiers
     ends = zip(report.tiers, accumulate(report.tiers), strict=True)
@@ -140,6 +159,7 @@ def _find_path(
 
 
 def _trace(reached: Mapping[str, tuple[str, Kind] | None], target: str) -> list[tuple[str, Kind, str]]:
+    """Return the moves by which the breadth-first search of `_find_path` has reached `target`."""
     path = []
     while step := reached[target]:
         path.append((step[0], step[1], target))

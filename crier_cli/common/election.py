@@ -16,8 +16,11 @@ from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptio
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.own_addresses import with_own_addresses
 from crier.election.owner import find_owner
+from crier.election.pod_nodes import PodNodes
+from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
@@ -47,6 +50,8 @@ class Election:
     """Errors in pools and advertisements.  The election runs without what is invalid."""
     owners: Mapping[str, str]
     """The node that has each VIP, as most speakers report."""
+    shared: SharedAddresses
+    """Says which Services share addresses."""
     has_egress: bool = False
     """True if speakers run with `--egress`.  Then they announce some Services without a ready pod."""
 
@@ -61,6 +66,35 @@ class Election:
             find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present_owner)
             or ""
         )
+
+    def find_pod_node(self, decision: ServiceDecision) -> str:
+        """Return the node of all ready pods of a Service and of those that share its addresses; or ""."""
+        slices = self.view.slices
+        return PodNodes.of(
+            each for key in self._find_group(decision) for each in slices.get(key, ())
+        ).ready_node
+
+    def explain_avoided_pods(self, decision: ServiceDecision) -> str:
+        """Return why the controller does not move a Service's VIPs to `find_pod_node`; "" if it does."""
+        node = self.find_pod_node(decision)
+        if not decision.tiers:
+            return "a hash elects the owner"
+        if exclusion := decision.why_not(node):
+            return exclusion.text
+        owner = self.owner(decision)
+        pins = (self.view.services[key] for key in self._find_group(decision))
+        if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in pins):
+            return f"a user has set the annotation {NODE_ANNOTATION}"
+        if node not in decision.candidates[: decision.tiers[0]]:
+            return "preferredNodeSelectors prefers other nodes"
+        return (
+            "it is cordoned or being deleted"
+            if self.view.nodes[node].leaving
+            else self.obstacle(decision, node)
+        )
+
+    def _find_group(self, decision: ServiceDecision) -> set[str]:
+        return next(self.shared.groups(decision.addresses), set()) & self.view.services.keys()
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
@@ -111,7 +145,10 @@ def elect(cluster: ClusterState) -> Election:
     planned = _plan(view, options, has_egress=has_egress)
     votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
     owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
-    return Election(view, options, planned, speakers, faults, owners, has_egress)
+    shared = SharedAddresses()
+    for key, planned_service in planned.services.items():
+        shared.put(key, planned_service.addresses)
+    return Election(view, options, planned, speakers, faults, owners, shared, has_egress)
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:

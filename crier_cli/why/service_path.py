@@ -285,7 +285,9 @@ class ServicePath:
         if placed and placed not in self.cluster.nodes:
             text = f"annotation {NODE_ANNOTATION}: there is no node {printable(placed, 100)}"
             yield step(StepName.NODE, "warning", text, grade="follows")
-        yield step(StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}")
+        yield step(
+            StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}{self._describe_pods_elsewhere()}"
+        )
         planned = plan.services.get(self.service.key)
         sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
         if not sole:
@@ -306,6 +308,10 @@ class ServicePath:
             if election.view.metallb_election:
                 reason += ", as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
             return reason
+        if self.owner == placed and self.service.is_pinned:
+            return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
+        if self.owner == placed == election.find_pod_node(decision):
+            return "all ready pods are there"
         if self.owner == placed:
             return self._describe_last_move() or "the controller placed the addresses there"
         if placed in decision.excluded:
@@ -315,6 +321,15 @@ class ServicePath:
         if decision.candidates[0] != placed:
             return "preferredNodeSelectors prefers it"
         return f"the addresses stay there, although {placed} is available again"
+
+    def _describe_pods_elsewhere(self) -> str:
+        """Return why the VIPs are not on the node of all ready pods, as a clause; or ""."""
+        pod_node = self._election.find_pod_node(self._decision)
+        if pod_node in ("", self.owner) or not self._decision.tiers:
+            return ""
+        if why_not := self._election.explain_avoided_pods(self._decision):
+            return f"; all ready pods are on {pod_node}, but {why_not}"
+        return f"; all ready pods are on {pod_node}, and the addresses follow as soon as that resets nothing"
 
     def _describe_last_move(self) -> str:
         for move in moves(self.cluster.events, {self.service.key: self.owner}):

@@ -15,7 +15,7 @@ from crier_cli.common.election import elect
 from crier_cli.simulate import Shift, simulate
 from crier_cli.why.command import explain
 from tests.crier_cli.builders import NODES, change_documents, cluster
-from tests.speaker.controlplane.builders import ad_object
+from tests.speaker.controlplane.builders import ad_object, endpoint, slice_of
 
 SERVICES = {f"s{number}": (f"10.20.30.{number}",) for number in range(20)}
 
@@ -180,3 +180,14 @@ def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
 def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -> None:
     shift = shifts(cluster(local={"web": "iris1"}, drains=drains), "drain", "iris1")["default/web"]
     assert shift.why.startswith("iris1: it is the node to drain; iris2: externalTrafficPolicy is Local")
+
+
+def test_an_address_later_follows_the_pods_that_remain() -> None:
+    state = cluster(placed={"web": "iris1"})
+    (shift,) = simulate(state, "fail", "iris1").shifts
+    assert shift.later == ""
+    survivor = next(name for name in NODES if name not in ("iris1", shift.after))
+    state = replace(state, slices=(slice_of("web", endpoint("iris1"), endpoint(survivor)),))
+    assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
+    with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))
+    assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"

@@ -232,8 +232,10 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
 @check("spread")
 def uneven(survey: Survey) -> Iterator[Finding]:
     """Report that some nodes have many more VIPs than the rest."""
+    if not survey.cluster.slices:
+        return  # they were not read, so any VIP may be where its pods are
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
-    if len(moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
+    if sum(not move.is_to_pods for move in moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
         remedy = Remedy("spread them evenly", shell("crier", "rebalance"))

@@ -16,7 +16,9 @@ from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import Kind, spread_evenly, uneven_vips
 from crier.diagnosis.vips import vip_lines
+from crier.inspect.cluster import ClusterState
 from tests.crier_cli.builders import NODES, cluster
+from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
 
@@ -53,6 +55,35 @@ def test_the_overview_names_the_command_only_if_the_vips_are_uneven() -> None:
     assert problem.severity == "info"
     even = {name: NODES[number % 3] for number, name in enumerate(VIPS)}
     assert overview(cluster(VIPS, placed=even)).problems == ()
+
+
+def with_pods_on(node: str, placed: Mapping[str, str], *, is_pinned: bool = False) -> ClusterState:
+    """Return a cluster in which s0 to s3 have the policy Cluster, and their only pod on one node."""
+    state = cluster(VIPS, placed=placed)
+    slices = [slice_of(name, endpoint(node)) for name in list(VIPS)[:4]] + list(state.slices[4:])
+    services = {key: replace(each, is_pinned=is_pinned) for key, each in state.services.items()}
+    return replace(state, slices=tuple(slices), services=services)
+
+
+def targets(state: ClusterState) -> dict[str, str]:
+    vips = vip_lines(state)
+    return {
+        move.group.services[0][-2:]: move.after for move in uneven_vips(state, vips, node_lines(state, vips))
+    }
+
+
+def test_vips_stay_with_their_pods_and_only_the_others_are_spread() -> None:
+    found = targets(with_pods_on("iris1", dict.fromkeys(VIPS, "iris1")))
+    assert (sorted(found), sorted(found.values())) == (["s4", "s5"], ["iris2", "iris3"])
+    assert overview(with_pods_on("iris1", dict.fromkeys(VIPS, "iris1") | found)).problems == ()
+
+
+def test_vips_go_to_their_pods_unless_a_user_has_placed_them() -> None:
+    placed = dict.fromkeys(VIPS, "iris1") | {"s2": "iris3", "s3": "iris2", "s4": "iris2", "s5": "iris3"}
+    state = with_pods_on("iris1", placed)
+    assert targets(state) == {"s2": "iris1", "s3": "iris1"}
+    assert overview(state).problems == (), "the controller moves them"
+    assert targets(with_pods_on("iris1", placed, is_pinned=True)) == {}
 
 
 nodes = st.sampled_from("abcd")

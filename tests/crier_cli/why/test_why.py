@@ -35,7 +35,7 @@ from crier_cli.why.command import Explanation, explain, find_service, render, re
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import TWO_NETWORKS, policy, with_host
 from tests.crier_cli.builders import AT, change_documents, cluster, pod, taken
-from tests.speaker.controlplane.builders import ad_object, pool_object, service
+from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, service, slice_of
 
 
 def states(explanation: Explanation) -> dict[str, str]:
@@ -176,6 +176,18 @@ def test_the_reason_for_the_node() -> None:
     preferred = [{"weight": 1, "preference": {"matchLabels": {"kubernetes.io/hostname": "iris3"}}}]
     prefers = ad_object(preferredNodeSelectors=preferred)
     assert "preferredNodeSelectors" in node_reason(placed=placed, l2_advertisements=(prefers,))
+
+
+def test_the_reason_names_the_node_of_the_pods() -> None:
+    on_iris2 = {"slices": (slice_of("web", endpoint("iris2")),)}
+    assert node_reason(placed={"web": "iris2"}, **on_iris2) == "iris2: all ready pods are there"
+    elsewhere = {"placed": {"web": "iris1"}, **on_iris2}
+    assert "on iris2, and the addresses follow as soon as" in node_reason(**elsewhere)
+    assert "on iris2, but its annotation crier.dev/drain" in node_reason(**elsewhere, drains={"iris2": "*"})
+    state = cluster(**elsewhere)
+    pinned = replace(state.services["default/web"], is_pinned=True)
+    steps = explain(replace(state, services={pinned.key: pinned}), pinned).steps
+    assert "all ready pods are on iris2, but a user has set the annotation crier.dev/node" in str(steps)
 
 
 def test_the_end_is_a_remedy_for_what_clients_see() -> None:
