@@ -1,6 +1,7 @@
 """Measures how fast the controller allocates addresses: to many Services, to one, and after a restart.
 
     python bench/controller.py [--services 2000] [--more 100] [--peer whole|none] [--peer-limit 300]
+    python bench/controller.py --services 10000 --cpu-share 0.143
 
 Each controller gets a new API server on this machine, a real kube-apiserver with etcd.  So the
 times include the work of that server, and all processes share the processors of this machine.  For
@@ -8,6 +9,10 @@ comparison, the benchmark also prints the time to create the Services without a 
 MetalLB's controller in the same way.  A step that exceeds its limit is printed as not done.  For a single
 Service there are two times: the one that a client sees, and the one in Crier's log, from the watch event to
 the written status.
+
+With `--cpu-share`, it checks instead that a controller with only that share of a core keeps its Lease and
+responds to its probes.  The Services already have their addresses and one pod each, as after a restart.  The
+exit status is 1 if the controller loses its Lease, or does not get to a new Service.
 """
 
 from __future__ import annotations
@@ -33,6 +38,7 @@ import trio
 
 from allocator.addresses.assignment import NO_KEY, Assignment
 from allocator.addresses.table import AllocationTable
+from bench.slow_controller import check_slow_controller
 from crier.kube.client import Api
 from crier.kube.model.address_ranges import parse_networks
 from crier.kube.model.pool import Pool
@@ -49,7 +55,7 @@ POD = "bench"
 CLIENTS = 8
 USED = 100_000
 TIMED = 20_000
-PATIENCE = 1200.0
+STEP_TIMEOUT = 1200.0
 
 
 def main() -> None:
@@ -66,7 +72,13 @@ def main() -> None:
         default=True,
         help="measure creation without a controller",
     )
+    parser.add_argument(
+        "--cpu-share", type=float, help="check the Lease with this share of a core, such as 0.143"
+    )
+    parser.add_argument("--limit", type=float, default=300.0, help="seconds for the check of --cpu-share")
     given = parser.parse_args()
+    if given.cpu_share:
+        sys.exit(0 if check_slow_controller(given.services, given.cpu_share, given.limit) else 1)
     print(f"allocation table, a /64 with {USED} addresses used: {allocation_rate():,.0f} allocations/s")
     if given.alone:
         with run_api_server():
@@ -82,7 +94,7 @@ def main() -> None:
 class Contender:
     name: str
     command: tuple[str, ...]
-    limit: float = PATIENCE
+    limit: float = STEP_TIMEOUT
     """Longest time in seconds for each step of the measurement."""
     log_level: str = "error"
 
@@ -193,7 +205,7 @@ async def create(api: Api, names: list[str]) -> None:
 
 
 async def creation_alone(count: int) -> float:
-    api = Api.connect(timeout=PATIENCE)  # long, because a busy machine is no failure
+    api = Api.connect(timeout=STEP_TIMEOUT)  # long, because a busy machine is no failure
     await create_pool(api)
     began = time.monotonic()
     await create(api, [f"s{number:05}" for number in range(count)])
@@ -304,7 +316,7 @@ async def status_writes(api: Api) -> int:
 
 async def measure_new_cluster(contender: Contender, where: Environment, count: int, more: int) -> None:
     """Measure a controller: allocations first, then a restart."""
-    api = Api.connect(timeout=PATIENCE)  # long, because a busy machine is no failure
+    api = Api.connect(timeout=STEP_TIMEOUT)  # long, because a busy machine is no failure
     await create_pool(api)
     observer = Observer()
     async with trio.open_nursery() as nursery:
