@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from allocator.controller import Controller
+from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bfdprofile import BfdProfileObject
@@ -194,9 +195,9 @@ def give_pools(controller: Controller, store: Store, cluster: simulated_cluster.
             controller.pools.apply(Change(f"{SPACE}/{name}", None, text))
     for thing in store.of("IPAddressPool"):
         controller.pools.apply(Change(thing.key, thing))
-    controller._read_pools(cluster.now)  # it can need more labels of the Services
+    run_at_once(controller._read_pools(cluster.now))  # it can need more labels of the Services
     controller.services.is_complete = controller.namespaces.is_complete = True
-    controller._read_pools(cluster.now)
+    run_at_once(controller._read_pools(cluster.now))
     cluster.allocator = controller.allocator
     cluster.put(*cluster.services.values())
     cluster.wait(3600)
