@@ -1,5 +1,4 @@
-"""Judges whether clients reach a VIP (an address of a LoadBalancer Service), from what speakers have
-observed.
+"""Judges from the speakers' observations whether clients reach a VIP (a LoadBalancer Service's address).
 
 `judge` alone decides about the health of a VIP, for `crier status`, `why`, `doctor`, `verify` and the status
 page.  Only recent observations count, not what should happen.  This module judges whether packets reach a
@@ -21,9 +20,7 @@ from fnmatch import fnmatchcase
 from crier.diagnosis.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.serving_nodes import (
-    judge_serving_nodes,
-)
+from crier.diagnosis.serving_nodes import judge_serving_nodes
 from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_packets
@@ -37,9 +34,7 @@ def judge(observed: Observations) -> Verdict:
 
 
 def _judge_path(observed: Observations) -> Verdict:
-    """Judge whether packets for the VIP reach exactly one node in layer 2, or a node that announces it by
-    BGP.
-    """
+    """Judge whether the VIP's packets reach exactly one node in layer 2, or a node with a BGP route."""
     if conflict := find_conflict(observed):
         return conflict
     responders = observed.responders
@@ -88,17 +83,14 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
 
     `owner` is the node that gets the packets.  It differs from `responder` if that is a stand-in.
     """
-    note = f"it stays on {owner}, whose speaker is away; {responder} answers for it"
-    if owner == responder:
-        note = (
-            ""
-            if owner in observed.reporting_nodes
-            else f"{owner} answers, although its speaker did not respond"
-        )
+    note = ""
+    if owner != responder:
+        note = f"it stays on {owner}, whose speaker is away; {responder} answers for it"
+    elif owner not in observed.reporting_nodes:
+        note = f"{owner} answers, although its speaker did not respond"
     expected = {responder, owner}
-    unexpected_hosts = {
-        host for report in observed.reports.values() for host in report.answered_by
-    } - expected
+    replying_hosts = {host for report in observed.reports.values() for host in report.answered_by}
+    unexpected_hosts = replying_hosts - expected
     if unexpected_hosts and all(map(observed.is_proxy, unexpected_hosts)):
         why = "a router does local proxy ARP (a private VLAN?)"
         return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
@@ -126,9 +118,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
 
 
 def _find_confirmations(observed: Observations, expected: AbstractSet[str]) -> dict[str, float]:
-    """Return the other nodes that recently got a reply from the expected node, each with its age in
-    seconds.
-    """
+    """Return the other nodes that recently got a reply from the expected node, with the reply's age."""
     return {
         node: age
         for node, report in observed.reports.items()

@@ -83,9 +83,8 @@ def conclude(results: Results) -> Conclusion:
 def _find_missing_proofs(results: Results) -> Iterator[Finding]:
     """Yield each reason why the Service is not proven to work, with a remedy that would decide it."""
     path, steps, local, replies = results
-    yield from (
-        each for each in steps if each.symptom & Symptom.ADDRESS_CONFLICT
-    )  # A foreign host has the address, too, and may be the one that replies.
+    # If a foreign host has the address, too, the replies may come from that host.
+    yield from (each for each in steps if each.symptom & Symptom.ADDRESS_CONFLICT)
     yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
     protocols = sorted({port.protocol for port in path.service.ports}) or ["TCP"]
     for protocol, address in product(protocols, path.addresses or ["it"]):
