@@ -1,15 +1,19 @@
-"""Hunts for harm to connections: causes random faults in a cluster of the lab, and checks what clients saw.
+"""A chaos test of connection persistence: injects random faults into a lab cluster, and checks the traffic.
 
-    network.py   draws a network from a seed          events.py    draws the events from the same seed
-    stage.py     runs that cluster                    actions.py   causes the events
-    clients.py   keeps flows open, opens new ones     tap.py       records their frames at the switch
-    senders.py   lets pods open flows to the client, from the address of their Service
-    hunt.py      runs one seed, and returns its history (history.py)
-    checker.py   finds the broken promises in a history, with health.py and flows.py
-    limits.py    the exceptions that docs/persistence-internals.md allows
-    report.py    prints a violation
-    topology.py  draws LANs, routes and firewalls, for the search for false verdicts in lab/faults
+Connection persistence is Crier's BPF program that keeps TCP and UDP flows working when their VIP (the address
+of a LoadBalancer Service) moves to another node.  The test is named after Jepsen's nemesis.
 
-Drawing and checking are pure.  The same seed gives the same network and events, but real programs never have
-the same timing twice.  So the checker reads only measured times.  `tests/e2e/long/nemesis.py` is the command.
+  network.py   generates a network from a seed      events.py    generates the faults from the same seed
+  cluster.py   runs a cluster with that network     actions.py   injects the faults
+  clients.py   keeps flows open, opens new ones     tap.py       captures their frames at the switch
+  senders.py   lets pods open flows to the client, from the address of their Service
+  hunt.py      runs one seed, and returns everything that was recorded (history.py)
+  checker.py   finds the violated guarantees in a history, with health.py and flows.py
+  limits.py    the exceptions that docs/persistence-internals.md allows
+  report.py    prints a violation
+  topology.py  generates LANs, routes and firewalls, for the test of `crier why` in lab/faults
+
+Generating and checking do no I/O.  The same seed gives the same network and faults, but real programs never
+have the same timing twice.  So the checker reads only measured times.  `tests/e2e/long/nemesis.py` is the
+command.
 """

@@ -1,11 +1,16 @@
-"""Finds the broken promises in a history.  Does no I/O.
+"""Checks the recorded history of a chaos test against the guarantees of connection persistence.  No I/O.
 
-1. A connection ends only if a node that it needs was dead, or silent for longer than --connection-wait.
-2. A flow whose owner and serving node are healthy loses nothing, and keeps its pod.  The owner of a packet
-   is the node to which the client or its router has sent it.
-3. At rest, each VIP has one owner that can serve it.
+A VIP is the address of a LoadBalancer Service.  The owner of a packet is the node to which the client or its
+router has sent it.  The owner passes the packet on to the node that serves the flow: the one with its
+conntrack entry.  A node is silent while it does not reply to the client's heartbeats.  The guarantees:
 
-The flows that pods open have the same promises, and the VIP as their source.
+1. A connection breaks only if a node that it needs was dead, or silent for longer than the speakers'
+   --connection-wait.
+2. A flow whose owner and serving node are healthy loses nothing, and keeps its pod.
+3. After each round of faults, each VIP gets one owner that can serve it.
+
+Flows that pods open have the same guarantees, and must have the VIP as their source.  Each breach is a
+`Harm`.  It counts as a violation unless one of the documented limits in `limits.py` allows it.
 """
 
 from __future__ import annotations
@@ -17,27 +22,30 @@ from itertools import pairwise
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import PASSING_TIME, TAKE, Flow, gather_flows
-from lab.nemesis.harm import Breach, Harm
-from lab.nemesis.health import RESOLUTION, Health
-from lab.nemesis.history import Ended, Frame, History, Rest
+from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, Flow, gather_flows
+from lab.nemesis.harm import Harm, HarmKind
+from lab.nemesis.health import PATH_TEST_INTERVAL, Health
+from lab.nemesis.history import BrokenConnection, Frame, History, VipState
 from lab.nemesis.limits import find_limit
 from lab.nemesis.network import Network
 
-LETTING_GO: Final = 3.0
-"""Seconds after --connection-wait within which a UDP flow must have left a node that does not answer."""
-LEAVING_TIME: Final = 1.5
+UDP_MOVE_GRACE_PERIOD: Final = 3.0
+"""Seconds after --connection-wait within which a UDP flow must have left a silent node."""
+FIRST_PACKET_TIMEOUT: Final = 1.5
 """Seconds within which a pod's first packet must reach the switch.  Its node may repeat an ARP request."""
 
 
 @dataclass(slots=True)
 class Verdict:
+    """The result of checking one history."""
+
     violations: list[Harm] = field(default_factory=list)
     allowed: Counter[str] = field(default_factory=Counter)
-    """For the name of each limit, how often it has allowed a harm."""
+    """For each documented limit, the number of harms that it has allowed."""
 
 
 def check(history: History) -> Verdict:
+    """Find all harm in a history, and sort it into violations and what the limits allow."""
     health, verdict = Health(history), Verdict()
     for harm in sorted(_Checker(history, health).find_harm(), key=lambda harm: harm.at):
         if name := find_limit(harm, history, health):
@@ -47,147 +55,159 @@ def check(history: History) -> Verdict:
     return verdict
 
 
-def is_settled(rest: Rest, network: Network) -> bool:
-    """Behind a router, all nodes that announce a VIP share it."""
-    return rest.serves and (bool(rest.owners) if network.bgp else len(rest.owners) == 1)
+def is_settled(state: VipState, network: Network) -> bool:
+    """Return whether a VIP serves and has one owner.  With BGP, it may have several (ECMP)."""
+    return state.serves and (bool(state.owners) if network.bgp else len(state.owners) == 1)
 
 
 class _Checker:
+    """Finds each breach of a guarantee, whether or not a limit allows it."""
+
     def __init__(self, history: History, health: Health) -> None:
         self._history, self._network, self._health = history, history.network, health
 
     def find_harm(self) -> Iterator[Harm]:
         history, flows = self._history, gather_flows(self._history)
-        for ended in history.ended:
-            yield from self._judge_end(flows[ended.port], ended)
-        for lost in history.lost:
-            # Without a frame, the client or its router knew no owner.  The third promise is about that.
+        for broken in history.broken_connections:
+            yield from self._judge_broken_connection(flows[broken.port], broken)
+        for lost in history.lost_datagrams:
+            # Without a frame, the client or its router knew no owner.  The third guarantee covers that.
             requests = [each for each in flows[lost.port].list_requests() if each.number == lost.number]
             for request in requests[:1]:
-                if not self._has_late_answer(flows[lost.port], request):
+                if not self._has_reply_at_switch(flows[lost.port], request):
                     yield from self._judge_loss(flows[lost.port], request, f"datagram {lost.number}")
         for flow in flows.values():
             if flow.is_udp:
                 yield from self._judge_moves(flow)
             else:
-                for request in flow.find_repeated():
+                for request in flow.find_retransmitted():
                     for harm in self._judge_loss(flow, request, f"segment {request.number}"):
-                        if "S" in request.flags or not self._is_forfeit(flow, request.at):
+                        if "S" in request.flags or not self._may_break(flow, request.at):
                             yield harm
         yield from self._judge_first_packets(flows)
-        for rest in history.rests:
-            if not is_settled(rest, self._network):
-                owners = ", ".join(rest.owners) or "no node"
-                detail = f"{rest.vip} is on {owners}, and {'serves' if rest.serves else 'does not serve'}"
-                yield Harm(rest.at, Breach.UNSETTLED, detail)
-        for death in history.deaths:
-            yield Harm(death.at, Breach.DIED, f"{death.program}:\n{death.last_lines}")
+        for state in history.vip_states:
+            if not is_settled(state, self._network):
+                owners = ", ".join(state.owners) or "no node"
+                detail = f"{state.vip} is on {owners}, and {'serves' if state.serves else 'does not serve'}"
+                yield Harm(state.at, HarmKind.UNSETTLED, detail)
+        for exited in history.unexpected_exits:
+            yield Harm(exited.at, HarmKind.DIED, f"{exited.program}:\n{exited.last_lines}")
 
     def _judge_first_packets(self, flows: Mapping[int, Flow]) -> Iterator[Harm]:
-        """Find the flows of pods that have left with another source, or have not left."""
-        sources = {each.port: each.source for each in self._history.strangers}
+        """Yield the harm of pods' flows that have left with a wrong source address, or not at all."""
+        sources = {each.port: each.source for each in self._history.wrong_sources}
         for port, flow in flows.items():
-            at, node, until = flow.opened.at, flow.opened.node, flow.opened.at + LEAVING_TIME
-            is_missing = flow.is_outgoing and until < self._history.end and not flow.list_answers(until)
+            at, node, until = flow.start.at, flow.start.node, flow.start.at + FIRST_PACKET_TIMEOUT
+            is_missing = flow.is_outgoing and until < self._history.end and not flow.list_replies(until)
             if port in sources:
-                yield Harm(at, Breach.STRANGER, f"from {sources[port]}", flow, frozenset([node]))
+                yield Harm(at, HarmKind.WRONG_SOURCE, f"from {sources[port]}", flow, frozenset([node]))
             elif is_missing and self._health.is_healthy(node, at, until):
-                yield Harm(at, Breach.LOST, "the pod's first packet", flow, frozenset([node]))
+                yield Harm(at, HarmKind.LOST, "the pod's first packet", flow, frozenset([node]))
 
-    def _has_late_answer(self, flow: Flow, request: Frame) -> bool:
-        """Return True if the switch has seen the answer.  On a busy machine, the client can miss it."""
-        answers = flow.list_answers(request.at + PASSING_TIME)
-        return any(each.at > request.at for each in answers)
+    def _has_reply_at_switch(self, flow: Flow, request: Frame) -> bool:
+        """Return whether the switch has seen the reply.  On a busy machine, the client can miss it."""
+        replies = flow.list_replies(request.at + FORWARDING_TIME)
+        return any(each.at > request.at for each in replies)
 
-    def _find_needs(self, flow: Flow, at: float) -> set[str]:
-        """Return the nodes that serve a flow.  If no pod has answered yet, it may be on any node."""
-        pod = flow.opened.node or flow.find_pod(at)
+    def _find_needed_nodes(self, flow: Flow, at: float) -> set[str]:
+        """Return the serving node of a flow and the node of its pod.  Before the first reply, the pod may be
+        on any node.
+        """
+        pod = flow.start.node or flow.find_pod(at)
         pods = {pod} if pod else set(self._network.nodes if flow.any_pod else ())
         return flow.find_servers(at) | pods
 
-    def _judge_end(self, flow: Flow, ended: Ended) -> Iterator[Harm]:
-        # Late answers and the client's own resets may follow the first reset.
+    def _judge_broken_connection(self, flow: Flow, broken: BrokenConnection) -> Iterator[Harm]:
+        """Yield the harm of a broken connection, unless the first guarantee allows the break."""
+        # Late replies and the client's own resets may follow the first reset.
         resets = (each.at for each in flow.frames if "R" in each.flags and not each.to_vip)
-        ended = ended._replace(at=min(ended.at, next(resets, ended.at)))
-        requests = [each for each in flow.list_requests() if each.at <= ended.at]
-        answers = flow.list_answers(ended.at)
-        if not answers or (flow.is_outgoing and not flow.served):  # it was never open
+        broken = broken._replace(at=min(broken.at, next(resets, broken.at)))
+        requests = [each for each in flow.list_requests() if each.at <= broken.at]
+        replies = flow.list_replies(broken.at)
+        if not replies or (flow.is_outgoing and not flow.pod_changes):  # it was never open
             for request in requests[-1:]:
-                yield from self._judge_loss(flow, request, f"the SYN ({ended.reason})")
+                yield from self._judge_loss(flow, request, f"the SYN ({broken.reason})")
             return
-        needs = self._find_needs(flow, ended.at)
-        if not self._is_forfeit(flow, ended.at):
-            # A router may have had no route, and a node has served the flooded frames.
+        needed_nodes = self._find_needed_nodes(flow, broken.at)
+        if not self._may_break(flow, broken.at):
+            # There may be no request: without a route, a router floods frames, and a node may serve them.
             last = (requests or [each for each in flow.frames if each.to_vip])[-1]
-            yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), last)
+            yield Harm(broken.at, HarmKind.ENDED, broken.reason, flow, frozenset(needed_nodes), last)
 
-    def _is_forfeit(self, flow: Flow, at: float) -> bool:
-        """Return True if a node that a connection needs was dead, or silent for too long."""
+    def _may_break(self, flow: Flow, at: float) -> bool:
+        """Return whether a node that a connection needs was dead, or silent for too long."""
         requests = [each for each in flow.list_requests() if each.at <= at]
-        # An answer in the switch may not have arrived.  Only the client's next request shows that.
+        # A reply that the switch has seen may not have arrived.  Only the client's next request shows that.
         since = min((each.at for each in requests if each.number == requests[-1].number), default=at)
-        since = min([since, *(each.at for each in flow.list_answers(at)[-1:])])
+        since = min([since, *(each.at for each in flow.list_replies(at)[-1:])])
         owners = [each.receiver for each in requests[-1:]]
-        for node in self._find_needs(flow, at):
-            if self._health.has_act(node, Kind.POWER, flow.opened.at, at):
+        for node in self._find_needed_nodes(flow, at):
+            if self._health.has_event(node, Kind.POWER, flow.start.at, at):
                 return True
-            for silence in self._health.list_silences(node, flow.opened.at, at):
-                dead_at = silence.begin + self._network.wait - RESOLUTION
-                # An owner has taken a packet as its own, or counts the node as dead until it finds it again.
-                is_taken = any(dead_at < each.at < silence.end for each in requests)
-                is_missed = not self._health.have_met((node, *owners), silence.end, since)
-                if dead_at < silence.end and (is_taken or is_missed):
+            for silence in self._health.list_silences(node, flow.start.at, at):
+                dead_at = silence.begin + self._network.wait - PATH_TEST_INTERVAL
+                # After `dead_at`, an owner serves the flow's packets itself, which resets the connection.  It
+                # does so until it has reconnected to the node.
+                has_sent_meanwhile = any(dead_at < each.at < silence.end for each in requests)
+                is_still_presumed_dead = not self._health.have_reconnected(
+                    (node, *owners), silence.end, since
+                )
+                if dead_at < silence.end and (has_sent_meanwhile or is_still_presumed_dead):
                     return True
         return False
 
     def _judge_moves(self, flow: Flow) -> Iterator[Harm]:
-        for former, served in pairwise(flow.served):
-            answered = flow.list_answers(served.at)[-1]
-            request = [each for each in flow.list_requests() if each.at <= answered.at][-1]
-            owners = {each.receiver for each in flow.list_requests() if served.before < each.at <= request.at}
-            needs = flow.find_servers(served.before + PASSING_TIME) | {former.pod} | owners
-            if all(self._health.is_healthy(node, served.before, served.at) for node in needs):
-                detail = f"from {former.pod} to {served.pod}"
-                yield Harm(served.at, Breach.MOVED, detail, flow, frozenset(needs), request)
+        """Yield the harm of a UDP flow that has changed its pod although all nodes involved were healthy."""
+        for former, change in pairwise(flow.pod_changes):
+            reply = flow.list_replies(change.at)[-1]
+            request = [each for each in flow.list_requests() if each.at <= reply.at][-1]
+            owners = {each.receiver for each in flow.list_requests() if change.before < each.at <= request.at}
+            needed_nodes = flow.find_servers(change.before + FORWARDING_TIME) | {former.pod} | owners
+            if all(self._health.is_healthy(node, change.before, change.at) for node in needed_nodes):
+                detail = f"from {former.pod} to {change.pod}"
+                yield Harm(change.at, HarmKind.MOVED, detail, flow, frozenset(needed_nodes), request)
 
     def _judge_loss(self, flow: Flow, request: Frame, detail: str) -> Iterator[Harm]:
-        until = request.at + PASSING_TIME
-        servers = self._find_needs(flow, until)
+        """Yield the harm of a lost packet, if every node that it needed was healthy and had a
+        sufficient MTU.
+        """
+        until = request.at + FORWARDING_TIME
+        servers = self._find_needed_nodes(flow, until)
         hops = flow.list_hops(request)
         if flow.is_outgoing:
-            if self._health.has_act(flow.opened.node, Kind.POWER, flow.opened.at, until):
+            if self._health.has_event(flow.start.node, Kind.POWER, flow.start.at, until):
                 return  # the pod has lost its socket
         elif flow.is_udp and flow.any_pod and self._may_have_moved(flow, request):
             servers = set(self._network.nodes)  # another node has chosen another pod
         elif flow.is_udp and not flow.any_pod:
-            servers = {node for node in servers if not self._must_have_let_go(node, request.at)}
-        servers |= {hop.receiver for hop in hops if hop.ttl == TAKE}
-        if self._network.balance and not servers:  # the first guess is the node of its share
+            servers = {node for node in servers if not self._must_have_left_node(node, request.at)}
+        servers |= {hop.receiver for hop in hops if hop.ttl == TAKE_TTL}
+        if self._network.balance and not servers:  # --balance sends a new flow to its first hop
             servers = {hop.receiver for hop in hops[:1]}
-        if self._network.egress and flow.is_udp:  # the only node that sends from a VIP counts as its share
+        if self._network.egress and flow.is_udp:  # the VIP's only egress node gets new UDP flows
             servers |= {hop.receiver for hop in hops[:1] if (hop.receiver,) in self._network.senders.values()}
-        needs = frozenset({request.receiver, *servers})
+        needed_nodes = frozenset({request.receiver, *servers})
         if all(
             self._health.is_healthy(node, request.at, until) and request.size <= self._network.mtu_of(node)
-            for node in needs
+            for node in needed_nodes
         ):
-            yield Harm(request.at, Breach.LOST, detail, flow, needs, request)
+            yield Harm(request.at, HarmKind.LOST, detail, flow, needed_nodes, request)
 
     def _may_have_moved(self, flow: Flow, request: Frame) -> bool:
-        """Return True if a node that served a UDP flow has been unhealthy since its last answer."""
-        since = max((each.at for each in flow.list_answers(request.at)), default=flow.opened.at)
+        """Return whether a node that served a UDP flow has been unhealthy since the flow's last reply."""
+        since = max((each.at for each in flow.list_replies(request.at)), default=flow.start.at)
         return not all(
             self._health.is_healthy(node, since, request.at)
-            for node in self._find_needs(flow, since + PASSING_TIME)
+            for node in self._find_needed_nodes(flow, since + FORWARDING_TIME)
         )
 
-    def _must_have_let_go(self, node: str, at: float) -> bool:
-        """Return True if a node has not answered for so long that a UDP flow no longer needs it.
+    def _must_have_left_node(self, node: str, at: float) -> bool:
+        """Return whether a node has been silent for so long that UDP flows must have moved away from it.
 
-        If only its pods fail, the other nodes learn that from a drain.
+        If only its pods fail, the other nodes do not notice until the node is drained.
         """
-        longest = self._network.wait + LETTING_GO
-        drains = self._health.list_acts(node, Kind.DRAIN)
+        longest = self._network.wait + UDP_MOVE_GRACE_PERIOD
+        drains = self._health.list_event_spans(node, Kind.DRAIN)
         is_drained = any(span.begin + longest < at < span.end for span in drains)
-        is_known = is_drained or not self._health.has_act(node, Kind.PODS, at - longest, at)
+        is_known = is_drained or not self._health.has_event(node, Kind.PODS, at - longest, at)
         return is_known and self._health.measure_silence(node, at, at) > longest

@@ -1,4 +1,9 @@
-"""Draws the events of a seed.  Those of a round overlap, and a rest follows each round."""
+"""Plans the faults of the chaos test (the nemesis): a random sequence of events, derived from a seed.
+
+An event is a fault or an operator's action, on one node or on the switch.  The events come in rounds. Those
+of a round overlap in time, and after each round the test waits until the cluster has recovered. `actions.py`
+carries the events out.
+"""
 
 from __future__ import annotations
 
@@ -10,66 +15,79 @@ from typing import Final, NamedTuple
 
 from lab.nemesis.network import SERVICES, Network
 
-ROUND: Final = 40
-"""Number of events between two rests."""
-GAP: Final = 0.55
+EVENTS_PER_ROUND: Final = 40
+MEAN_EVENT_GAP: Final = 0.55
 """Mean seconds between the starts of two events."""
 START_TIME: Final = 4.0
-"""Seconds that the draw allows for the start of programs.  If they need longer, later events wait."""
-SHORTEST: Final = 0.05
-UNTOUCHED: Final = 1
-"""Number of nodes that have no event, at any time."""
+"""Seconds that the plan allows for the start of programs.  If they need longer, later events wait."""
+MIN_DURATION: Final = 0.05
+"""Seconds that the shortest fault lasts."""
+SPARED_NODES: Final = 1
+"""Number of nodes that are free of faults at any moment."""
 
 
 class Kind(StrEnum):
+    """What happens to a node.  The speaker is Crier's pod on that node."""
+
     PAUSE = "pause"
-    """The node stands still, and gets its frames afterwards."""
+    """The node freezes, and gets its frames afterwards."""
     UNPLUG = "unplug"
-    """Its port goes down, so the switch forgets its MAC address."""
+    """The node's switch port goes down, so the switch forgets its MAC address."""
     CUT = "cut"
-    """Its port loses all frames, and keeps the carrier."""
+    """The node's switch port loses all frames, but keeps the carrier."""
     LOSSY = "lossy"
+    """The node's switch port loses a share of the frames."""
     POWER = "power"
+    """The node loses power, and boots again."""
     PODS = "pods"
-    """Its pods get no packets, and Kubernetes does not notice."""
+    """The node's pods get no packets, and Kubernetes does not notice."""
     DRAIN = "drain"
+    """A user drains the node for a while, so that its VIPs (LoadBalancer addresses) move away."""
     UPGRADE = "upgrade"
+    """The speaker stops in order, and a new one starts."""
     CRASH = "crash"
-    """Its speaker is killed, and starts again."""
+    """The speaker is killed, and starts again."""
     PROXY = "proxy"
-    """Its kube-proxy or network plugin restarts."""
+    """The node's kube-proxy or network plugin restarts."""
     MOVE = "move"
     """A user moves the VIPs of a Service to the node."""
     FLOOD = "flood"
     """The switch sends all frames to all ports."""
 
 
-class Rule(NamedTuple):
+class EventProfile(NamedTuple):
+    """How often a kind of event is chosen, what it occupies, and how long it lasts."""
+
     weight: int
+    """Relative frequency."""
     parts: tuple[str, ...]
     """The parts of a node that the event uses.  Two events overlap on a node only if they use other parts."""
-    longest: float
-    """Its longest duration, in units of --connection-wait."""
+    max_duration: float
+    """In multiples of the speakers' --connection-wait, the time for which connections wait for a
+    silent node.
+    """
     starts_programs: bool = False
 
 
-RULES: Final[Mapping[Kind, Rule]] = {
-    Kind.PAUSE: Rule(14, ("port",), 1.5),
-    Kind.UNPLUG: Rule(8, ("port",), 2),
-    Kind.CUT: Rule(8, ("port",), 2),
-    Kind.LOSSY: Rule(5, ("port",), 2),
-    Kind.POWER: Rule(3, ("pods", "port", "programs"), 1.5, starts_programs=True),
-    Kind.PODS: Rule(3, ("pods",), 3),
-    Kind.DRAIN: Rule(14, ("drain",), 3),
-    Kind.UPGRADE: Rule(6, ("programs",), 0, starts_programs=True),
-    Kind.CRASH: Rule(2, ("programs",), 1, starts_programs=True),
-    Kind.PROXY: Rule(2, ("programs",), 0, starts_programs=True),
-    Kind.MOVE: Rule(25, (), 0),
-    Kind.FLOOD: Rule(3, ("switch",), 1),
+PROFILES: Final[Mapping[Kind, EventProfile]] = {
+    Kind.PAUSE: EventProfile(14, ("port",), 1.5),
+    Kind.UNPLUG: EventProfile(8, ("port",), 2),
+    Kind.CUT: EventProfile(8, ("port",), 2),
+    Kind.LOSSY: EventProfile(5, ("port",), 2),
+    Kind.POWER: EventProfile(3, ("pods", "port", "programs"), 1.5, starts_programs=True),
+    Kind.PODS: EventProfile(3, ("pods",), 3),
+    Kind.DRAIN: EventProfile(14, ("drain",), 3),
+    Kind.UPGRADE: EventProfile(6, ("programs",), 0, starts_programs=True),
+    Kind.CRASH: EventProfile(2, ("programs",), 1, starts_programs=True),
+    Kind.PROXY: EventProfile(2, ("programs",), 0, starts_programs=True),
+    Kind.MOVE: EventProfile(25, (), 0),
+    Kind.FLOOD: EventProfile(3, ("switch",), 1),
 }
 
 
 class Event(NamedTuple):
+    """One planned event."""
+
     at: float
     """Seconds after the start of its round."""
     kind: Kind
@@ -83,13 +101,16 @@ class Event(NamedTuple):
 
     @property
     def planned_end(self) -> float:
-        return self.at + self.seconds + (START_TIME if RULES[self.kind].starts_programs else 0)
+        return self.at + self.seconds + (START_TIME if PROFILES[self.kind].starts_programs else 0)
 
 
 def draw_rounds(seed: int, network: Network, count: int) -> list[list[Event]]:
     """Return `count` events in rounds.  A larger count only adds events at the end."""
     rng = random.Random(f"events {seed}")
-    return [_draw_round(rng, network, min(ROUND, count - done)) for done in range(0, count, ROUND)]
+    return [
+        _draw_round(rng, network, min(EVENTS_PER_ROUND, count - done))
+        for done in range(0, count, EVENTS_PER_ROUND)
+    ]
 
 
 def _draw_round(rng: random.Random, network: Network, count: int) -> list[Event]:
@@ -98,19 +119,23 @@ def _draw_round(rng: random.Random, network: Network, count: int) -> list[Event]
     events: list[Event] = []
     at = 0.0
     while len(events) < count:
-        (kind,) = rng.choices(kinds, [RULES[kind].weight for kind in kinds])
+        (kind,) = rng.choices(kinds, [PROFILES[kind].weight for kind in kinds])
         event = _draw_event(rng, network, kind, round(at, 2))
         fits = _fits(event, [each for each in events if each.planned_end > event.at], network)
         if fits:
             events.append(event)
-        at += rng.expovariate(1 / GAP) if fits else SHORTEST
+        at += rng.expovariate(1 / MEAN_EVENT_GAP) if fits else MIN_DURATION
     return events
 
 
 def _draw_event(rng: random.Random, network: Network, kind: Kind, at: float) -> Event:
-    longest = RULES[kind].longest * network.wait
+    """Choose the node, the duration and the details of an event."""
+    longest = PROFILES[kind].max_duration * network.wait
     # Half of the durations are spread evenly, and half over the orders of magnitude.
-    even, short = rng.uniform(SHORTEST, longest), SHORTEST * math.pow(longest / SHORTEST, rng.random())
+    even, short = (
+        rng.uniform(MIN_DURATION, longest),
+        MIN_DURATION * math.pow(longest / MIN_DURATION, rng.random()),
+    )
     return Event(
         at,
         kind,
@@ -122,6 +147,7 @@ def _draw_event(rng: random.Random, network: Network, kind: Kind, at: float) -> 
 
 
 def _fits(event: Event, running: Sequence[Event], network: Network) -> bool:
-    used = {part for each in running if each.node == event.node for part in RULES[each.kind].parts}
-    touched = {each.node for each in (*running, event) if each.node and RULES[each.kind].parts}
-    return used.isdisjoint(RULES[event.kind].parts) and len(touched) <= network.size - UNTOUCHED
+    """Return whether an event uses only free parts of its node, and leaves `SPARED_NODES` without a fault."""
+    used = {part for each in running if each.node == event.node for part in PROFILES[each.kind].parts}
+    touched = {each.node for each in (*running, event) if each.node and PROFILES[each.kind].parts}
+    return used.isdisjoint(PROFILES[event.kind].parts) and len(touched) <= network.size - SPARED_NODES

@@ -1,4 +1,9 @@
-"""Tells from a history what has happened to each flow, and which nodes it needed."""
+"""Groups the records of a chaos test (the nemesis) by TCP or UDP flow, for `checker.py`.
+
+A request is a client's packet to a VIP (address of a LoadBalancer Service).  The node that gets it may pass
+it on to the node that has the flow's conntrack entry, the serving node.  Each such frame between nodes is a
+hop.  Crier's BPF program puts a signal for the next node into a hop's TTL (docs/persistence-internals.md).
+"""
 
 from __future__ import annotations
 
@@ -8,89 +13,102 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
 
-from lab.nemesis.history import Frame, History, Opened, Served
+from lab.nemesis.history import FlowStart, Frame, History, PodChange
 
-TAKE: Final = 9
-"""The TTL with which a node tells another one to serve a packet (docs/persistence-internals.md)."""
-TESTED: Final = 15
+TAKE_TTL: Final = 9
+"""The TTL with which a node tells another node to serve a packet."""
+TESTED_TTL: Final = 15
 """The TTL with which a node says that it serves a datagram."""
-PASSING_TIME: Final = 0.1
-"""Seconds within which healthy nodes pass a packet on and answer it."""
-PROBE_TIME: Final = 0.02
-"""A segment that comes again within so many seconds is a tail loss probe, which a busy CPU can cause."""
+FORWARDING_TIME: Final = 0.1
+"""Seconds within which healthy nodes pass a packet on and reply to it."""
+TAIL_LOSS_PROBE_TIME: Final = 0.02
+"""A segment that is repeated within this many seconds is a tail loss probe, which a busy CPU can cause."""
 _HALF: Final = 1 << 31
+"""Half of TCP's sequence number space."""
 
 
 @dataclass(slots=True)
 class Flow:
-    opened: Opened
+    """All records of one flow."""
+
+    start: FlowStart
     any_pod: bool
+    """True if the flow's pod can be on another node than its serving node."""
     frames: list[Frame] = field(default_factory=list)
-    served: list[Served] = field(default_factory=list)
+    pod_changes: list[PodChange] = field(default_factory=list)
 
     @property
     def is_udp(self) -> bool:
-        return self.opened.protocol == "UDP"
+        return self.start.protocol == "UDP"
 
     @property
     def is_outgoing(self) -> bool:
-        """True if a pod has opened the flow.  Its packets count as answers, the first one, too."""
-        return bool(self.opened.node)
+        """True if a pod has opened the flow.  All of the pod's packets count as replies, even the first."""
+        return bool(self.start.node)
 
     def list_requests(self) -> list[Frame]:
         return [each for each in self.frames if each.is_request]
 
     def list_hops(self, request: Frame) -> list[Frame]:
-        """Return the frames in which nodes have passed a request on at once, and not only its repetition."""
-        soon = (each for each in self.frames if request.at <= each.at <= request.at + PASSING_TIME)
+        """Return the hops of a request.  Return none if nodes have passed on only its retransmission."""
+        soon = (each for each in self.frames if request.at <= each.at <= request.at + FORWARDING_TIME)
         same = [each for each in soon if each.number == request.number]
         before_hops = takewhile(lambda each: not each.is_hop, same)
-        if any(each.is_request and each.at > request.at + PROBE_TIME for each in before_hops):
+        if any(each.is_request and each.at > request.at + TAIL_LOSS_PROBE_TIME for each in before_hops):
             return []
         return [each for each in same if each.is_hop]
 
-    def list_answers(self, until: float) -> list[Frame]:
+    def list_replies(self, until: float) -> list[Frame]:
+        """Return the frames from the VIP up to a time, without TCP resets."""
         return [
             each for each in self.frames if each.at <= until and not each.to_vip and "R" not in each.flags
         ]
 
     def find_servers(self, at: float) -> set[str]:
-        """Return the node that translates the address.  While a flow begins or moves, several answer."""
-        answers = self.list_answers(at)
+        """Return the serving node at a time.  While a flow begins or moves, several nodes may reply."""
+        replies = self.list_replies(at)
         if self.is_udp:
-            return {each.sender for each in answers if each.at >= answers[-1].at - PASSING_TIME}
-        return {each.sender for each in [each for each in answers if "D" in each.flags] or answers}
+            return {each.sender for each in replies if each.at >= replies[-1].at - FORWARDING_TIME}
+        replies_with_data = [each for each in replies if "D" in each.flags]
+        return {each.sender for each in replies_with_data or replies}
 
     def find_pod(self, at: float) -> str:
-        """Return the node of the pod that has answered last, or an empty string."""
-        return next((each.pod for each in reversed(self.served) if each.at <= at), "")
+        """Return the node of the pod that has replied last, or an empty string."""
+        return next((each.pod for each in reversed(self.pod_changes) if each.at <= at), "")
 
-    def find_repeated(self) -> Iterator[Frame]:
-        """Yield the client's segments that it had to repeat because no node has acknowledged them."""
-        waiting: dict[int, Frame] = {}
+    def find_retransmitted(self) -> Iterator[Frame]:
+        """Yield the client's segments that it had to retransmit because no node has acknowledged them."""
+        unacknowledged: dict[int, Frame] = {}
         for frame in self.frames:
             if not frame.to_vip:
-                waiting = {
+                unacknowledged = {
                     number: each
-                    for number, each in waiting.items()
-                    if "R" not in frame.flags and not 0 < (frame.acknowledged - number) % (2 * _HALF) < _HALF
+                    for number, each in unacknowledged.items()
+                    if "R" not in frame.flags and not _acknowledges(frame, number)
                 }
             elif frame.flags in ("S", "D") and frame.is_request:
-                if frame.number in waiting and frame.at > waiting[frame.number].at + PROBE_TIME:
-                    yield waiting[frame.number]
-                waiting[frame.number] = frame
+                if (
+                    frame.number in unacknowledged
+                    and frame.at > unacknowledged[frame.number].at + TAIL_LOSS_PROBE_TIME
+                ):
+                    yield unacknowledged[frame.number]
+                unacknowledged[frame.number] = frame
+
+
+def _acknowledges(frame: Frame, sequence_number: int) -> bool:
+    return 0 < (frame.acknowledged - sequence_number) % (2 * _HALF) < _HALF
 
 
 def gather_flows(history: History) -> dict[int, Flow]:
-    """Return the flows by their port."""
-    frames, served = defaultdict(list), defaultdict(list)
+    """Return the flows by their port at the client."""
+    frames, pod_changes = defaultdict(list), defaultdict(list)
     for frame in sorted(history.frames):
         frames[frame.port].append(frame)
-    for answer in history.served:
-        served[answer.port].append(answer)
+    for change in history.pod_changes:
+        pod_changes[change.port].append(change)
     return {
         each.port: Flow(
-            each, each.vip in history.any_pod and not each.node, frames[each.port], served[each.port]
+            each, each.vip in history.any_pod and not each.node, frames[each.port], pod_changes[each.port]
         )
-        for each in history.opened
+        for each in history.flow_starts
     }

@@ -1,4 +1,8 @@
-"""The kinds of harm that the checker finds."""
+"""Describes the harm to traffic that `checker.py` finds in the records of a chaos test (the nemesis).
+
+A VIP is the address of a LoadBalancer Service.  Its owner is the node that gets the client's packets, and a
+flow's serving node is the one with its conntrack entry.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +13,25 @@ from lab.nemesis.flows import Flow
 from lab.nemesis.history import Frame
 
 
-class Breach(StrEnum):
+class HarmKind(StrEnum):
+    """The guarantee that was broken.  The value is printed in the report."""
+
     ENDED = "a connection has ended, and no node that it needs was dead or silent for long"
     MOVED = "a UDP flow has changed its pod, and its owner and serving node were healthy"
     LOST = "a packet is lost, and its owner and serving node were healthy"
-    STRANGER = "a pod has sent from another address than that of its Service"
+    WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     DIED = "a program has ended by itself"
 
 
 class Harm(NamedTuple):
+    """One breach of a guarantee.  A documented limit may still allow it (`limits.py`)."""
+
     at: float
-    breach: Breach
+    kind: HarmKind
     detail: str
     flow: Flow | None = None
-    needs: frozenset[str] = frozenset()
-    """The nodes that the flow needed."""
+    needed_nodes: frozenset[str] = frozenset()
+    """The nodes that had to work for the flow to work."""
     request: Frame | None = None
     """The packet that is lost, or the last one before the harm."""

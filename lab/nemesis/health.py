@@ -1,4 +1,9 @@
-"""Tells from a history when a node was healthy, silent or dead."""
+"""Computes from the records of a chaos test (the nemesis) when each node was healthy, for `checker.py`.
+
+A node is silent while it does not reply to the client's heartbeats.  It is unhealthy while it is silent or
+has an injected fault.  A speaker is Crier's pod on a node; it loads the BPF program that keeps connections
+working, and tests its network path to each other node.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +15,39 @@ from typing import Final, NamedTuple
 from lab.nemesis.events import Kind
 from lab.nemesis.history import History
 
-SILENCE: Final = 0.2
-"""Seconds without an answer to the heartbeat from which a node counts as silent: it has missed one."""
-RECOVERY: Final = 0.5
-"""Seconds for which a node must answer again before it counts as healthy.  The others test it every 0.2 s."""
-RESOLUTION: Final = 0.2
-"""Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
+MIN_SILENCE: Final = 0.2
+"""A gap of more than this many seconds between heartbeat replies is a silence: one reply is missing."""
+RECOVERY_TIME: Final = 0.5
+"""Seconds for which a node must reply again before it counts as healthy.  Speakers test it every 0.2 s."""
+PATH_TEST_INTERVAL: Final = 0.2
+"""Seconds between a speaker's tests of a silent node.  It cannot measure a silence more exactly."""
 NEIGHBOR_TIME: Final = 0.5
-"""Seconds more after a loss of carrier.  The kernel has forgotten its neighbors, and asks once a second."""
-MEETING: Final = 2.0
+"""Extra seconds after a loss of carrier.  The kernel has forgotten its neighbors, and retries ARP each
+second.
+"""
+RECONNECT_TIME: Final = 2.0
 """Seconds in which two speakers find each other and test their paths, also on a busy machine."""
-TAKE_OVER: Final = 15.0
-"""Seconds in which a new speaker replaces the program of its predecessor, also on a busy machine."""
+PROGRAM_REPLACEMENT_TIME: Final = 15.0
+"""Seconds in which a new speaker replaces its predecessor's BPF program, also on a busy machine."""
 FAULTS: Final = frozenset([Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS])
-"""The events that make a node unhealthy.  During all others, it must lose nothing."""
+"""The events that make a node unhealthy.  During all other events, the node must lose no packet."""
 
 
 class Span(NamedTuple):
+    """A period of time."""
+
     begin: float
     end: float
 
-    def meets(self, begin: float, end: float) -> bool:
+    def overlaps(self, begin: float, end: float) -> bool:
         return self.begin <= end and begin <= self.end
 
 
-def _join(spans: Iterable[Span]) -> list[Span]:
-    """Return the spans in order.  Those with less than `RECOVERY` between them become one."""
+def _merge(spans: Iterable[Span]) -> list[Span]:
+    """Sort the spans, and merge those with less than `RECOVERY_TIME` between them."""
     joined: list[Span] = []
     for span in sorted(spans):
-        if joined and span.begin < joined[-1].end + RECOVERY:
+        if joined and span.begin < joined[-1].end + RECOVERY_TIME:
             joined[-1] = Span(joined[-1].begin, max(joined[-1].end, span.end))
         else:
             joined.append(span)
@@ -46,75 +55,90 @@ def _join(spans: Iterable[Span]) -> list[Span]:
 
 
 class Health:
-    """The heartbeat also shows a silence that no event has caused, as on a machine that is too busy."""
+    """Tells the state of each node at any time of a history.
+
+    The heartbeats also show a silence that no event has caused, as on a machine that is too busy.
+    """
 
     def __init__(self, history: History) -> None:
         self._history = history
-        answers: dict[tuple[str, int], list[float]] = defaultdict(list)
-        for heard in history.heard:
-            answers[heard.node, heard.version].append(heard.at)
+        replies: dict[tuple[str, int], list[float]] = defaultdict(list)
+        for heartbeat in history.heartbeats:
+            replies[heartbeat.node, heartbeat.version].append(heartbeat.at)
         gaps: dict[str, list[Span]] = defaultdict(list)
-        for (node, _), times in answers.items():
+        for (node, _), times in replies.items():
             pairs = pairwise((history.begin, *times, history.end))
-            gaps[node] += [Span(begin, end) for begin, end in pairs if end - begin > SILENCE]
+            gaps[node] += [Span(begin, end) for begin, end in pairs if end - begin > MIN_SILENCE]
         nodes = history.network.nodes
-        self._silences = {node: _join(gaps[node]) for node in nodes}
-        self._troubles = {node: _join([*gaps[node], *self._list_faults(node)]) for node in nodes}
+        self._silences = {node: _merge(gaps[node]) for node in nodes}
+        self._unhealthy_spans = {node: _merge([*gaps[node], *self._list_faults(node)]) for node in nodes}
 
     def _list_faults(self, node: str) -> list[Span]:
-        unplugged = (Span(begin, end + NEIGHBOR_TIME) for begin, end in self.list_acts(node, Kind.UNPLUG))
-        return [*self.list_acts(node, *FAULTS), *unplugged]
+        unplugged = (
+            Span(begin, end + NEIGHBOR_TIME) for begin, end in self.list_event_spans(node, Kind.UNPLUG)
+        )
+        return [*self.list_event_spans(node, *FAULTS), *unplugged]
 
-    def list_acts(self, node: str, *kinds: Kind) -> list[Span]:
-        acts = (act for act in self._history.acts if act.event.node == node and act.event.kind in kinds)
-        return [Span(act.begin, act.end) for act in acts]
+    def list_event_spans(self, node: str, *kinds: Kind) -> list[Span]:
+        """Return the periods in which events of these kinds affected a node."""
+        runs = (run for run in self._history.event_runs if run.event.node == node and run.event.kind in kinds)
+        return [Span(run.begin, run.end) for run in runs]
 
     def list_restarts(self, node: str, *kinds: Kind) -> list[Span]:
+        """Return the periods from such an event until the node's speaker worked again."""
         found = (each for each in self._history.restarts if each.event.node == node)
         return [Span(each.begin, each.end) for each in found if each.event.kind in kinds]
 
     def list_boots(self, node: str) -> list[Span]:
-        """Return the times in which a node had power again, but no program that decides."""
+        """Return the periods in which a node had power again, but no working BPF program yet."""
         found = (each for each in self._history.restarts if each.event.node == node)
         return [
             Span(each.begin + each.event.seconds, each.end) for each in found if each.event.kind is Kind.POWER
         ]
 
-    def has_act(self, node: str, kind: Kind, begin: float, end: float) -> bool:
-        return any(span.meets(begin, end) for span in self.list_acts(node, kind))
+    def has_event(self, node: str, kind: Kind, begin: float, end: float) -> bool:
+        return any(span.overlaps(begin, end) for span in self.list_event_spans(node, kind))
 
     def is_healthy(self, node: str, begin: float, end: float) -> bool:
         """Return True if a node was healthy for the whole time."""
-        return not any(span.meets(begin - RECOVERY, end) for span in self._troubles[node])
+        return not any(span.overlaps(begin - RECOVERY_TIME, end) for span in self._unhealthy_spans[node])
 
-    def have_met(self, nodes: Iterable[str], begin: float, end: float) -> bool:
-        """Return True if the speakers of these nodes have run undisturbed for `MEETING` within this time."""
+    def have_reconnected(self, nodes: Iterable[str], begin: float, end: float) -> bool:
+        """Return whether the speakers of these nodes have all run undisturbed for `RECONNECT_TIME` in this
+        period.
+        """
         restarting = (Kind.POWER, Kind.UPGRADE, Kind.CRASH)
         spans = (
-            span for node in nodes for span in (*self._troubles[node], *self.list_restarts(node, *restarting))
+            span
+            for node in nodes
+            for span in (*self._unhealthy_spans[node], *self.list_restarts(node, *restarting))
         )
-        troubles = [span for span in _join(spans) if span.meets(begin, end)]
-        borders = [begin, *(at for span in troubles for at in span), end]
+        disturbances = [span for span in _merge(spans) if span.overlaps(begin, end)]
+        # Each pair of borders encloses a calm period between two disturbances.
+        borders = [begin, *(at for span in disturbances for at in span), end]
         return any(
-            after - before >= MEETING for before, after in zip(borders[::2], borders[1::2], strict=True)
+            after - before >= RECONNECT_TIME
+            for before, after in zip(borders[::2], borders[1::2], strict=True)
         )
 
     def list_silences(self, node: str, begin: float, end: float) -> list[Span]:
-        """Return the silences that reach into this time.  They count until `end`."""
+        """Return the silences that overlap this period, cut off at `end`."""
         return [
-            Span(span.begin, min(span.end, end)) for span in self._silences[node] if span.meets(begin, end)
+            Span(span.begin, min(span.end, end)) for span in self._silences[node] if span.overlaps(begin, end)
         ]
 
     def measure_silence(self, node: str, begin: float, end: float) -> float:
-        """Return the seconds of the longest silence that reaches into this time, counted until `end`."""
+        """Return the seconds of the longest silence that overlaps this period, counted until `end`."""
         return max((span.end - span.begin for span in self.list_silences(node, begin, end)), default=0.0)
 
     def runs_old_program(self, node: str, at: float) -> bool:
-        """Return True if the node's last speaker is of the last release, or the one before it.
+        """Return whether the node may run the BPF program of the last release, instead of the one under test.
 
-        The program of that one decides until its successor has taken over.
+        After an upgrade, the old program stays active until the new speaker has replaced it.
         """
-        starts = [start for start in self._history.starts if start.node == node and start.at <= at]
+        starts = [start for start in self._history.speaker_starts if start.node == node and start.at <= at]
         return any(
-            start.is_old for start in starts[-2:] if start is starts[-1] or at < starts[-1].at + TAKE_OVER
+            start.is_old
+            for start in starts[-2:]
+            if start is starts[-1] or at < starts[-1].at + PROGRAM_REPLACEMENT_TIME
         )

@@ -1,6 +1,8 @@
-"""The facts of a run.  All times are measured, in seconds of CLOCK_MONOTONIC.
+"""The records of one run of the chaos test (the nemesis).  `hunt.py` collects them, `checker.py` reads them.
 
-Each flow has a port of its own at the client, so that number names it.
+All times are measured, in seconds of CLOCK_MONOTONIC.  Each flow has a port of its own at the client, so
+`port` identifies the flow.  A VIP is the address of a LoadBalancer Service, and a speaker is Crier's pod on a
+node.
 """
 
 from __future__ import annotations
@@ -12,15 +14,15 @@ from lab.nemesis.events import Event
 from lab.nemesis.network import Network
 
 
-class Act(NamedTuple):
-    """An event as it has happened: from before its first step until after its last."""
+class EventRun(NamedTuple):
+    """A planned event with its real times: from before its first step until after its last."""
 
     begin: float
     end: float
     event: Event
 
 
-class Start(NamedTuple):
+class SpeakerStart(NamedTuple):
     """The start of a speaker."""
 
     at: float
@@ -30,14 +32,16 @@ class Start(NamedTuple):
 
 
 class Restart(NamedTuple):
-    """From the beginning of an event that restarts programs, until the node's speaker keeps connections."""
+    """The period from an event that restarts programs until the node's speaker keeps connections again."""
 
     begin: float
     end: float
     event: Event
 
 
-class Opened(NamedTuple):
+class FlowStart(NamedTuple):
+    """The opening of a TCP connection or UDP flow."""
+
     at: float
     port: int
     protocol: str
@@ -47,43 +51,43 @@ class Opened(NamedTuple):
     """The node of the pod that has opened the flow.  Empty if the client has opened it."""
 
 
-class Stranger(NamedTuple):
-    """A flow of a pod that has come from another address than the VIP."""
+class WrongSource(NamedTuple):
+    """A flow that a pod has opened, and that has arrived from another address than the VIP."""
 
     at: float
     port: int
     source: str
 
 
-class Served(NamedTuple):
-    """The first answer of a flow, or one from another pod than before."""
+class PodChange(NamedTuple):
+    """The first reply of a flow, or a reply from another pod than before."""
 
     at: float
     port: int
     pod: str
     """The node of the pod."""
     before: float
-    """The time at which the client sent the last request that the former pod has answered; 0 without one."""
+    """When the client sent the last request to which the former pod has replied; 0 without a former pod."""
 
 
-class Lost(NamedTuple):
-    """A datagram without an answer."""
+class LostDatagram(NamedTuple):
+    """A datagram without a reply.  `at` is when it was sent."""
 
     at: float
     port: int
     number: int
 
 
-class Ended(NamedTuple):
-    """The end of a connection that the client has not closed."""
+class BrokenConnection(NamedTuple):
+    """The end of a connection that the client has not closed itself, such as a reset."""
 
     at: float
     port: int
     reason: str
 
 
-class Heard(NamedTuple):
-    """An answer of a node's pod to a question that went to the node's own address."""
+class Heartbeat(NamedTuple):
+    """A reply to one of the datagrams that the client regularly sends to each node's own address."""
 
     at: float
     node: str
@@ -98,20 +102,20 @@ class Frame(NamedTuple):
     port: int
     sender: str
     receiver: str
-    """The hosts that have its MAC addresses."""
+    """The names of the hosts with the frame's source and destination MAC addresses."""
     to_vip: bool
     ttl: int
     size: int
     """Bytes of the IP packet."""
     flags: str = ""
-    """TCP's flags, of `SFR`, and `D` if the segment has data."""
+    """`S` for SYN, `F` for FIN, `R` for RST, and `D` if the TCP segment has data."""
     number: int = 0
     """TCP's sequence number, or the number in a client's datagram."""
     acknowledged: int = 0
 
     @property
     def is_request(self) -> bool:
-        """True for a client's packet on its way to the owner."""
+        """True for a client's packet on its way to the first node, the VIP's owner."""
         return self.to_vip and _is_node(self.receiver) and not _is_node(self.sender)
 
     @property
@@ -124,27 +128,29 @@ def _is_node(host: str) -> bool:
     return host.startswith("node-")
 
 
-class Rest(NamedTuple):
-    """The state of a VIP after a round, as soon as it is good, or when the patience is over."""
+class VipState(NamedTuple):
+    """The state of a VIP after a round of faults: as soon as all VIPs have recovered, or at the timeout."""
 
     at: float
     vip: str
     owners: tuple[str, ...]
-    """The nodes that answer for it, or with BGP the router's next hops."""
+    """The nodes that respond to ARP or NDP for the VIP, or with BGP the router's next hops."""
     serves: bool
-    """True if a new connection and a new UDP flow have got answers, also those of each pod that sends."""
+    """True if a new connection and a new UDP flow have got replies, also those that pods open from
+    the VIP.
+    """
 
 
-class Death(NamedTuple):
-    """The end of a program that no event has ended."""
+class UnexpectedExit(NamedTuple):
+    """The exit of a program that no event has stopped."""
 
     at: float
     program: str
     last_lines: str
 
 
-class Load(NamedTuple):
-    """The share of the machine's processor time that was used in a round."""
+class CpuLoad(NamedTuple):
+    """The share of the machine's processor time (`busy`) that was used in a round of this many `events`."""
 
     events: int
     busy: float
@@ -152,22 +158,24 @@ class Load(NamedTuple):
 
 @dataclass(slots=True)
 class History:
+    """Everything that was recorded for one seed."""
+
     seed: int
     network: Network
     begin: float = 0.0
     end: float = 0.0
     any_pod: set[str] = field(default_factory=set)
     """The VIPs whose flows can have their pod on any node."""
-    acts: list[Act] = field(default_factory=list)
-    starts: list[Start] = field(default_factory=list)
+    event_runs: list[EventRun] = field(default_factory=list)
+    speaker_starts: list[SpeakerStart] = field(default_factory=list)
     restarts: list[Restart] = field(default_factory=list)
-    opened: list[Opened] = field(default_factory=list)
-    strangers: list[Stranger] = field(default_factory=list)
-    served: list[Served] = field(default_factory=list)
-    lost: list[Lost] = field(default_factory=list)
-    ended: list[Ended] = field(default_factory=list)
-    heard: list[Heard] = field(default_factory=list)
+    flow_starts: list[FlowStart] = field(default_factory=list)
+    wrong_sources: list[WrongSource] = field(default_factory=list)
+    pod_changes: list[PodChange] = field(default_factory=list)
+    lost_datagrams: list[LostDatagram] = field(default_factory=list)
+    broken_connections: list[BrokenConnection] = field(default_factory=list)
+    heartbeats: list[Heartbeat] = field(default_factory=list)
     frames: list[Frame] = field(default_factory=list)
-    rests: list[Rest] = field(default_factory=list)
-    deaths: list[Death] = field(default_factory=list)
-    loads: list[Load] = field(default_factory=list)
+    vip_states: list[VipState] = field(default_factory=list)
+    unexpected_exits: list[UnexpectedExit] = field(default_factory=list)
+    loads: list[CpuLoad] = field(default_factory=list)

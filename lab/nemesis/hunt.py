@@ -1,4 +1,8 @@
-"""Runs the events of one seed on its network, and returns the history."""
+"""Runs the chaos test (the nemesis) for one seed, and returns its records for `checker.py`.
+
+It starts a lab cluster and the traffic, and injects the planned faults round by round.  After each round, it
+waits until each VIP (address of a LoadBalancer Service) is served again.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +24,26 @@ from lab.host import run_directory
 from lab.host.process import LabProcess
 from lab.nemesis.actions import Actions
 from lab.nemesis.checker import is_settled
-from lab.nemesis.clients import UDP_PATIENCE
+from lab.nemesis.clients import UDP_TIMEOUT
+from lab.nemesis.cluster import POLL_INTERVAL, SPEAKER_START_TIMEOUT, NemesisCluster, Speakers
 from lab.nemesis.events import Event
-from lab.nemesis.history import Death, Ended, Heard, History, Load, Lost, Opened, Rest, Served, Stranger
+from lab.nemesis.history import (
+    BrokenConnection,
+    CpuLoad,
+    FlowStart,
+    Heartbeat,
+    History,
+    LostDatagram,
+    PodChange,
+    UnexpectedExit,
+    VipState,
+    WrongSource,
+)
 from lab.nemesis.network import Network
-from lab.nemesis.stage import PATIENCE, POLL, Speakers, Stage
 from lab.nemesis.tap import Decoder, record_frames
 
-REST_PATIENCE: Final = 60.0
-"""Seconds after a round within which each VIP must have an owner that serves it."""
+SETTLE_TIMEOUT: Final = 60.0
+"""Seconds after a round within which each VIP must be on a node that serves it."""
 WARM_UP: Final = 3.0
 """Seconds in which the clients open their flows, before the first event."""
 
@@ -40,31 +55,35 @@ async def hunt(
     speakers: Speakers,
     logs: Path | None = None,
 ) -> History:
-    """Raises LabError if the lab fails.  `logs`: a directory that gets the programs' logs."""
+    """Start a cluster, run the rounds of events on it, remove it, and return the history.
+
+    `logs` is a directory that gets the programs' logs.  Raises LabError if the lab itself fails.
+    """
     history = History(seed, network)
     with run_directory.create() as run:
-        stage = Stage(run, history, speakers)
+        cluster = NemesisCluster(run, history, speakers)
         try:
-            await stage.set_up()
-            await _rest(stage, PATIENCE)
-            await _play(stage, rounds)
+            await cluster.set_up()
+            await _wait_until_settled(cluster, SPEAKER_START_TIMEOUT)
+            await _play(cluster, rounds)
         finally:
             if logs is not None:
-                shutil.copytree(stage.processes.logs, logs, dirs_exist_ok=True)
+                shutil.copytree(cluster.processes.logs, logs, dirs_exist_ok=True)
             run.remove()
-            for process in stage.processes.all.values():
+            for process in cluster.processes.all.values():
                 process.popen.wait(STOP_PATIENCE)
     return history
 
 
-async def _play(stage: Stage, rounds: Sequence[Sequence[Event]]) -> None:
-    history, lan, actions = stage.history, stage.lan, Actions(stage)
-    hosts = [lan.client, *lan.nodes.values(), *([stage.router.host] if stage.router else [])]
+async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> None:
+    """Run the rounds while the clients send and the switch's frames are captured."""
+    history, lan, actions = cluster.history, cluster.lan, Actions(cluster)
+    hosts = [lan.client, *lan.nodes.values(), *([cluster.router.host] if cluster.router else [])]
     with record_frames(
-        lan.switch, Decoder(stage.vips, {host.name: host.mac for host in hosts}), history.frames
+        lan.switch, Decoder(cluster.vips, {host.name: host.mac for host in hosts}), history.frames
     ):
         history.begin = time.monotonic()
-        programs = [_start_clients(stage), *([_start_senders(stage)] if stage.senders else [])]
+        programs = [_start_clients(cluster), *([_start_senders(cluster)] if cluster.senders else [])]
         with ExitStack() as inputs:
             for program in programs:
                 assert program.popen.stdin is not None
@@ -74,9 +93,9 @@ async def _play(stage: Stage, rounds: Sequence[Sequence[Event]]) -> None:
                 before = _read_processor_times()
                 await actions.play(events)
                 idle, total = (now - then for now, then in zip(_read_processor_times(), before, strict=True))
-                history.loads.append(Load(len(events), 1 - idle / max(total, 1)))
-                await _rest(stage, REST_PATIENCE)
-            await trio.sleep(UDP_PATIENCE)
+                history.loads.append(CpuLoad(len(events), 1 - idle / max(total, 1)))
+                await _wait_until_settled(cluster, SETTLE_TIMEOUT)
+            await trio.sleep(UDP_TIMEOUT)
             history.end = time.monotonic()
         for program in programs:
             if await program.wait(STOP_PATIENCE) != 0:
@@ -85,45 +104,46 @@ async def _play(stage: Stage, rounds: Sequence[Sequence[Event]]) -> None:
         _read_records(program.log, history)
 
 
-def _start_clients(stage: Stage) -> LabProcess:
+def _start_clients(cluster: NemesisCluster) -> LabProcess:
     nodes = (
-        f"--node={name}={each}" for name, host in stage.lan.nodes.items() for each in (host.ipv4, host.ipv6)
+        f"--node={name}={each}" for name, host in cluster.lan.nodes.items() for each in (host.ipv4, host.ipv6)
     )
-    return _start_on_client(stage, "clients", *(f"--vip={vip}" for vip in stage.vips), *nodes)
+    return _start_on_client(cluster, "clients", *(f"--vip={vip}" for vip in cluster.vips), *nodes)
 
 
-def _start_senders(stage: Stage) -> LabProcess:
-    client = stage.lan.client
+def _start_senders(cluster: NemesisCluster) -> LabProcess:
+    client = cluster.lan.client
     pods = (
         f"--pod={pod.netns}={pod.node}={vip}={client.ipv6 if ':' in vip else client.ipv4}"
-        for vip, pods in stage.senders.items()
+        for vip, pods in cluster.senders.items()
         for pod in pods
     )
-    return _start_on_client(stage, "senders", *pods)
+    return _start_on_client(cluster, "senders", *pods)
 
 
-def _start_on_client(stage: Stage, program: str, *flags: str) -> LabProcess:
-    namespace = stage.lan.client.netns
+def _start_on_client(cluster: NemesisCluster, program: str, *flags: str) -> LabProcess:
+    """Start a module of this package in the client's network namespace."""
+    namespace = cluster.lan.client.netns
     command = [
         *(sys.executable, "-m", f"lab.nemesis.{program}", f"--namespace={namespace}"),
-        *(f"--seed={stage.history.seed}", f"--mtu={stage.network.mtu}", *flags),
+        *(f"--seed={cluster.history.seed}", f"--mtu={cluster.network.mtu}", *flags),
     ]
-    return stage.processes.start(program, command, namespace=namespace, stdin=subprocess.PIPE)
+    return cluster.processes.start(program, command, namespace=namespace, stdin=subprocess.PIPE)
 
 
-async def _rest(stage: Stage, patience: float) -> None:
-    """Wait until each VIP has an owner that serves it.  Record the last state, and ended programs."""
-    rests: list[Rest] = []
-    with trio.move_on_after(patience):
-        while not rests or not all(is_settled(rest, stage.network) for rest in rests):
-            await trio.sleep(POLL)
-            rests = await stage.look_at_vips()
-    if not rests:
-        raise LabError(f"a speaker has not sent its status for {patience:g} s")
-    stage.history.rests += rests
-    for process in stage.processes.unexpected_deaths():
-        last_words = f"{process.tail()}\nexit status {process.popen.returncode}"
-        stage.history.deaths.append(Death(time.monotonic(), process.name, last_words))
+async def _wait_until_settled(cluster: NemesisCluster, timeout: float) -> None:
+    """Wait until each VIP is served.  Record the VIPs' last state, and the programs that have exited."""
+    vip_states: list[VipState] = []
+    with trio.move_on_after(timeout):
+        while not vip_states or not all(is_settled(state, cluster.network) for state in vip_states):
+            await trio.sleep(POLL_INTERVAL)
+            vip_states = await cluster.read_vip_states()
+    if not vip_states:
+        raise LabError(f"a speaker has not sent its status for {timeout:g} s")
+    cluster.history.vip_states += vip_states
+    for process in cluster.processes.unexpected_deaths():
+        last_lines = f"{process.tail()}\nexit status {process.popen.returncode}"
+        cluster.history.unexpected_exits.append(UnexpectedExit(time.monotonic(), process.name, last_lines))
 
 
 def _read_processor_times() -> tuple[int, int]:
@@ -133,15 +153,16 @@ def _read_processor_times() -> tuple[int, int]:
 
 
 def _read_records(log: Path, history: History) -> None:
-    places: dict[str, tuple[type, list[Any]]] = {
-        "Opened": (Opened, history.opened),
-        "Stranger": (Stranger, history.strangers),
-        "Served": (Served, history.served),
-        "Lost": (Lost, history.lost),
-        "Ended": (Ended, history.ended),
-        "Heard": (Heard, history.heard),
+    """Add the records that `clients.py` or `senders.py` has printed to the history."""
+    lists: dict[type, list[Any]] = {
+        FlowStart: history.flow_starts,
+        WrongSource: history.wrong_sources,
+        PodChange: history.pod_changes,
+        LostDatagram: history.lost_datagrams,
+        BrokenConnection: history.broken_connections,
+        Heartbeat: history.heartbeats,
     }
+    classes = {each.__name__: each for each in lists}
     for line in log.read_text(encoding="utf-8").splitlines():
         name, *fields = json.loads(line)
-        make, records = places[name]
-        records.append(make(*fields))
+        lists[classes[name]].append(classes[name](*fields))

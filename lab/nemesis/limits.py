@@ -1,5 +1,12 @@
-"""The exceptions that the checker allows.  Each is a limit of the same name in
-docs/persistence-internals.md."""
+"""Recognizes the harm that the chaos test (the nemesis) must tolerate, because it is a documented limit.
+
+`LIMITS` has a test for each entry under "Exceptions" in docs/persistence-internals.md, by the same name.
+`checker.py` calls `find_limit` for each lost packet, broken connection or moved UDP flow.
+
+A request is a client's packet.  The node that gets it first is the owner.  If the owner does not know the
+flow, its BPF program searches: it passes the packet from node to node until it reaches the serving node,
+which has the flow's conntrack entry.  A speaker is Crier's pod on a node, which loads that program.
+"""
 
 from __future__ import annotations
 
@@ -7,85 +14,96 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import PASSING_TIME, TAKE, TESTED, Flow
-from lab.nemesis.harm import Breach, Harm
-from lab.nemesis.health import RESOLUTION, Health
+from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, TESTED_TTL, Flow
+from lab.nemesis.harm import Harm, HarmKind
+from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import Frame, History
 
-REACTION: Final = 2.0
-"""Seconds in which a speaker moves its filter to the front, or tests its paths, also on a busy machine."""
-MAX_SWALLOWED: Final = 4
-"""So often in a row, a healthy node with a smaller MTU may lose the same segment."""
-OPENING_TIME: Final = 3.0
+REACTION_TIME: Final = 2.0
+"""Seconds in which a speaker moves its tc filter to the front, or tests its paths, also on a busy machine."""
+MAX_MTU_LOSSES: Final = 4
+"""How often in a row a healthy node with a smaller MTU may lose the same segment."""
+SYN_TIMEOUT: Final = 3.0
 """Seconds for which a node remembers a SYN."""
-STREAM_TIME: Final = 120.0
+UDP_FLOW_TIMEOUT: Final = 120.0
 """Seconds for which a node remembers a UDP flow."""
 
 
 def _list_handlers(flow: Flow, request: Frame) -> list[str]:
-    """Return the nodes that have got the packet, in their order."""
-    return [frame.receiver for frame in (request, *flow.list_hops(request)) if frame.ttl != TESTED]
+    """Return the nodes that have got the packet, in their order: first the owner."""
+    return [frame.receiver for frame in (request, *flow.list_hops(request)) if frame.ttl != TESTED_TTL]
 
 
-def _list_actors(flow: Flow, request: Frame, harm: Harm) -> set[str]:
-    """Return the nodes that have got the packet, or have answered since.  A switch may have flooded it."""
-    since, until = request.at - PASSING_TIME, harm.at + PASSING_TIME
-    answers = (each for each in flow.frames if not each.to_vip and since <= each.at <= until)
-    return {*_list_handlers(flow, request), *(each.sender for each in answers)}
+def _list_involved_nodes(flow: Flow, request: Frame, harm: Harm) -> set[str]:
+    """Return the nodes that have got the packet, or have replied since.  A switch may have flooded it."""
+    since, until = request.at - FORWARDING_TIME, harm.at + FORWARDING_TIME
+    replies = (each for each in flow.frames if not each.to_vip and since <= each.at <= until)
+    return {*_list_handlers(flow, request), *(each.sender for each in replies)}
 
 
-def _meets_lossy_node(flow: Flow, request: Frame, history: History, health: Health) -> bool:
-    """Return True if a node that was asked for the packet could lose it."""
+def _passes_lossy_node(flow: Flow, request: Frame, history: History, health: Health) -> bool:
+    """Return whether the owner has passed the packet to a node that was unhealthy, or whose MTU is
+    too small.
+    """
     return any(
-        not health.is_healthy(node, request.at, request.at + PASSING_TIME)
+        not health.is_healthy(node, request.at, request.at + FORWARDING_TIME)
         or request.size > history.network.mtu_of(node)
         for node in _list_handlers(flow, request)[1:]
     )
 
 
-def _is_repeated(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+def _is_lost_in_search(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether a search has lost a TCP segment at an unhealthy node, or at one with a smaller MTU."""
     is_segment = not flow.is_udp and "S" not in request.flags
     if (
-        harm.breach is not Breach.LOST
+        harm.kind is not HarmKind.LOST
         or not is_segment
-        or not _meets_lossy_node(flow, request, history, health)
+        or not _passes_lossy_node(flow, request, history, health)
     ):
         return False
-    way = _list_handlers(flow, request)
-    if not health.is_healthy(way[-1], request.at, request.at + PASSING_TIME):
+    path = _list_handlers(flow, request)
+    if not health.is_healthy(path[-1], request.at, request.at + FORWARDING_TIME):
         return True
     same = (each for each in flow.list_requests() if each.number == request.number and each.at < request.at)
     earlier = [_list_handlers(flow, each) for each in same]
-    return sum((each[0], each[-1]) == (way[0], way[-1]) for each in earlier) < MAX_SWALLOWED
+    return sum((each[0], each[-1]) == (path[0], path[-1]) for each in earlier) < MAX_MTU_LOSSES
 
 
 def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    if harm.breach is not Breach.LOST or not flow.is_udp:
+    """Return whether a search has lost a datagram while the owner kept no copy of it to send again.
+
+    There is no copy while the owner's speaker restarts, or while a node runs the last release.
+    """
+    if harm.kind is not HarmKind.LOST or not flow.is_udp:
         return False
     restarts = health.list_restarts(request.receiver, Kind.UPGRADE, Kind.CRASH, Kind.POWER)
-    is_away = any(span.meets(request.at - REACTION, request.at + REACTION / 2) for span in restarts)
+    is_away = any(
+        span.overlaps(request.at - REACTION_TIME, request.at + REACTION_TIME / 2) for span in restarts
+    )
     is_mixed = any(health.runs_old_program(node, request.at) for node in history.network.nodes)
-    return (is_away or is_mixed) and _meets_lossy_node(flow, request, history, health)
+    return (is_away or is_mixed) and _passes_lossy_node(flow, request, history, health)
 
 
 def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
+    """Return whether a SYN and its retransmission reached different nodes, or the handshake timed out."""
     syns = [each for each in flow.list_requests() if "S" in each.flags and each.at <= harm.at]
-    takers = {_list_handlers(flow, syn)[-1] for syn in syns}
-    # A node remembers the SYN while it repeats its answer.
+    final_nodes = {_list_handlers(flow, syn)[-1] for syn in syns}
+    # A node remembers the SYN while it retransmits its SYN-ACK.
     last = max((each.at for each in flow.frames if "S" in each.flags and each.at <= harm.at), default=0.0)
-    if len(takers) > 1 and harm.at < last + OPENING_TIME + REACTION:
+    if len(final_nodes) > 1 and harm.at < last + SYN_TIMEOUT + REACTION_TIME:
         return True
     later = [each for each in flow.list_requests() if "S" not in each.flags]
-    return bool(syns and later) and later[0].at > syns[-1].at + OPENING_TIME
+    return bool(syns and later) and later[0].at > syns[-1].at + SYN_TIMEOUT
 
 
 def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether a UDP flow has moved because a node failed while a speaker of the flow restarted."""
     # The flow's new node may choose the pod of the failed one.
     has_left = _list_handlers(flow, request)[-1] not in flow.find_servers(request.at)
-    if harm.breach is not Breach.MOVED and not (flow.is_udp and flow.any_pod and has_left):
+    if harm.kind is not HarmKind.MOVED and not (flow.is_udp and flow.any_pod and has_left):
         return False
     return any(
-        span.meets(request.at, harm.at)
+        span.overlaps(request.at, harm.at)
         and not all(health.is_healthy(each, span.begin, harm.at) for each in history.network.nodes)
         for node in (*flow.find_servers(request.at), request.receiver)
         for span in health.list_restarts(node, Kind.UPGRADE, Kind.CRASH)
@@ -93,28 +111,30 @@ def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: Histo
 
 
 def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    for answer in flow.list_answers(harm.at):  # it serves flooded frames, and does not know these flows later
-        if health.runs_old_program(answer.sender, answer.at) and health.has_act(
-            "", Kind.FLOOD, answer.at, answer.at
-        ):
+    """Return whether a node with the last release's BPF program was involved during a fault or flooding."""
+    # The old program serves flooded frames, and does not know these flows later.
+    for reply in flow.list_replies(harm.at):
+        is_flooding = health.has_event("", Kind.FLOOD, reply.at, reply.at)
+        if is_flooding and health.runs_old_program(reply.sender, reply.at):
             return True
     nodes = history.network.nodes
-    has_trouble = not all(health.is_healthy(node, request.at - REACTION, harm.at) for node in nodes)
-    floods = health.has_act("", Kind.FLOOD, request.at - REACTION, harm.at)
+    has_trouble = not all(health.is_healthy(node, request.at - REACTION_TIME, harm.at) for node in nodes)
+    floods = health.has_event("", Kind.FLOOD, request.at - REACTION_TIME, harm.at)
     return (has_trouble or floods or bool(history.network.small_node)) and any(
-        health.runs_old_program(node, request.at) for node in _list_actors(flow, request, harm)
+        health.runs_old_program(node, request.at) for node in _list_involved_nodes(flow, request, harm)
     )
 
 
 def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
-    # Its program does not know a flow that it has got before.
+    """Return whether the flow has touched a node that was booting, or had not reconnected since its boot."""
+    # A node's BPF program does not know the flows that the node got before the program was loaded.
     for frame in (each for each in flow.frames if each.at <= harm.at):
         server = frame.receiver if frame.is_request else frame.sender
-        if any(span.meets(frame.at, frame.at) for span in health.list_boots(server)):
+        if any(span.overlaps(frame.at, frame.at) for span in health.list_boots(server)):
             return True
-    involved = _list_actors(flow, request, harm) | harm.needs
+    involved = _list_involved_nodes(flow, request, harm) | harm.needed_nodes
     return any(
-        span.begin <= harm.at and not health.have_met((node, other), span.begin, request.at)
+        span.begin <= harm.at and not health.have_reconnected((node, other), span.begin, request.at)
         for node in involved
         for span in health.list_boots(node)
         for other in involved
@@ -122,48 +142,56 @@ def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Heal
 
 
 def _has_new_filter(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether a network plugin has just restarted, so that its tc filter ran before Crier's."""
     if not history.network.plugin or history.network.hook != "tc":
         return False
-    actors = _list_actors(flow, request, harm)
-    return any(health.has_act(node, Kind.PROXY, harm.at - REACTION, harm.at) for node in actors)
+    actors = _list_involved_nodes(flow, request, harm)
+    return any(health.has_event(node, Kind.PROXY, harm.at - REACTION_TIME, harm.at) for node in actors)
 
 
 def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    """Return whether a UDP flow has returned to a node that still remembered it."""
     if not flow.is_udp:
         return False
-    is_moved = harm.breach is Breach.MOVED
-    server = flow.list_answers(harm.at)[-1].sender if is_moved else _list_handlers(flow, request)[-1]
-    # The client may have missed the first answers after the return.
-    moments = (request.at, *(each.before for each in flow.served if is_moved and each.at == harm.at))
+    is_moved = harm.kind is HarmKind.MOVED
+    server = flow.list_replies(harm.at)[-1].sender if is_moved else _list_handlers(flow, request)[-1]
+    # The client may have missed the first replies after the return.
+    moments = (request.at, *(each.before for each in flow.pod_changes if is_moved and each.at == harm.at))
     return any(_is_former_node(flow, server, at, history, health) for at in moments)
 
 
 def _is_former_node(flow: Flow, node: str, at: float, history: History, health: Health) -> bool:
-    earlier = [frame for frame in flow.frames if at - STREAM_TIME < frame.at < at]
-    has_answered = any(frame.sender == node and not frame.to_vip for frame in earlier)
-    # A node whose pods or whose answers fail has the flow all the same.
-    given = [each for each in earlier if each.receiver == node and (each.is_request or each.ttl == TAKE)]
+    """Return whether a node has had a UDP flow within `UDP_FLOW_TIMEOUT`, but does not serve it now."""
+    earlier = [frame for frame in flow.frames if at - UDP_FLOW_TIMEOUT < frame.at < at]
+    has_replied = any(frame.sender == node and not frame.to_vip for frame in earlier)
+    # A node remembers the flow even if its pods failed, or its replies were lost.
+    received = [
+        each for each in earlier if each.receiver == node and (each.is_request or each.ttl == TAKE_TTL)
+    ]
     needed = history.network.nodes if flow.any_pod else (node,)  # it may have chosen the pod of any node
     has_tried = any(
-        not health.is_healthy(one, each.at, each.at + PASSING_TIME) for each in given for one in needed
+        not health.is_healthy(one, each.at, each.at + FORWARDING_TIME) for each in received for one in needed
     )
-    return node not in flow.find_servers(at) and (has_answered or has_tried)
+    return node not in flow.find_servers(at) and (has_replied or has_tried)
 
 
 def _has_lost_path(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    ends = {flow.opened.node, request.receiver}
-    if harm.breach is not Breach.LOST or not flow.is_outgoing or len(ends) == 1 or flow.list_hops(request):
+    """Return whether the owner has dropped a packet for a pod's flow, as it had not reconnected to the pod's
+    node.
+    """
+    ends = {flow.start.node, request.receiver}
+    if harm.kind is not HarmKind.LOST or not flow.is_outgoing or len(ends) == 1 or flow.list_hops(request):
         return False
     return any(
-        span.begin + history.network.wait - RESOLUTION < span.end < request.at
-        and not health.have_met(ends, span.end, request.at)
+        span.begin + history.network.wait - PATH_TEST_INTERVAL < span.end < request.at
+        and not health.have_reconnected(ends, span.end, request.at)
         for node in ends
         for span in health.list_silences(node, history.begin, request.at)
     )
 
 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
-    "repeat": _is_repeated,
+    "repeat": _is_lost_in_search,
     "no-spare": _has_no_spare,
     "handshake": _has_broken_handshake,
     "restart": _moves_during_restart,
@@ -173,14 +201,15 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "old-program": _has_old_program,
     "lost-path": _has_lost_path,
 }
-OF_OUTGOING_FLOWS: Final = ("booting", "new-filter", "lost-path")
-"""The limits that also hold for the flows of pods.  These need no search, and cannot move."""
+OUTGOING_FLOW_LIMITS: Final = ("booting", "new-filter", "lost-path")
+"""The limits that also apply to flows that pods open.  Such flows need no search, and cannot move."""
 
 
 def _has_no_rules_yet(flow: Flow, health: Health) -> bool:
-    node, at = flow.opened.node, flow.opened.at
+    """Return whether a pod has opened its flow so soon after a boot that its node had no SNAT rules yet."""
+    node, at = flow.start.node, flow.start.at
     boots = health.list_boots(node)
-    return any(span.begin <= at and not health.have_met([node], span.begin, at) for span in boots)
+    return any(span.begin <= at and not health.have_reconnected([node], span.begin, at) for span in boots)
 
 
 def find_limit(harm: Harm, history: History, health: Health) -> str:
@@ -190,5 +219,5 @@ def find_limit(harm: Harm, history: History, health: Health) -> str:
         return ""
     if request is None:
         return "booting" if flow.is_outgoing and _has_no_rules_yet(flow, health) else ""
-    names = OF_OUTGOING_FLOWS if flow.is_outgoing else LIMITS
+    names = OUTGOING_FLOW_LIMITS if flow.is_outgoing else LIMITS
     return next((name for name in names if LIMITS[name](flow, request, harm, history, health)), "")

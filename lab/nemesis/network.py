@@ -1,4 +1,8 @@
-"""Draws the network of a seed."""
+"""Chooses the cluster on which the chaos test (the nemesis) runs: its size, network and settings.
+
+The choice is random, and derived from a seed.  A speaker is Crier's pod on a node, and a VIP is the address
+of a LoadBalancer Service.
+"""
 
 from __future__ import annotations
 
@@ -21,27 +25,36 @@ SERVICES: Final = (
     LabService("local", FAMILIES, _ports(8090, 9090), "Local", "one node serves a flow"),
     LabService("cluster", FAMILIES, _ports(8091, 9091), "Cluster", "a flow needs two nodes", any_pod=True),
 )
+"""One Service for each externalTrafficPolicy."""
 SMALLER_MTU: Final = {1500: 1450, 4000: 1500, 9000: 1500}
 """For each MTU of a LAN, that of a node whose setting was forgotten."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
+    """The settings of one cluster."""
+
     size: int = 3
+    """Number of nodes."""
     bgp: bool = False
+    """If True, a router learns the VIPs by BGP.  If False, the speakers use layer 2."""
     balance: bool = False
+    """The speakers' --balance, which spreads new connections over all nodes."""
     hook: Literal["tcx", "tc"] = "tcx"
+    """How the speakers attach their BPF program."""
     plugin: bool = False
     """If True, the imitation of an eBPF plugin serves the VIPs.  If False, a real kube-proxy does."""
     bpffs: bool = True
+    """If True, the nodes have a BPF file system, so that BPF maps outlive a speaker."""
     fabric: bool = False
     """If True, gossip, the API and the pods use a second LAN."""
     floods: bool = True
+    """If True, the switch floods frames for unknown MAC addresses."""
     mtu: int = 1500
     small_node: str = ""
     """The node with `SMALLER_MTU`, if any."""
     wait: int = 5
-    """The speakers' --connection-wait."""
+    """The speakers' --connection-wait: the seconds for which connections wait for an unreachable node."""
     mixed: bool = False
     """If True, each upgrade changes between the last release and the version under test."""
     egress: bool = False
@@ -53,7 +66,10 @@ class Network:
 
     @property
     def senders(self) -> dict[str, tuple[str, ...]]:
-        """For each Service, the nodes whose pod sends from its addresses.  One node keeps source ports."""
+        """For each Service, the nodes whose pod sends from its addresses.
+
+        A single node keeps source ports.
+        """
         return {"local": self.nodes, "cluster": self.nodes[:1]} if self.egress else {}
 
     def mtu_of(self, node: str) -> int:
@@ -61,6 +77,7 @@ class Network:
 
 
 def draw_network(seed: int) -> Network:
+    """Return the settings for a seed."""
     rng = random.Random(f"network {seed}")
     size, plugin = rng.choice((3, 3, 4, 4, 5, 6, 7)), rng.random() < 0.6
     network = Network(

@@ -1,4 +1,7 @@
-"""Turns a history and its verdict into text.  Times are seconds since the start of the clients."""
+"""Prints the result of the chaos test (the nemesis): a summary, and for a failure its faults and frames.
+
+A violation is harm to traffic that no documented limit allows.  Times are seconds since the clients started.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +12,21 @@ from typing import Final
 
 from lab.nemesis.checker import Verdict
 from lab.nemesis.harm import Harm
-from lab.nemesis.history import Act, Frame, History
+from lab.nemesis.history import EventRun, Frame, History
 from lab.nemesis.network import Network
 from speaker.features.persistence.kernel.layout import Signal
 
-SHOWN: Final = 5
+MAX_SHOWN_VIOLATIONS: Final = 5
 """Number of violations that a report shows with their frames."""
-APART: Final = 1.0
-"""Violations of one kind within so many seconds probably have one cause, so only the first is shown."""
-FRAMES: Final = 24
-AFTERMATH: Final = 0.05
+SAME_CAUSE_INTERVAL: Final = 1.0
+"""Violations of one kind within this many seconds probably have one cause, so only the first is shown."""
+MAX_SHOWN_FRAMES: Final = 24
+TRAILING_TIME: Final = 0.05
 """Seconds after a violation whose frames are shown, too."""
-BUSY: Final = 0.9
+BUSY_SHARE: Final = 0.9
 """Share of the processor time from which all cores count as busy."""
 _SIGNALS: Final = {int(signal): signal.name for signal in Signal}
+"""The names of the signals that Crier's BPF program puts into the TTL of frames between nodes."""
 
 
 def describe_network(network: Network) -> str:
@@ -31,57 +35,67 @@ def describe_network(network: Network) -> str:
 
 
 def count_busy_events(history: History) -> int:
-    return sum(load.events for load in history.loads if load.busy >= BUSY)
+    """Return the number of events in rounds during which all cores were busy."""
+    return sum(load.events for load in history.loads if load.busy >= BUSY_SHARE)
 
 
 def summarize(history: History, verdict: Verdict) -> str:
+    """Return one line with the counts of a run."""
     allowed = ", ".join(f"{name} {count}" for name, count in sorted(verdict.allowed.items())) or "none"
-    outgoing = sum(bool(each.node) for each in history.opened)
+    outgoing = sum(bool(each.node) for each in history.flow_starts)
     return (
-        f"{len(history.acts)} events in {history.end - history.begin:.0f} s, "
-        f"{count_busy_events(history)} with all cores busy; {len(history.opened)} flows, "
+        f"{len(history.event_runs)} events in {history.end - history.begin:.0f} s, "
+        f"{count_busy_events(history)} with all cores busy; {len(history.flow_starts)} flows, "
         f"{outgoing} of them from pods, {len(history.frames)} frames; "
-        f"{len(history.ended)} connections ended, "
-        f"{len(history.lost)} datagrams lost; limits: {allowed}; violations: {len(verdict.violations)}"
+        f"{len(history.broken_connections)} connections ended, "
+        f"{len(history.lost_datagrams)} datagrams lost; "
+        f"limits: {allowed}; violations: {len(verdict.violations)}"
     )
 
 
 def describe_failure(history: History, verdict: Verdict) -> Iterator[str]:
     """Yield the lines that show the seed, its events, and the first violations of each kind."""
     yield f"seed {history.seed}: {describe_network(history.network)}"
-    yield from (describe_act(act, history) for act in sorted(history.acts))
-    for breach, count in Counter(harm.breach for harm in verdict.violations).items():
-        yield f"{count} times: {breach}"
+    yield from (describe_event_run(run, history) for run in sorted(history.event_runs))
+    for kind, count in Counter(harm.kind for harm in verdict.violations).items():
+        yield f"{count} times: {kind}"
         shown: list[Harm] = []
         for harm in verdict.violations:
-            if harm.breach is breach and len(shown) < SHOWN and (not shown or harm.at > shown[-1].at + APART):
+            if (
+                harm.kind is kind
+                and len(shown) < MAX_SHOWN_VIOLATIONS
+                and (not shown or harm.at > shown[-1].at + SAME_CAUSE_INTERVAL)
+            ):
                 shown.append(harm)
                 yield from describe_harm(harm, history)
 
 
-def describe_act(act: Act, history: History) -> str:
-    event = act.event
+def describe_event_run(run: EventRun, history: History) -> str:
+    event = run.event
     words = [event.kind, event.service, event.node, f"{event.share:.0%}" if event.share else ""]
-    starts = (each for each in history.starts if each.node == event.node and act.begin <= each.at <= act.end)
+    starts = (
+        each for each in history.speaker_starts if each.node == event.node and run.begin <= each.at <= run.end
+    )
     words += ["(the last release starts)" for start in starts if start.is_old]
-    begin, end = act.begin - history.begin, act.end - history.begin
+    begin, end = run.begin - history.begin, run.end - history.begin
     return f"  {begin:8.3f} to {end:8.3f}  {' '.join(filter(None, words))}"
 
 
 def describe_harm(harm: Harm, history: History) -> Iterator[str]:
+    """Yield the lines for one violation: its flow, and that flow's last frames."""
     yield f"  at {harm.at - history.begin:.3f}: {harm.detail}"
     if harm.flow is None:
         return
-    opened = harm.flow.opened
-    ends = f"from port {opened.port} to {opened.vip}"
+    start = harm.flow.start
+    ends = f"from port {start.port} to {start.vip}"
     if harm.flow.is_outgoing:
-        ends = f"from {opened.vip} on {opened.node} to port {opened.port}"
+        ends = f"from {start.vip} on {start.node} to port {start.port}"
     yield (
-        f"    {opened.protocol} {ends}, open since "
-        f"{opened.at - history.begin:.3f}, needs {', '.join(sorted(harm.needs))}"
+        f"    {start.protocol} {ends}, open since "
+        f"{start.at - history.begin:.3f}, needs {', '.join(sorted(harm.needed_nodes))}"
     )
-    frames = [frame for frame in harm.flow.frames if frame.at <= harm.at + AFTERMATH]
-    yield from (describe_frame(frame, history) for frame in frames[-FRAMES:])
+    frames = [frame for frame in harm.flow.frames if frame.at <= harm.at + TRAILING_TIME]
+    yield from (describe_frame(frame, history) for frame in frames[-MAX_SHOWN_FRAMES:])
 
 
 def describe_frame(frame: Frame, history: History) -> str:

@@ -1,4 +1,8 @@
-"""Records the frames of the clients' flows where they enter the switch, so before a fault drops them."""
+"""Captures the frames of the test flows for the chaos test (the nemesis), like tcpdump on the lab's switch.
+
+Frames are captured where they enter the switch, so before an injected fault drops them.  A test flow is TCP
+or UDP between a VIP (address of a LoadBalancer Service) and one of the client's `PORTS`.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +21,26 @@ from lab.nemesis.clients import NUMBER_SIZE, PORTS
 from lab.nemesis.history import Frame
 
 BUFFER: Final = 256 << 20
-"""Bytes of frames that can wait while a busy machine lets the reader starve."""
+"""Bytes of the socket's receive buffer, which holds the frames while a busy machine delays the reader."""
 INTERVAL: Final = 0.1
+"""Seconds between two reads."""
 _SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 263, 6, 23  # packet(7)
 _ETH_P_ALL: Final = 3
 _TCP_FLAGS: Final = (("S", 2), ("F", 1), ("R", 4))
 _SHORTEST: Final = 42
+"""Bytes of the Ethernet, IPv4 and UDP headers."""
 
 
 class Decoder:
+    """Turns captured Ethernet frames into `Frame` records."""
+
     def __init__(self, vips: Iterable[str], macs: Mapping[str, str]) -> None:
-        """`macs`: the MAC address of each host."""
+        """Take the VIPs, and the MAC address of each host by its name."""
         self._vips = {ip_address(vip).packed for vip in vips}
         self._hosts = {bytes.fromhex(mac.replace(":", "")): name for name, mac in macs.items()}
 
     def decode(self, data: bytes, at: float) -> Frame | None:
-        """Return the frame if it belongs to a client's flow."""
+        """Return the record of a frame, or None if it belongs to no test flow."""
         if len(data) < _SHORTEST:
             return None
         if data[12:14] == b"\x08\x00":
@@ -62,7 +70,10 @@ class Decoder:
 
 @contextmanager
 def record_frames(switch: str, decoder: Decoder, frames: list[Frame]) -> Iterator[None]:
-    """Append to `frames` while the block runs.  Raises LabError if the kernel has dropped some."""
+    """Capture in the switch's network namespace while the block runs, and append to `frames`.
+
+    Raises LabError if the kernel has dropped frames.
+    """
     arrivals, ends = Arrivals(), threading.Event()
 
     def read() -> None:

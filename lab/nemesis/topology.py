@@ -1,4 +1,8 @@
-"""Draws the topology of a seed, for the search for false verdicts (`lab/faults/search.py`)."""
+"""Generates random network topologies, on which `lab/faults/search.py` tests the verdicts of `crier why`.
+
+A topology has the LANs, routes and firewalls around a two-node cluster, and the shape of the Service under
+test.  A VIP is the address of a LoadBalancer Service.  With egress, pods use the VIP as their source.
+"""
 
 from __future__ import annotations
 
@@ -8,17 +12,24 @@ from typing import Literal, NamedTuple
 
 
 class Platform(NamedTuple):
-    """The settings that a running cluster cannot change.  Topologies with the same platform share one."""
+    """The settings that a running cluster cannot change.
+
+    Topologies with the same platform share a cluster.
+    """
 
     bgp: bool = False
     plugin: Literal["netfilter", "ebpf", "ebpf-dropping"] = "netfilter"
-    """The last one drops packets for a VIP's other ports, as Cilium does."""
+    """What forwards Services.  `ebpf-dropping` drops packets for a VIP's other ports, as Cilium does."""
     stateful_switch: bool = False
+    """If True, the switch drops packets that its conntrack finds invalid."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topology:
-    """LAN 1 has the router, the client, the API and, in layer 2, the VIPs.  Each LAN has a server."""
+    """One test case.  LAN 1 has the router, the client, the API and, in layer 2, the VIPs.
+
+    Each LAN has a server.
+    """
 
     platform: Platform
     lans: int = 1
@@ -32,17 +43,25 @@ class Topology:
     router_rp_filter: int = 0
     node_rp_filter: int = 0
     exempt_lans: tuple[int, ...] = ()
-    """The LANs in `crier.dev/egress-except`."""
+    """The LANs in `crier.dev/egress-except`, to which pods do not send from the VIP."""
     workload: Literal["calls", "calls-and-dead-ends", "calls-to-one-server", "quiet", "no-pods"] = "calls"
-    """The dead ends are a server that is down, and one-way UDP."""
+    """What the pods with egress do.  Calls are connections to servers.  The dead ends are a server that is
+    down, and one-way UDP.
+    """
     gateway: Literal["", "router", "dead"] = ""
-    """What the pool names in `crier.dev/gateways`."""
+    """What the pool names in `crier.dev/gateways` as the next hop for replies: the router, or an unused
+    address.
+    """
     protocols: tuple[str, ...] = ("TCP",)
     families: tuple[str, ...] = ("IPv4",)
     sharing: Literal["", "together", "apart"] = ""
-    """Whether another Service has the address, too.  If apart, both are `Local`, with pods on two nodes."""
+    """Whether a second Service shares the VIP.  If `apart`, both have externalTrafficPolicy Local, and their
+    pods are on different nodes.
+    """
     pool: Literal["", "off-subnet", "vlan", "unnumbered"] = ""
-    """A pool of its own: in no subnet, or on a VLAN that only node-1 has, with or without an address."""
+    """A special address pool: in no subnet, or on a VLAN that only node-1 has, with an address there (`vlan`)
+    or without (`unnumbered`).
+    """
     dead_node: bool = False
     """If True, node-2 is cut off, and Kubernetes has not noticed that yet."""
 
@@ -60,6 +79,7 @@ class Topology:
 
 
 def draw_topology(seed: int) -> Topology:
+    """Return the topology for a seed."""
     rng = random.Random(f"topology {seed}")
     platform = Platform(bgp=rng.random() < 0.35)
     if rng.random() < 0.1:
@@ -87,6 +107,7 @@ def draw_topology(seed: int) -> Topology:
 
 
 def _draw_service(rng: random.Random, network: Topology) -> Topology:
+    """Add a random Service and address pool to a topology that has only its network."""
     topology = replace(
         network,
         protocols=rng.choice((("TCP",), ("TCP",), ("UDP",), ("UDP",), ("TCP", "UDP"))),

@@ -24,10 +24,10 @@ from lab import router
 from lab.cluster import check_machine, our_programs
 from lab.nemesis import report
 from lab.nemesis.checker import check
+from lab.nemesis.cluster import Speakers
 from lab.nemesis.events import draw_rounds
 from lab.nemesis.hunt import hunt
 from lab.nemesis.network import draw_network
-from lab.nemesis.stage import Speakers
 from tests.e2e.migration import releases
 
 LAST_RELEASE: Final = releases.RELEASES[-1]

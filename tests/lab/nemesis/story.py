@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from lab.nemesis.checker import check
 from lab.nemesis.events import Event, Kind
-from lab.nemesis.history import Act, Ended, Frame, Heard, History, Lost, Opened, Restart, Served
+from lab.nemesis.history import (
+    BrokenConnection,
+    EventRun,
+    FlowStart,
+    Frame,
+    Heartbeat,
+    History,
+    LostDatagram,
+    PodChange,
+    Restart,
+)
 from lab.nemesis.network import Network
 
 VIP = "192.0.2.1"
@@ -17,17 +27,17 @@ class Story:
 
     def __init__(self, protocol, *, any_pod=False, opened_by="", **network):
         self.history = History(7, Network(**network), 0.0, 60.0, {VIP} if any_pod else set())
-        self.history.opened.append(Opened(1.0, PORT, protocol, VIP, opened_by))
-        self.history.heard = [Heard(tick / 10, node, 4) for tick in range(600) for node in (A, B, C)]
+        self.history.flow_starts.append(FlowStart(1.0, PORT, protocol, VIP, opened_by))
+        self.history.heartbeats = [Heartbeat(tick / 10, node, 4) for tick in range(600) for node in (A, B, C)]
         self._data = "D" if protocol == "TCP" else ""
         self._number, self._pod, self._answered = 100, "", 0.0
 
     def silence(self, node, begin, end):
-        heard = self.history.heard
-        self.history.heard = [each for each in heard if each.node != node or not begin < each.at < end]
+        heard = self.history.heartbeats
+        self.history.heartbeats = [each for each in heard if each.node != node or not begin < each.at < end]
 
     def act(self, kind, node, begin, end):
-        self.history.acts.append(Act(begin, end, Event(0.0, kind, node)))
+        self.history.event_runs.append(EventRun(begin, end, Event(0.0, kind, node)))
 
     def restart(self, kind, node, begin, end):
         self.history.restarts.append(Restart(begin, end, Event(0.0, kind, node)))
@@ -51,20 +61,20 @@ class Story:
         self._number += 1
         self.answer(at + 0.001, server, self._data)
         if (pod or server) != self._pod:
-            self.history.served.append(Served(at + 0.01, PORT, pod or server, self._answered))
+            self.history.pod_changes.append(PodChange(at + 0.01, PORT, pod or server, self._answered))
         self._pod, self._answered = pod or server, at
 
     def lose(self, at, owner, *hops, size=100):
         self.send(at, owner, *hops, size=size)
-        self.history.lost.append(Lost(at, PORT, self._number))
+        self.history.lost_datagrams.append(LostDatagram(at, PORT, self._number))
         self._number += 1
 
     def reset(self, at, owner, *hops):
         self.send(at, owner, *hops)
         self.answer(at + 0.001, owner, "R")
-        self.history.ended.append(Ended(at + 0.01, PORT, "Connection reset by peer"))
+        self.history.broken_connections.append(BrokenConnection(at + 0.01, PORT, "Connection reset by peer"))
 
     def judge(self):
         """Return the kinds of the violations, and then the names of the limits that were needed."""
         verdict = check(self.history)
-        return [*(harm.breach for harm in verdict.violations), *verdict.allowed]
+        return [*(harm.kind for harm in verdict.violations), *verdict.allowed]

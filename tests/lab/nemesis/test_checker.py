@@ -7,11 +7,11 @@ import pytest
 from lab.nemesis import report
 from lab.nemesis.checker import check
 from lab.nemesis.events import Kind
-from lab.nemesis.harm import Breach
-from lab.nemesis.history import Death, Rest
+from lab.nemesis.harm import HarmKind
+from lab.nemesis.history import UnexpectedExit, VipState
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
-TAKE, ASK = 9, 10
+TAKE_TTL, ASK = 9, 10
 
 
 def open_flow(protocol, *, pod=A, **settings):
@@ -22,7 +22,7 @@ def open_flow(protocol, *, pod=A, **settings):
 
 @pytest.mark.parametrize(
     ("node", "seconds", "found"),
-    [(A, 6, []), (C, 6, []), (A, 4, [Breach.ENDED]), (C, 4, [Breach.ENDED]), (B, 6, [Breach.ENDED])],
+    [(A, 6, []), (C, 6, []), (A, 4, [HarmKind.ENDED]), (C, 4, [HarmKind.ENDED]), (B, 6, [HarmKind.ENDED])],
 )
 def test_only_a_long_silence_of_its_server_or_its_pod_may_end_a_connection(node, seconds, found):
     story = open_flow("TCP", pod=C)
@@ -31,7 +31,7 @@ def test_only_a_long_silence_of_its_server_or_its_pod_may_end_a_connection(node,
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("measured", "planned", "found"), [(6, 1, []), (1, 6, [Breach.ENDED])])
+@pytest.mark.parametrize(("measured", "planned", "found"), [(6, 1, []), (1, 6, [HarmKind.ENDED])])
 def test_the_measured_silence_counts(measured, planned, found):
     story = open_flow("TCP")
     story.act(Kind.CUT, A, 10, 10 + planned)
@@ -40,7 +40,7 @@ def test_the_measured_silence_counts(measured, planned, found):
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("between", "found"), [(0.2, []), (1, [Breach.ENDED])])
+@pytest.mark.parametrize(("between", "found"), [(0.2, []), (1, [HarmKind.ENDED])])
 def test_two_silences_are_one_if_the_node_answers_only_for_a_moment(between, found):
     story = open_flow("TCP")
     story.fail(A, 10, 13)
@@ -53,7 +53,7 @@ def test_a_connection_must_not_end_before_the_silence_is_long():
     story = open_flow("TCP")
     story.fail(A, 10, 30)
     story.reset(12, B)
-    assert story.judge() == [Breach.ENDED]
+    assert story.judge() == [HarmKind.ENDED]
 
 
 def test_a_silence_that_a_connection_has_survived_excuses_nothing():
@@ -61,7 +61,7 @@ def test_a_silence_that_a_connection_has_survived_excuses_nothing():
     story.fail(A, 10, 20)
     story.exchange(25, A)
     story.reset(30, B)
-    assert story.judge() == [Breach.ENDED]
+    assert story.judge() == [HarmKind.ENDED]
 
 
 def test_the_shortest_power_failure_may_end_a_connection():
@@ -71,7 +71,7 @@ def test_the_shortest_power_failure_may_end_a_connection():
     assert story.judge() == []
 
 
-@pytest.mark.parametrize(("node", "found"), [(A, []), (B, []), (C, [Breach.LOST])])
+@pytest.mark.parametrize(("node", "found"), [(A, []), (B, []), (C, [HarmKind.LOST])])
 def test_only_its_owner_and_its_server_may_lose_a_datagram(node, found):
     story = open_flow("UDP")
     story.act(Kind.LOSSY, node, 10, 12)
@@ -84,10 +84,10 @@ def test_a_node_stays_healthy_during(kind):
     story = open_flow("UDP")
     story.act(kind, A, 10, 12)
     story.lose(11, A)
-    assert story.judge() == [Breach.LOST]
+    assert story.judge() == [HarmKind.LOST]
 
 
-@pytest.mark.parametrize(("at", "found"), [(10.5, []), (12, [Breach.LOST])])
+@pytest.mark.parametrize(("at", "found"), [(10.5, []), (12, [HarmKind.LOST])])
 def test_a_node_that_starves_is_silent_without_an_event(at, found):
     story = open_flow("UDP")
     story.silence(A, 10, 11)
@@ -95,7 +95,7 @@ def test_a_node_that_starves_is_silent_without_an_event(at, found):
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("balance", "ttl", "found"), [(False, ASK, [Breach.LOST]), (True, TAKE, [])])
+@pytest.mark.parametrize(("balance", "ttl", "found"), [(False, ASK, [HarmKind.LOST]), (True, TAKE_TTL, [])])
 def test_a_new_flow_needs_another_node_only_as_that_of_its_share(balance, ttl, found):
     story = Story("UDP", balance=balance)
     story.fail(C, 0.5, 2)
@@ -103,14 +103,14 @@ def test_a_new_flow_needs_another_node_only_as_that_of_its_share(balance, ttl, f
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("small", "found"), [(A, []), (C, [Breach.LOST])])
+@pytest.mark.parametrize(("small", "found"), [(A, []), (C, [HarmKind.LOST])])
 def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
     story = Story("UDP", mtu=9000, small_node=small)
     story.lose(1, A, (A, C, ASK), size=8000)
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("is_drained", "found"), [(False, []), (True, [Breach.LOST])])
+@pytest.mark.parametrize(("is_drained", "found"), [(False, []), (True, [HarmKind.LOST])])
 def test_a_udp_flow_must_leave_a_drained_node_whose_pods_never_answer(is_drained, found):
     story = open_flow("UDP")
     story.fail(A, 10, 40, Kind.PODS)
@@ -120,7 +120,7 @@ def test_a_udp_flow_must_leave_a_drained_node_whose_pods_never_answer(is_drained
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("is_acknowledged", "found"), [(True, []), (False, [Breach.LOST])])
+@pytest.mark.parametrize(("is_acknowledged", "found"), [(True, []), (False, [HarmKind.LOST])])
 def test_a_segment_is_lost_if_the_client_repeats_it_without_an_acknowledgement(is_acknowledged, found):
     story = open_flow("TCP")
     story.send(10, A)
@@ -130,7 +130,7 @@ def test_a_segment_is_lost_if_the_client_repeats_it_without_an_acknowledgement(i
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("node", "found"), [(A, []), (B, [Breach.MOVED])])
+@pytest.mark.parametrize(("node", "found"), [(A, []), (B, [HarmKind.MOVED])])
 def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
     story = open_flow("UDP")
     story.fail(node, 10, 10.1)
@@ -142,23 +142,23 @@ def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
     ("bgp", "owners", "serves", "found"),
     [
         (False, (A,), True, []),
-        (False, (A,), False, [Breach.UNSETTLED]),
-        (False, (), True, [Breach.UNSETTLED]),
-        (False, (A, B), True, [Breach.UNSETTLED]),
+        (False, (A,), False, [HarmKind.UNSETTLED]),
+        (False, (), True, [HarmKind.UNSETTLED]),
+        (False, (A, B), True, [HarmKind.UNSETTLED]),
         (True, (A, B), True, []),
-        (True, (), True, [Breach.UNSETTLED]),
+        (True, (), True, [HarmKind.UNSETTLED]),
     ],
 )
 def test_at_rest_one_owner_serves_each_vip(bgp, owners, serves, found):
     story = Story("TCP", bgp=bgp)
-    story.history.rests.append(Rest(50, VIP, owners, serves))
+    story.history.vip_states.append(VipState(50, VIP, owners, serves))
     assert story.judge() == found
 
 
 def test_no_program_may_end_by_itself():
     story = Story("TCP")
-    story.history.deaths.append(Death(50, "speaker-node-1", "Traceback"))
-    assert story.judge() == [Breach.DIED]
+    story.history.unexpected_exits.append(UnexpectedExit(50, "speaker-node-1", "Traceback"))
+    assert story.judge() == [HarmKind.DIED]
 
 
 def test_a_failure_shows_its_seed_its_events_and_the_last_frames():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from itertools import combinations
 
-from lab.nemesis.events import ROUND, RULES, Kind, draw_rounds
+from lab.nemesis.events import EVENTS_PER_ROUND, PROFILES, Kind, draw_rounds
 from lab.nemesis.network import draw_network
 
 SEEDS = range(40)
@@ -19,7 +19,7 @@ def test_a_seed_is_a_network_and_its_events():
 
 def test_fewer_events_are_the_beginning_of_more():
     network = draw_network(1)
-    few, more = draw_rounds(1, network, ROUND + 5), draw_rounds(1, network, 3 * ROUND)
+    few, more = draw_rounds(1, network, EVENTS_PER_ROUND + 5), draw_rounds(1, network, 3 * EVENTS_PER_ROUND)
     assert few == [more[0], more[1][:5]]
 
 
@@ -28,7 +28,7 @@ def test_each_setting_varies_and_each_event_happens():
     for name in asdict(networks[0]):
         assert len({getattr(network, name) for network in networks}) > 1, name
     assert {network.size for network in networks} == {3, 4, 5, 6, 7}
-    rounds = [draw_rounds(seed, networks[seed], ROUND)[0] for seed in SEEDS]
+    rounds = [draw_rounds(seed, networks[seed], EVENTS_PER_ROUND)[0] for seed in SEEDS]
     assert {event.kind for events in rounds for event in events} == set(Kind)
 
 
@@ -39,12 +39,14 @@ def test_the_last_release_never_meets_pods_that_send():
 def test_events_overlap_but_never_on_one_part_of_a_node_and_never_on_all_nodes():
     for seed in SEEDS:
         network = draw_network(seed)
-        (events,) = draw_rounds(seed, network, ROUND)
-        lasting = [event for event in events if RULES[event.kind].parts]
+        (events,) = draw_rounds(seed, network, EVENTS_PER_ROUND)
+        lasting = [event for event in events if PROFILES[event.kind].parts]
         overlaps = [(one, other) for one, other in combinations(lasting, 2) if other.at < one.planned_end]
         assert overlaps
         for one, other in overlaps:
-            assert one.node != other.node or set(RULES[one.kind].parts).isdisjoint(RULES[other.kind].parts)
+            assert one.node != other.node or set(PROFILES[one.kind].parts).isdisjoint(
+                PROFILES[other.kind].parts
+            )
         for event in lasting:
             touched = {each.node for each in lasting if each.at <= event.at < each.planned_end}
             assert not touched >= set(network.nodes)

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from lab.nemesis.events import Kind
-from lab.nemesis.harm import Breach
-from lab.nemesis.history import Start
+from lab.nemesis.harm import HarmKind
+from lab.nemesis.history import SpeakerStart
 from lab.nemesis.limits import LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
@@ -27,9 +27,9 @@ def test_the_manual_names_each_exception_and_no_other():
     ("hook", "node", "at", "found"),
     [
         ("tc", B, 11, "new-filter"),
-        ("tcx", B, 11, Breach.ENDED),
-        ("tc", C, 11, Breach.ENDED),
-        ("tc", B, 20, Breach.ENDED),
+        ("tcx", B, 11, HarmKind.ENDED),
+        ("tc", C, 11, HarmKind.ENDED),
+        ("tc", B, 20, HarmKind.ENDED),
     ],
 )
 def test_new_filter(hook, node, at, found):
@@ -40,7 +40,7 @@ def test_new_filter(hook, node, at, found):
     assert story.judge() == [found]
 
 
-@pytest.mark.parametrize(("node", "found"), [(A, "former-node"), (C, Breach.MOVED)])
+@pytest.mark.parametrize(("node", "found"), [(A, "former-node"), (C, HarmKind.MOVED)])
 def test_former_node(node, found):
     story = Story("UDP")
     story.exchange(9, A)
@@ -51,7 +51,7 @@ def test_former_node(node, found):
     assert story.judge() == [found]
 
 
-@pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, Breach.LOST)])
+@pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, HarmKind.LOST)])
 def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
     story = Story("UDP", any_pod=True)
     story.exchange(9, A)
@@ -64,7 +64,7 @@ def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
     assert story.judge() == [found]
 
 
-@pytest.mark.parametrize(("failed", "found"), [(C, "repeat"), (None, Breach.LOST)])
+@pytest.mark.parametrize(("failed", "found"), [(C, "repeat"), (None, HarmKind.LOST)])
 def test_repeat(failed, found):
     story = Story("TCP")
     story.exchange(9, A)
@@ -76,7 +76,7 @@ def test_repeat(failed, found):
 
 
 @pytest.mark.parametrize(
-    ("restarts", "at", "found"), [(B, 10, "no-spare"), (A, 10, Breach.LOST), (B, 2, Breach.LOST)]
+    ("restarts", "at", "found"), [(B, 10, "no-spare"), (A, 10, HarmKind.LOST), (B, 2, HarmKind.LOST)]
 )
 def test_no_spare(restarts, at, found):
     story = Story("UDP")
@@ -91,9 +91,9 @@ def test_no_spare(restarts, at, found):
     ("kind", "node", "at", "found"),
     [
         (Kind.POWER, B, 11, "booting"),
-        (Kind.UPGRADE, B, 11, Breach.ENDED),
-        (Kind.POWER, C, 11, Breach.ENDED),
-        (Kind.POWER, B, 20, Breach.ENDED),
+        (Kind.UPGRADE, B, 11, HarmKind.ENDED),
+        (Kind.POWER, C, 11, HarmKind.ENDED),
+        (Kind.POWER, B, 20, HarmKind.ENDED),
     ],
 )
 def test_booting(kind, node, at, found):
@@ -105,11 +105,12 @@ def test_booting(kind, node, at, found):
 
 
 @pytest.mark.parametrize(
-    ("old", "fails", "found"), [(B, True, "old-program"), (C, True, Breach.ENDED), (B, False, Breach.ENDED)]
+    ("old", "fails", "found"),
+    [(B, True, "old-program"), (C, True, HarmKind.ENDED), (B, False, HarmKind.ENDED)],
 )
 def test_old_program(old, fails, found):
     story = Story("TCP")
-    story.history.starts.append(Start(0.0, old, is_old=True))
+    story.history.speaker_starts.append(SpeakerStart(0.0, old, is_old=True))
     story.exchange(9, A)
     if fails:
         story.fail(C, 10, 11)
@@ -118,7 +119,7 @@ def test_old_program(old, fails, found):
 
 
 @pytest.mark.parametrize(
-    ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, Breach.ENDED), (C, 20, Breach.ENDED)]
+    ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, HarmKind.ENDED), (C, 20, HarmKind.ENDED)]
 )
 def test_handshake(first, at, found):
     story = Story("TCP")
@@ -132,7 +133,7 @@ def test_handshake(first, at, found):
 
 @pytest.mark.parametrize(
     ("node", "fails", "found"),
-    [(A, True, "restart"), (B, True, "restart"), (C, True, Breach.MOVED), (A, False, Breach.MOVED)],
+    [(A, True, "restart"), (B, True, "restart"), (C, True, HarmKind.MOVED), (A, False, HarmKind.MOVED)],
 )
 def test_restart(node, fails, found):
     story = Story("UDP")
@@ -144,7 +145,7 @@ def test_restart(node, fails, found):
     assert story.judge() == [found]
 
 
-@pytest.mark.parametrize(("tries", "found"), [(3, ["repeat"]), (6, [Breach.LOST, "repeat"])])
+@pytest.mark.parametrize(("tries", "found"), [(3, ["repeat"]), (6, [HarmKind.LOST, "repeat"])])
 def test_a_search_must_pass_a_node_with_a_smaller_mtu(tries, found):
     story = Story("TCP", small_node=C)
     story.exchange(9, A)

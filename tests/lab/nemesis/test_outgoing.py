@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from lab.nemesis.events import Kind
-from lab.nemesis.harm import Breach
-from lab.nemesis.history import Ended, Stranger
+from lab.nemesis.harm import HarmKind
+from lab.nemesis.history import BrokenConnection, WrongSource
 from tests.lab.nemesis.story import PORT, A, B, C, Story
 
 
@@ -17,7 +17,7 @@ def open_flow(protocol):
     return story
 
 
-@pytest.mark.parametrize(("dead", "found"), [(A, []), (B, [Breach.ENDED])])
+@pytest.mark.parametrize(("dead", "found"), [(A, []), (B, [HarmKind.ENDED])])
 def test_only_the_death_of_its_own_node_ends_a_connection(dead, found):
     story = open_flow("TCP")
     story.fail(dead, 10, 20, Kind.POWER)
@@ -29,9 +29,9 @@ def test_only_the_death_of_its_own_node_ends_a_connection(dead, found):
     ("kind", "node", "at", "found"),
     [
         (Kind.CUT, A, 25, []),
-        (Kind.CUT, A, 35, [Breach.LOST]),
+        (Kind.CUT, A, 35, [HarmKind.LOST]),
         (Kind.POWER, A, 35, []),
-        (Kind.CUT, C, 25, [Breach.LOST]),
+        (Kind.CUT, C, 25, [HarmKind.LOST]),
     ],
 )
 def test_a_udp_flow_stays_with_its_pod_and_needs_no_third_node(kind, node, at, found):
@@ -41,22 +41,26 @@ def test_a_udp_flow_stays_with_its_pod_and_needs_no_third_node(kind, node, at, f
     assert story.judge() == found
 
 
-@pytest.mark.parametrize(("failed", "found"), [(A, []), (B, [Breach.LOST])])
+@pytest.mark.parametrize(("failed", "found"), [(A, []), (B, [HarmKind.LOST])])
 def test_the_first_packet_leaves_a_healthy_node(failed, found):
     story = Story("TCP", opened_by=A)
     story.fail(failed, 0.5, 25)
-    story.history.ended.append(Ended(22, PORT, "No route to host"))
+    story.history.broken_connections.append(BrokenConnection(22, PORT, "No route to host"))
     assert story.judge() == found
 
 
 @pytest.mark.parametrize(
     ("kind", "node", "found"),
-    [(Kind.POWER, A, "booting"), (Kind.POWER, B, Breach.STRANGER), (Kind.UPGRADE, A, Breach.STRANGER)],
+    [
+        (Kind.POWER, A, "booting"),
+        (Kind.POWER, B, HarmKind.WRONG_SOURCE),
+        (Kind.UPGRADE, A, HarmKind.WRONG_SOURCE),
+    ],
 )
 def test_only_a_pod_on_a_node_that_boots_may_have_another_source(kind, node, found):
     story = Story("UDP", opened_by=A)
     story.restart(kind, node, 0.5, 4)
-    story.history.strangers.append(Stranger(1.01, PORT, "192.0.2.11"))
+    story.history.wrong_sources.append(WrongSource(1.01, PORT, "192.0.2.11"))
     assert story.judge() == [found]
 
 
@@ -65,10 +69,10 @@ def test_only_a_pod_on_a_node_that_boots_may_have_another_source(kind, node, fou
     [
         ([(A, 10, 16)], 17, "lost-path"),
         ([(B, 10, 16)], 17, "lost-path"),
-        ([(A, 10, 13), (B, 13, 16)], 17, Breach.LOST),
-        ([(A, 13, 16)], 17, Breach.LOST),
-        ([(C, 10, 16)], 17, Breach.LOST),
-        ([(A, 10, 16)], 19, Breach.LOST),
+        ([(A, 10, 13), (B, 13, 16)], 17, HarmKind.LOST),
+        ([(A, 13, 16)], 17, HarmKind.LOST),
+        ([(C, 10, 16)], 17, HarmKind.LOST),
+        ([(A, 10, 16)], 19, HarmKind.LOST),
     ],
 )
 def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts, at, found):
@@ -79,7 +83,7 @@ def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts,
     assert story.judge() == [found]
 
 
-@pytest.mark.parametrize(("first_hops", "found"), [((), "lost-path"), ([(B, A, 9)], Breach.LOST)])
+@pytest.mark.parametrize(("first_hops", "found"), [((), "lost-path"), ([(B, A, 9)], HarmKind.LOST)])
 def test_a_segment_does_not_count_as_passed_on_because_its_repetition_was(first_hops, found):
     story = open_flow("TCP")
     story.fail(A, 10, 16)

@@ -1,4 +1,8 @@
-"""Runs the cluster of a drawn network, and looks at its state."""
+"""The lab cluster on which the chaos test (the nemesis) runs, with the settings that `network.py` has chosen.
+
+It adds two things to the ordinary lab cluster: a node can run the last release of the speaker (Crier's pod on
+a node), and the test can read whether each VIP (address of a LoadBalancer Service) is served.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from lab.host.process import LabProcess
 from lab.host.run_directory import Run
 from lab.lan import Host, Wiring
 from lab.nemesis.clients import PORTS
-from lab.nemesis.history import History, Rest, Start
+from lab.nemesis.history import History, SpeakerStart, VipState
 from lab.nemesis.network import SERVICES, TCP_PORT, UDP_PORT
 from lab.node.plugin.settings import PluginSettings
 from lab.node.pod_network import Pod
@@ -27,21 +31,23 @@ from lab.outside.calls import Call, ask
 from lab.outside.network import SERVER
 from lab.senders import start_senders
 
-PATIENCE: Final = 120.0
+SPEAKER_START_TIMEOUT: Final = 120.0
 """Seconds that a speaker may need for its start."""
-POLL: Final = 0.3
-ANSWER_PATIENCE: Final = 1.0
+POLL_INTERVAL: Final = 0.3
+REPLY_TIMEOUT: Final = 1.0
 
 
 class Speakers(NamedTuple):
-    """The command lines of speakers."""
+    """The command lines of the two speaker versions."""
 
     tested: tuple[str, ...]
     old: tuple[str, ...]
     """The last release.  It may be the one under test."""
 
 
-class Stage(Cluster):
+class NemesisCluster(Cluster):
+    """A lab cluster that records each start of a speaker in the test's history."""
+
     def __init__(self, run: Run, history: History, speakers: Speakers) -> None:
         network = history.network
         odd_mtus = {node: network.mtu_of(node) for node in network.nodes}
@@ -71,13 +77,13 @@ class Stage(Cluster):
 
     def start_speaker(self, name: str, more: Mapping[str, str] | None = None) -> LabProcess:
         is_old = self._speaker_command(name) != self._speakers.tested
-        self.history.starts.append(Start(time.monotonic(), name, is_old))
+        self.history.speaker_starts.append(SpeakerStart(time.monotonic(), name, is_old))
         hook = "tc" if self.network.hook == "tc" else "auto"
-        drawn = {"CRIER_CONNECTION_WAIT": str(self.network.wait), "CRIER_BPF_HOOK": hook}
-        return super().start_speaker(name, {**drawn, **(more or {})})
+        settings = {"CRIER_CONNECTION_WAIT": str(self.network.wait), "CRIER_BPF_HOOK": hook}
+        return super().start_speaker(name, {**settings, **(more or {})})
 
     def _backend_command(self, host: Host) -> list[str]:
-        """Let the pods hear the client's heartbeat on the LAN, too."""
+        """Let the backends also receive the client's heartbeats, which go to the node's LAN addresses."""
         on_lan = [f"--address={host.ipv4}", f"--address={host.ipv6}"] if host.on_fabric else []
         return [*super()._backend_command(host), *on_lan]
 
@@ -108,31 +114,33 @@ class Stage(Cluster):
             raise LabError(f"{process.name} did not start:\n{process.tail()}")
 
     async def wait_for_speaker(self, node: str) -> None:
-        """Wait until the speaker of a node has joined the others and keeps connections, or has ended."""
-        with trio.move_on_after(PATIENCE):
+        """Wait until a node's speaker has joined the gossip and has connection persistence, or has exited."""
+        with trio.move_on_after(SPEAKER_START_TIMEOUT):
             while self.speaker(node).running:
                 status = await self.status(node)
-                if status and status["joined"] and _keeps(status["members"], node):
+                if status and status["joined"] and _has_persistence(status["members"], node):
                     return
-                await trio.sleep(POLL)
+                await trio.sleep(POLL_INTERVAL)
             return
         raise LabError(f"the speaker of {node} does not keep connections:\n{self.speaker(node).tail()}")
 
-    async def look_at_vips(self) -> list[Rest]:
+    async def read_vip_states(self) -> list[VipState]:
+        """Return for each VIP the nodes that have it, and whether new flows work."""
         owners = await (self._find_next_hops() if self.network.bgp else self._find_owners())
-        rests = []
+        vip_states = []
         for vip in self.vips:
             serves = await trio.to_thread.run_sync(netns.inside, self.lan.client.netns, partial(_serves, vip))
-            serves = serves and await trio.to_thread.run_sync(_send_from, vip, self.senders.get(vip, ()))
-            rests.append(Rest(time.monotonic(), vip, tuple(owners.get(vip, ())), serves))
-        return rests
+            serves = serves and await trio.to_thread.run_sync(_can_send_from, vip, self.senders.get(vip, ()))
+            vip_states.append(VipState(time.monotonic(), vip, tuple(owners.get(vip, ())), serves))
+        return vip_states
 
     async def _find_owners(self) -> dict[str, list[str]]:
+        """Return for each VIP the nodes whose speakers say that they respond to ARP or NDP for it."""
         owners: dict[str, list[str]] = {}
         for node in self.network.nodes:
             status = None
-            while status is None and self.speaker(node).running:  # without its word, an owner could hide
-                await trio.sleep(POLL / self.network.size)
+            while status is None and self.speaker(node).running:  # it could be a second owner
+                await trio.sleep(POLL_INTERVAL / self.network.size)
                 status = await self.status(node)
             for vip in status["vips"] if status else ():
                 if vip["answering"]:
@@ -140,31 +148,34 @@ class Stage(Cluster):
         return owners
 
     async def _find_next_hops(self) -> dict[str, list[str]]:
+        """Return for each VIP the nodes to which the router sends its packets."""
         assert self.router is not None
         names = {str(each): host.name for host in self.lan.nodes.values() for each in (host.ipv4, host.ipv6)}
         routes = await trio.to_thread.run_sync(self.router.fib)
         return {vip: sorted(names.get(hop, hop) for hop in hops) for vip, hops in routes.items()}
 
 
-def _keeps(members: list[dict[str, object]], node: str) -> bool:
+def _has_persistence(members: list[dict[str, object]], node: str) -> bool:
     return any(member["name"] == node and member["keeps"] for member in members)
 
 
-def _send_from(vip: str, pods: Iterable[Pod]) -> bool:
-    """Return True if the server outside answers new flows of these pods, and sees the VIP."""
+def _can_send_from(vip: str, pods: Iterable[Pod]) -> bool:
+    """Return whether the server outside replies to new flows of these pods, and sees the VIP as
+    their source.
+    """
     with ExitStack() as stack:
         server = SERVER[":" in vip]
         calls = [stack.enter_context(Call(pod, server, kind)) for pod in pods for kind in ("TCP", "UDP")]
-        return all(answer.address == vip for answer in ask(calls, ANSWER_PATIENCE).values())
+        return all(reply.address == vip for reply in ask(calls, REPLY_TIMEOUT).values())
 
 
 def _serves(vip: str) -> bool:
-    """Return True if a new connection and a new UDP flow get answers."""
+    """Return whether a new connection and a new UDP flow to a VIP get replies."""
     family = socket.AF_INET6 if ":" in vip else socket.AF_INET
     try:
         for kind, port in ((socket.SOCK_STREAM, TCP_PORT), (socket.SOCK_DGRAM, UDP_PORT)):
             with socket.socket(family, kind) as sock:
-                sock.settimeout(ANSWER_PATIENCE)
+                sock.settimeout(REPLY_TIMEOUT)
                 sock.connect((vip, port))
                 sock.send(b"GET / HTTP/1.1\r\n\r\n")
                 if not sock.recv(4096):
