@@ -61,13 +61,14 @@ async def replace(stage: Stage, node: str, programs: Programs, name: str, totals
     await trio.sleep(SETTLE)
     owners = await stage.owners()
     for address, record in (await stage.records(since)).items():
-        totals.shared.append(record.asks.shared)
-        totals.silent.append(record.asks.outage)
+        totals.shared.append(record.arp_requests.shared)
+        totals.silent.append(record.arp_requests.outage)
         totals.lost += record.probes.lost
         totals.sent += record.probes.sent
         print(
             f"{time.strftime('%T')} {node} to {name}: {address} at {owners[address]}: two nodes answered for "
-            f"{record.asks.shared * 1000:.0f} ms, none for {record.asks.outage * 1000:.0f} ms, "
+            f"{record.arp_requests.shared * 1000:.0f} ms, "
+            f"none for {record.arp_requests.outage * 1000:.0f} ms, "
             f"{record.probes.lost} of {record.probes.sent} probes lost",
             flush=True,
         )

@@ -1,11 +1,12 @@
-"""Encodes the ARP and NDP queries of the lab's client, and decodes the answers.
+"""Encodes the ARP requests and neighbor solicitations of the lab's test client, and decodes the replies.
 
-It does not use the speaker's code, because the same bug on both sides would hide an error.
+With them, the client measures which node responds for a VIP (address of a LoadBalancer Service).  This module
+shares no code with Crier's own ARP and NDP, because the same bug on both sides would hide an error.
 
-ARP and NDP answers have no number that identifies the query.  So the client sends each query from another
-source address, and the destination of the answer identifies the query.  The client's kernel does not know
-these addresses and their MAC, so it ignores the answers.  It learns of a failover like any other host: from
-gratuitous frames.
+ARP and NDP have no sequence number.  So the client sends each request from another source address, and the
+destination of the reply identifies the request.  The client's kernel does not know these addresses and their
+MAC address, so it ignores the replies.  It learns of a failover like any other host: from gratuitous ARP or
+an unsolicited neighbor advertisement.
 """
 
 from __future__ import annotations
@@ -18,21 +19,22 @@ from typing import Final, TypeAlias
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 
-ASKER_MAC: Final = "02:c7:1e:07:ff:01"
-ASKERS: Final = 64
-"""Number of source addresses from which the client sends its queries.  With a query every 20 ms, each address
-is used again after 1.28 s."""
-_ASKERS4: Final = int(IPv4Address("172.30.0.128"))
-_ASKERS6: Final = int(IPv6Address("fe80::c71e:a51e:0"))
+ARP_SOURCE_MAC: Final = "02:c7:1e:07:ff:01"
+SOURCE_COUNT: Final = 64
+"""Number of source addresses from which the client sends its requests.  With a request every 20 ms, each
+address is used again after 1.28 s.
+"""
+_FIRST_SOURCE4: Final = int(IPv4Address("172.30.0.128"))
+_FIRST_SOURCE6: Final = int(IPv6Address("fe80::c71e:a51e:0"))
 
 
-def askers6() -> tuple[IPv6Address, ...]:
-    """Return the source addresses of NDP queries.
+def list_ndp_sources() -> tuple[IPv6Address, ...]:
+    """Return the source addresses of the neighbor solicitations.
 
-    No host answers for them.  So a node needs static neighbor entries for them if its kernel sends the
-    answers, as with MetalLB.
+    No host has these addresses.  So a node needs static neighbor entries for them if its kernel routes the
+    replies, as with MetalLB.
     """
-    return tuple(IPv6Address(_ASKERS6 + number) for number in range(ASKERS))
+    return tuple(IPv6Address(_FIRST_SOURCE6 + number) for number in range(SOURCE_COUNT))
 
 
 BROADCAST: Final = "ff:ff:ff:ff:ff:ff"
@@ -58,14 +60,14 @@ class BadFrame(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The announcement that a MAC address has an IP address."""
+    """What an ARP or NDP packet says: that an IP address is at a MAC address."""
 
     address: IPAddress
     mac: str
-    asker: int | None
-    """Number of the query's source address, which gets this answer.
+    source_number: int | None
+    """The number of the request's source address, to which this reply goes.
 
-    None for a gratuitous frame, and for an answer to another host.
+    None for a gratuitous frame, and for a reply to another host.
     """
     gratuitous: bool
 
@@ -78,20 +80,23 @@ def mac_text(raw: bytes) -> str:
     return raw.hex(":")
 
 
-def question(address: IPAddress, asker: int) -> bytes:
-    """Return an ARP or NDP query for an address.  `asker`: number of the source address."""
-    me = mac_bytes(ASKER_MAC)
+def encode_request(address: IPAddress, source_number: int) -> bytes:
+    """Return the Ethernet frame with an ARP request or neighbor solicitation for an address.
+
+    `source_number` selects one of the `SOURCE_COUNT` source addresses.
+    """
+    own_mac = mac_bytes(ARP_SOURCE_MAC)
     if isinstance(address, IPv4Address):
-        source = (_ASKERS4 + asker).to_bytes(4, "big")
-        body = _ARP.pack(1, 0x0800, 6, 4, 1, me, source, bytes(6), address.packed)
-        return _ETHERNET.pack(mac_bytes(BROADCAST), me, ETH_ARP) + body
-    source = (_ASKERS6 + asker).to_bytes(16, "big")
+        source = (_FIRST_SOURCE4 + source_number).to_bytes(4, "big")
+        body = _ARP.pack(1, 0x0800, 6, 4, 1, own_mac, source, bytes(6), address.packed)
+        return _ETHERNET.pack(mac_bytes(BROADCAST), own_mac, ETH_ARP) + body
+    source = (_FIRST_SOURCE6 + source_number).to_bytes(16, "big")
     group = IPv6Address("ff02::1:ff00:0").packed[:13] + address.packed[13:]  # RFC 4291 section 2.7.1
-    link = struct.pack("!BB6s", _SOURCE_LINK, 1, me)
+    link = struct.pack("!BB6s", _SOURCE_LINK, 1, own_mac)
     unsummed = _NDP.pack(_SOLICITATION, 0, 0, 0, address.packed) + link
     body = unsummed[:2] + struct.pack("!H", checksum(source, group, unsummed)) + unsummed[4:]
     header = _IPV6.pack(6 << 28, len(body), _ICMPV6, 255, source, group)
-    return _ETHERNET.pack(b"\x33\x33" + group[12:], me, ETH_IPV6) + header + body
+    return _ETHERNET.pack(b"\x33\x33" + group[12:], own_mac, ETH_IPV6) + header + body
 
 
 def checksum(source: bytes, destination: bytes, body: bytes) -> int:
@@ -124,8 +129,10 @@ def _decode_arp(body: bytes) -> Claim | None:
     gratuitous = sender == target
     if sender == bytes(4) or (operation != 2 and not gratuitous):
         return None
-    asker = None if gratuitous else _asker(int.from_bytes(target, "big") - _ASKERS4)
-    return Claim(IPv4Address(sender), mac_text(mac), asker, gratuitous)
+    source_number = (
+        None if gratuitous else _check_source_number(int.from_bytes(target, "big") - _FIRST_SOURCE4)
+    )
+    return Claim(IPv4Address(sender), mac_text(mac), source_number, gratuitous)
 
 
 def _decode_ndp(packet: bytes) -> Claim | None:
@@ -147,14 +154,19 @@ def _decode_ndp(packet: bytes) -> Claim | None:
             raise BadFrame("an option of no length, or longer than the packet")
         if options[0] == _TARGET_LINK and size == 8:
             gratuitous = destination[0] == 0xFF
-            asker = None if gratuitous else _asker(int.from_bytes(destination, "big") - _ASKERS6)
-            return Claim(IPv6Address(target), mac_text(options[2:8]), asker, gratuitous)
+            source_number = (
+                None
+                if gratuitous
+                else _check_source_number(int.from_bytes(destination, "big") - _FIRST_SOURCE6)
+            )
+            return Claim(IPv6Address(target), mac_text(options[2:8]), source_number, gratuitous)
         options = options[size:]
     return None  # without this option, hosts do not update their neighbor cache
 
 
-def _asker(number: int) -> int | None:
-    return number if 0 <= number < ASKERS else None
+def _check_source_number(number: int) -> int | None:
+    """Return the number if it belongs to one of the client's source addresses, and otherwise None."""
+    return number if 0 <= number < SOURCE_COUNT else None
 
 
 # Classic BPF for a packet socket on ETH_IPV6: next header is ICMPv6 and its type is neighbor advertisement.

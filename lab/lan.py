@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Final
 
 from lab.errors import LabError, NotPermitted, NotPossible
-from lab.frames import ASKER_MAC, askers6
+from lab.frames import ARP_SOURCE_MAC, list_ndp_sources
 from lab.host import netns
 from lab.host.privileges import Privileges, find_privileges
 from lab.host.run_directory import Run
@@ -298,7 +298,8 @@ class Lan:
         )
         if host.routes:
             neighbours = (
-                f"neigh add {asker} lladdr {ASKER_MAC} dev eth0 nud permanent" for asker in askers6()
+                f"neigh add {asker} lladdr {ARP_SOURCE_MAC} dev eth0 nud permanent"
+                for asker in list_ndp_sources()
             )
             netns.ip(host.netns, *neighbours)
         if host.on_fabric:

@@ -1,4 +1,8 @@
-"""Starts pods that send from the address of their Service, for the demo, the nemesis and benchmarks."""
+"""Starts lab pods that use egress: they send from the address of their LoadBalancer Service (SNAT).
+
+The demo, the chaos test and the benchmarks use these pods, called senders.  The speaker, Crier's pod on each
+node, sets up the SNAT and lists the senders in its `/status`.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +18,11 @@ from lab.errors import LabError
 from lab.node.pod_network import Pod
 from lab.rest import Object
 
-POLL: Final = 0.1
+POLL_INTERVAL: Final = 0.1
 
 
 async def start_senders(cluster: Cluster, service: str, nodes: Iterable[str]) -> list[Pod]:
-    """Annotate a Service, and start a pod of it on each of these nodes.  Raises LabError."""
+    """Turn egress on for a Service, and start a pod of it on each of these nodes.  Raises LabError."""
     annotations: dict[str, str] = {EGRESS_ANNOTATION: "true"}
     await trio.to_thread.run_sync(cluster.kubelet.annotate, service, annotations)
     pods = [
@@ -36,6 +40,7 @@ async def wait_for_senders(cluster: Cluster, pods: Iterable[Pod]) -> None:
 
 
 def list_senders(status: Object) -> list[str]:
+    """Return the names of the pods with egress in a speaker's `/status`."""
     return [name for service in status["egress"]["services"] for name in service["pods"]]
 
 
@@ -43,11 +48,13 @@ def _has_sender(pod: Pod, status: Object) -> bool:
     return pod.name in list_senders(status)
 
 
-async def wait_for_status(cluster: Cluster, node: str, what: str, is_right: Callable[[Object], bool]) -> None:
-    """Wait until the `/status` of a speaker is right.  Raises LabError, which says `what` it must do."""
+async def wait_for_status(
+    cluster: Cluster, node: str, what: str, condition: Callable[[Object], bool]
+) -> None:
+    """Wait until a speaker's `/status` meets a condition.  Raises LabError, which says `what` it must do."""
     with trio.move_on_after(START_PATIENCE):
         while True:
-            if (status := await cluster.status(node)) is not None and is_right(status):
+            if (status := await cluster.status(node)) is not None and condition(status):
                 return
-            await trio.sleep(POLL)
+            await trio.sleep(POLL_INTERVAL)
     raise LabError(f"waited {START_PATIENCE:g} s for the speaker of {node} to {what}")

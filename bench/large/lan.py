@@ -38,7 +38,7 @@ from lab.rest import Object, Rest
 from speaker.dataplane.main import COLLECT_INTERVAL
 
 VICTIM: Final = crowd.REAL[-1]
-ASK_INTERVAL: Final = 0.002
+ARP_INTERVAL: Final = 0.002
 """Seconds between two queries.  Each node is asked every 6 ms."""
 PATIENCE: Final = 300.0
 REALTIME: Final = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
@@ -83,14 +83,14 @@ class _Client:
 
     def _ask(self) -> None:
         arrivals, due = Arrivals(), 0.0
-        numbers, vips = cycle(range(frames.ASKERS)), cycle(self.vips)
+        numbers, vips = cycle(range(frames.SOURCE_COUNT)), cycle(self.vips)
         with netns.inside(self.host.netns, partial(frames.listen, frames.ETH_ARP, "eth0")) as sock:
             arrivals.enable_timestamps(sock)
             while self.is_running:
                 if time.monotonic() >= due:
-                    vip, number, due = next(vips), next(numbers), time.monotonic() + ASK_INTERVAL
+                    vip, number, due = next(vips), next(numbers), time.monotonic() + ARP_INTERVAL
                     waited = self._read_wait(vip) if self.vips[vip] in self.pids else None
-                    sock.send(frames.question(vip, number))
+                    sock.send(frames.encode_request(vip, number))
                     if waited is not None:
                         self.asked.setdefault(vip, (time.monotonic(), waited))
                 while select.select([sock], [], [], max(due - time.monotonic(), 0))[0]:
@@ -117,7 +117,7 @@ class _Client:
         self.answered.add(vip)
         if claim.mac != self.vips[vip]:
             self.moved.setdefault(vip, at)
-        if claim.asker is not None and vip in self.asked:
+        if claim.source_number is not None and vip in self.asked:
             self._end_query(vip, at)
 
     def list_figures(self, event: str, limit: float | None = 50) -> list[Figure]:

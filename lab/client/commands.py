@@ -1,4 +1,8 @@
-"""Runs commands from standard input, and writes their results to standard output, each as a line of JSON."""
+"""The control channel of the test client's programs (`queries.py` and `connections.py`).
+
+`prober.py` writes each command to a program's standard input, and reads the result from its standard output.
+Both are one line of JSON.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ import sys
 from typing import Final
 
 MAX_COMMAND: Final = 64 * 1024
+"""Bytes of the longest command.  A longer line counts as the end of the input."""
 
 
 class Commands:

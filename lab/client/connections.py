@@ -1,10 +1,12 @@
-"""Holds TCP connections to each VIP open, and counts those that are reset.
+"""Keeps TCP connections open to each VIP (address of a LoadBalancer Service), and counts those that break.
 
     python -m lab.client.connections --target 172.30.0.200=80
 
-Each connection sends a few bytes regularly, as the body of an endless HTTP request.  After a reset it is
-opened again.  This program is not part of `lab.client.queries` and has normal priority, so that it does not
-delay the client's probes. `commands` describes its input and output.  Times are CLOCK_MONOTONIC.
+It runs on the lab's test client, and shows whether a failover resets connections.  Each connection regularly
+sends a few bytes, as the body of an endless HTTP request.  After a reset it is opened again.
+
+This program is separate from `queries.py` and has normal priority, so that it does not delay the probes that
+measure outages.  `commands.py` describes its input and output.  Times are CLOCK_MONOTONIC.
 """
 
 from __future__ import annotations
@@ -41,10 +43,12 @@ the new connection when the VIP moves there.
 REQUEST: Final = b"POST / HTTP/1.1\r\nHost: vip\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n"
 CHUNK: Final = b"1\r\n.\r\n"
 MAX_UNACKNOWLEDGED: Final = 8 * len(CHUNK)
-"""A connection counts as unanswered if more than this many bytes are not acknowledged."""
+"""A connection counts as stalled if more than this many bytes are not acknowledged."""
 
 
 class Lifetime(NamedTuple):
+    """The period in which one TCP connection was open."""
+
     opened_at: float
     ended_at: float
     """Time at which the connection ended; infinity while it is open."""
@@ -58,7 +62,7 @@ class Connection:
         self._port = port
         self._sock: socket.socket | None = None
         self.node = ""
-        """The node whose pod serves the connection; empty until it has answered."""
+        """The node whose pod serves the connection; empty until the pod has responded."""
         self._tried_at = 0.0
         self._opened_at: float | None = None
         self._ended: deque[Lifetime] = deque(maxlen=MAX_LIFETIMES)
@@ -100,12 +104,12 @@ class Connection:
         self._sock = self._opened_at = None
         self.node = ""
 
-    def unanswered(self) -> bool:
+    def is_stalled(self) -> bool:
         """Return True if the connection is open but the VIP no longer acknowledges its segments."""
         if self._sock is None or self._opened_at is None:
             return False
-        answer = fcntl.ioctl(self._sock, termios.TIOCOUTQ, bytes(4))
-        return int.from_bytes(answer, sys.byteorder) > MAX_UNACKNOWLEDGED
+        queued = fcntl.ioctl(self._sock, termios.TIOCOUTQ, bytes(4))
+        return int.from_bytes(queued, sys.byteorder) > MAX_UNACKNOWLEDGED
 
     def at(self, moment: float) -> Lifetime | None:
         """Return when the connection that was open at `moment` began and ended; None if none was open."""
@@ -116,10 +120,10 @@ class Connection:
 
 
 class Connections:
-    """All connections to all VIPs."""
+    """All connections to all VIPs.  The methods `do_*` are the commands of the control channel."""
 
     def __init__(self, targets: list[tuple[str, int]], count: int) -> None:
-        """`targets`: address and port of each VIP.  `count`: the number of connections to each."""
+        """Prepare `count` connections to each target, which is the address and port of a VIP."""
         self._by_address = {
             address: [Connection(address, port) for _ in range(count)] for address, port in targets
         }
@@ -156,12 +160,12 @@ class Connections:
     def do_result(self, _: float, since: float, until: float) -> dict[str, list[int]]:
         """Return for each VIP the connections open at `since`, and how many of them had ended at `until`.
 
-        A connection that the VIP no longer answers is closed and counts as ended.
+        A stalled connection is closed, and counts as ended.
         """
         result = {}
         for address, connections in self._by_address.items():
             for connection in connections:
-                if connection.unanswered():
+                if connection.is_stalled():
                     connection.end(until)
             lifetimes = [life for connection in connections if (life := connection.at(since)) is not None]
             result[address] = [len(lifetimes), sum(life.ended_at <= until for life in lifetimes)]

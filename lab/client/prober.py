@@ -1,4 +1,9 @@
-"""Starts `queries` and `connections` on the client of the LAN, and reads their results."""
+"""Controls the lab's test client, which measures outages of VIPs (addresses of LoadBalancer Services).
+
+Tests, benchmarks and the demo create a `Prober`.  It starts two programs in the client's network namespace,
+and reads their results: `queries.py` sends UDP probes, HTTP requests and ARP requests (NDP for IPv6), and
+`connections.py` keeps TCP connections open.
+"""
 
 from __future__ import annotations
 
@@ -17,19 +22,21 @@ import trio
 
 from lab.client.connections import COUNT
 from lab.client.probes import Segment, Summary
-from lab.client.queries import QUIET
+from lab.client.queries import QUIET_FACTOR
 from lab.errors import LabError
 from lab.host.process import LabProcess, Processes
 from lab.lan import Host, Lan
 from lab.router import Router
 from lab.services import LabService
 
-ANSWER_PATIENCE: Final = 20.0
-RECONNECT_PATIENCE: Final = 5.0
+COMMAND_TIMEOUT: Final = 20.0
+RECONNECT_TIMEOUT: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class ProbedVip:
+    """An address that the client tests, and its Service."""
+
     service: LabService
     address: str
 
@@ -42,11 +49,12 @@ class VipView:
     good_since: float | None
     """Time since which no probe was lost; None if the last probe was lost."""
     owners: tuple[str, ...]
-    """Nodes that answered ARP or NDP in the last half second.
+    """The nodes that replied to ARP or NDP in the last half second.
 
-    With a router: nodes to which it sends packets.
+    With a router: the nodes to which the router sends the packets.
     """
     served_by: str | None
+    """The node that served the last UDP probe."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +64,7 @@ class ConnectionCounts:
     open: int = 0
     """Number of connections that were open when the period began."""
     reset: int = 0
-    """Number of the connections in `open` that ended during the period, or were not answered at its end."""
+    """Number of the connections in `open` that ended during the period, or were stalled at its end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,30 +72,39 @@ class VipRecord:
     """The client's results for a VIP in a period of time."""
 
     probes: Summary
+    """Of the UDP probes."""
     requests: Summary
-    asks: Summary
+    """Of the HTTP requests, each on a new connection."""
+    arp_requests: Summary
+    """Of the ARP requests or neighbor solicitations."""
     connections: ConnectionCounts
     announcements: tuple[tuple[float, str], ...]
-    """Time of each gratuitous frame, and the node that it announces."""
+    """The time of each gratuitous ARP or unsolicited neighbor advertisement, and the node that it names."""
 
 
 @dataclass(frozen=True, slots=True)
 class VipSegments:
+    """The timeline of a VIP: the periods in which the same nodes replied."""
+
     served: tuple[Segment, ...]
+    """Which node served the UDP probes."""
     owners: tuple[Segment, ...]
+    """Which nodes replied to ARP or NDP."""
     pods: tuple[Segment, ...] = ()
-    """When the pods of each node answered new TCP connections."""
+    """The nodes whose pods served new TCP connections."""
 
 
 @dataclass(frozen=True, slots=True)
 class MeasuringDelays:
-    """The longest delays of client and backends in seconds.  Delays below `client.LATE` count as 0."""
+    """The longest scheduling delays of client and backends, in seconds.  Delays below 20 ms count as 0."""
 
     client: float
     backend: float
 
 
 class Prober:
+    """Starts the client's programs, and sends them commands."""
+
     def __init__(
         self,
         processes: Processes,
@@ -121,7 +138,7 @@ class Prober:
         self.process = processes.start(
             "client", command, namespace=lan.client.netns, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
-        self.connections = self._start_connections(processes, lan, COUNT // QUIET if quiet else COUNT)
+        self.connections = self._start_connections(processes, lan, COUNT // QUIET_FACTOR if quiet else COUNT)
         self._lock = trio.Lock()
 
     def _start_connections(self, processes: Processes, lan: Lan, count: int) -> LabProcess | None:
@@ -142,66 +159,67 @@ class Prober:
                 tuple(entry["owners"]),
                 entry["served_by"][0] if entry["served_by"] else None,
             )
-            for entry in await self._ask("state")
+            for entry in await self._send_command("state")
         }
 
     async def result(self, since: float, until: float) -> tuple[dict[str, VipRecord], MeasuringDelays]:
         """Return the results for each address, and the delays, which limit their precision.
 
-        Before returning, wait until lost TCP connections are open again, at most `RECONNECT_PATIENCE`
+        Before returning, wait until lost TCP connections are open again, at most `RECONNECT_TIMEOUT`
         seconds.
         """
-        answer = await self._ask("result", since=since, until=until)
+        result = await self._send_command("result", since=since, until=until)
         connections = await self._connection_counts(since, until)
         records = {
             entry["address"]: VipRecord(
-                **{kind: _summary(entry[kind]) for kind in ("probes", "requests", "asks")},
+                **{kind: _summary(entry[kind]) for kind in ("probes", "requests", "arp_requests")},
                 connections=connections.get(entry["address"], ConnectionCounts()),
                 announcements=tuple((at, who) for at, who in entry["announcements"]),
             )
-            for entry in answer["vips"]
+            for entry in result["vips"]
         }
-        return records, MeasuringDelays(answer["late_max"], answer["waited_max"])
+        return records, MeasuringDelays(result["late_max"], result["waited_max"])
 
     async def segments(self, since: float) -> dict[str, VipSegments]:
+        """Return the timeline of each VIP since a time."""
         return {
             entry["address"]: VipSegments(*(_segments(entry[kind]) for kind in ("served", "owners", "pods")))
-            for entry in await self._ask("segments", since=since)
+            for entry in await self._send_command("segments", since=since)
         }
 
     async def open_connections(self) -> dict[str, int]:
         """Return the number of long-lived connections to the pods of each node."""
-        return {} if self.connections is None else dict(await self._ask("nodes", self.connections))
+        return {} if self.connections is None else dict(await self._send_command("nodes", self.connections))
 
     async def renew_connections(self) -> None:
         """Open all long-lived connections again, so that a node that has just started gets its share."""
         if self.connections is not None:
-            await self._ask("renew", self.connections)
-            with trio.move_on_after(RECONNECT_PATIENCE):
+            await self._send_command("renew", self.connections)
+            with trio.move_on_after(RECONNECT_TIMEOUT):
                 await self.connected()
 
     async def _connection_counts(self, since: float, until: float) -> dict[str, ConnectionCounts]:
         if self.connections is None:
             return {}
-        counts = await self._ask("result", self.connections, since=since, until=until)
-        with trio.move_on_after(RECONNECT_PATIENCE):
+        counts = await self._send_command("result", self.connections, since=since, until=until)
+        with trio.move_on_after(RECONNECT_TIMEOUT):
             await self.connected()
         return {address: ConnectionCounts(*pair) for address, pair in counts.items()}
 
     async def connected(self) -> None:
         """Wait until all long-lived connections are open."""
-        while self.connections is not None and await self._ask("missing", self.connections) > 0:  # noqa: ASYNC110
+        while self.connections is not None and await self._send_command("missing", self.connections) > 0:  # noqa: ASYNC110
             await trio.sleep(0.05)
 
-    async def _ask(self, what: str, process: LabProcess | None = None, **arguments: float) -> Any:
+    async def _send_command(self, what: str, process: LabProcess | None = None, **arguments: float) -> Any:
         async with self._lock:
             return await trio.to_thread.run_sync(exchange, process or self.process, what, arguments)
 
 
 def exchange(process: LabProcess, what: str, arguments: Mapping[str, float]) -> Any:
-    """Send a command (see `commands`) to a process, and return its result.
+    """Send a command (see `commands.py`) to a process, and return its result.
 
-    Raises LabError if the process does not answer.
+    Raises LabError if the process does not respond.
     """
     pipe_in, pipe_out = process.popen.stdin, process.popen.stdout
     assert pipe_in is not None
@@ -210,12 +228,12 @@ def exchange(process: LabProcess, what: str, arguments: Mapping[str, float]) -> 
     try:
         pipe_in.write(json.dumps({"do": what, "with": arguments}).encode() + b"\n")
         pipe_in.flush()
-        deadline = time.monotonic() + ANSWER_PATIENCE
+        deadline = time.monotonic() + COMMAND_TIMEOUT
         with selectors.DefaultSelector() as selector:
             selector.register(pipe_out, selectors.EVENT_READ)
             while not line.endswith(b"\n"):
                 if not selector.select(deadline - time.monotonic()):
-                    raise LabError(f"{process.name} did not answer `{what}` within {ANSWER_PATIENCE:g} s")
+                    raise LabError(f"{process.name} did not answer `{what}` within {COMMAND_TIMEOUT:g} s")
                 piece = os.read(pipe_out.fileno(), 1 << 20)
                 if not piece:
                     break
@@ -226,9 +244,9 @@ def exchange(process: LabProcess, what: str, arguments: Mapping[str, float]) -> 
 
 
 class RoutedProber(Prober):
-    """A `Prober` for a LAN with a router.
+    """A `Prober` for a client behind a BGP router.
 
-    Owners of a VIP are the nodes to which the router sends packets.
+    The owners of a VIP are the router's next hops for it.
     """
 
     def __init__(self, processes: Processes, lan: Lan, vips: tuple[ProbedVip, ...], router: Router) -> None:
@@ -258,7 +276,7 @@ def _hops(host: Host) -> tuple[str, ...]:
 
 
 def _summary(fields: dict[str, Any]) -> Summary:
-    return Summary(**{**fields, "answerers": tuple(fields["answerers"])})
+    return Summary(**{**fields, "responders": tuple(fields["responders"])})
 
 
 def _segments(entries: list[Any]) -> tuple[Segment, ...]:

@@ -1,8 +1,8 @@
-"""Computes outages from the answers to the client's probes.  Does no I/O.  Times are in seconds.
+"""Computes outages from the replies to the probes of the lab's test client.  No I/O.  Times are in seconds.
 
-An *attempt* is one probe, one HTTP request, or one ARP or NDP query.  It fails if no answer arrives before
-its deadline.  An *outage* begins when the first failed attempt is sent, and ends with the answer to the next
-successful attempt.
+An *attempt* is one UDP probe, one HTTP request, or one ARP request (NDP for IPv6).  It fails if no reply
+arrives before its deadline.  An *outage* begins when the first failed attempt is sent, and ends with the
+reply to the next successful attempt.
 """
 
 from __future__ import annotations
@@ -20,37 +20,39 @@ MAX_SEGMENTS: Final = 20_000
 
 @dataclass(slots=True)
 class Attempt:
+    """One request, and the replies to it."""
+
     sent_at: float
-    answered_at: float | None = None
-    """Time of the first answer before the deadline."""
-    answerers: tuple[str, ...] = ()
-    """Nodes that answered before the deadline, in the order of their answers."""
+    replied_at: float | None = None
+    """Time of the first reply before the deadline."""
+    responders: tuple[str, ...] = ()
+    """The nodes that replied before the deadline, in the order of their replies."""
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A period in which the same nodes answered.  `answerers` is empty if no node answered."""
+    """A period in which the same nodes replied.  `responders` is empty if no node replied."""
 
     start: float
     end: float
-    answerers: tuple[str, ...]
+    responders: tuple[str, ...]
 
 
 def count_moves(segments: Iterable[Segment], home: str) -> int:
-    """Return how often another node than `home` began to answer after the start."""
+    """Return how often a node other than `home` began to reply, after the first segment with a reply."""
     moves, before = 0, frozenset[str]()
     for segment in segments:
-        if nodes := frozenset(segment.answerers):
+        if nodes := frozenset(segment.responders):
             moves += len(nodes - before - {home}) if before else 0
             before = nodes
     return moves
 
 
 def join_by_node(segments: Iterable[Segment], gap: float) -> list[Segment]:
-    """Return the periods in which each node answered at least every `gap` seconds.  They can overlap."""
+    """Return the periods in which each node replied at least every `gap` seconds.  They can overlap."""
     periods: dict[str, list[Segment]] = {}
     for segment in segments:
-        for node in segment.answerers:
+        for node in segment.responders:
             own = periods.setdefault(node, [])
             start = own.pop().start if own and segment.start - own[-1].end <= gap else segment.start
             own.append(Segment(start, segment.end, (node,)))
@@ -72,9 +74,9 @@ class Summary:
     recovered: bool
     """True if the last attempt was successful."""
     shared: float
-    """The longest time for which several nodes answered the same attempts."""
-    answerers: tuple[str, ...]
-    """All nodes that answered, sorted."""
+    """The longest time for which several nodes replied to the same attempts."""
+    responders: tuple[str, ...]
+    """All nodes that replied, sorted."""
 
 
 def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
@@ -91,16 +93,16 @@ def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
     seen: set[str] = set()
     for attempt in attempts:
         sent += 1
-        seen.update(attempt.answerers)
-        if attempt.answered_at is None:
+        seen.update(attempt.responders)
+        if attempt.replied_at is None:
             lost += 1
             last_lost_at = attempt.sent_at
             down_since = attempt.sent_at if down_since is None else down_since
         elif down_since is not None:
-            if attempt.answered_at - down_since > outage:
-                outage, outage_at = attempt.answered_at - down_since, down_since
+            if attempt.replied_at - down_since > outage:
+                outage, outage_at = attempt.replied_at - down_since, down_since
             down_since = None
-        if len(attempt.answerers) > 1:
+        if len(attempt.responders) > 1:
             shared_since = attempt.sent_at if shared_since is None else shared_since
         elif shared_since is not None:
             shared, shared_since = max(shared, attempt.sent_at - shared_since), None
@@ -116,29 +118,31 @@ def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
         last_lost_at=last_lost_at,
         recovered=sent > 0 and down_since is None,
         shared=shared,
-        answerers=tuple(sorted(seen)),
+        responders=tuple(sorted(seen)),
     )
 
 
 class AttemptLog:
-    """All attempts of one kind for one address.
+    """All attempts of one kind for one address, numbered in the order of sending.
 
-    An attempt is *decided* when its result is final: after an answer, or after its deadline.
+    An attempt is *decided* when its result is final: after a reply, or after its deadline.
     """
 
-    def __init__(self, deadline: float, *, several: bool = False, capacity: int = MAX_ATTEMPTS) -> None:
+    def __init__(
+        self, deadline: float, *, allows_several_replies: bool = False, capacity: int = MAX_ATTEMPTS
+    ) -> None:
         self.deadline = deadline
-        self._several = several  # several nodes may answer, so only the deadline decides an attempt
+        self._allows_several_replies = allows_several_replies  # then only the deadline decides an attempt
         self._attempts: deque[Attempt] = deque(maxlen=capacity)
         self._next = 0
         self._decided = 0  # number of the first undecided attempt
         self.segments: deque[Segment] = deque(maxlen=MAX_SEGMENTS)
         self.late = 0
-        """Number of answers that arrived after the deadline."""
+        """Number of replies that arrived after the deadline."""
         self.good_since: float | None = None
         """Time since which every attempt was successful; None if the last one failed.
 
-        Attempts that still wait for an answer do not count.
+        Attempts that still wait for a reply do not count.
         """
 
     def send(self, at: float) -> int:
@@ -147,8 +151,8 @@ class AttemptLog:
         self._next += 1
         return self._next - 1
 
-    def answer(self, number: int, at: float, who: str) -> bool:
-        """Record an answer.  Return False if it is too late or has an unknown number."""
+    def record_reply(self, number: int, at: float, node: str) -> bool:
+        """Record the reply of a node.  Return False if it is too late or has an unknown number."""
         index = number - (self._next - len(self._attempts))
         if number >= self._next or index < 0:
             return False
@@ -156,10 +160,10 @@ class AttemptLog:
         if at - attempt.sent_at > self.deadline:
             self.late += 1
             return False
-        if attempt.answered_at is None:
-            attempt.answered_at = at
-        if who not in attempt.answerers and (self._several or not attempt.answerers):
-            attempt.answerers = (*attempt.answerers, who)
+        if attempt.replied_at is None:
+            attempt.replied_at = at
+        if node not in attempt.responders and (self._allows_several_replies or not attempt.responders):
+            attempt.responders = (*attempt.responders, node)
         return True
 
     def newest(self, modulo: int, rest: int) -> int | None:
@@ -173,21 +177,26 @@ class AttemptLog:
         self._decided = max(self._decided, first)
         while self._decided < self._next:
             attempt = self._attempts[self._decided - first]
-            if now - attempt.sent_at <= self.deadline and (self._several or attempt.answered_at is None):
+            if now - attempt.sent_at <= self.deadline and (
+                self._allows_several_replies or attempt.replied_at is None
+            ):
                 return
             self._decided += 1
             self._extend(attempt)
-            if attempt.answered_at is None:
+            if attempt.replied_at is None:
                 self.good_since = None
             elif self.good_since is None:
                 self.good_since = attempt.sent_at
 
     def _extend(self, attempt: Attempt) -> None:
-        nodes = tuple(sorted(attempt.answerers))
+        """Add a decided attempt to `segments`: extend the last one, and begin a new one if other nodes
+        replied.
+        """
+        nodes = tuple(sorted(attempt.responders))
         if self.segments:
             last = self.segments.pop()
-            self.segments.append(Segment(last.start, attempt.sent_at, last.answerers))
-            if last.answerers == nodes:
+            self.segments.append(Segment(last.start, attempt.sent_at, last.responders))
+            if last.responders == nodes:
                 return
         self.segments.append(Segment(attempt.sent_at, attempt.sent_at, nodes))
 

@@ -1,12 +1,14 @@
-"""Sends probes to all VIPs as a client on the lab's LAN, and records the answers and the outages.
+"""Probes each VIP (address of a LoadBalancer Service) from the lab's test client, and records the outages.
 
     python -m lab.client.queries --target '{"address": "172.30.0.200", "udp": 8000, "tcp": 80}' \\
         --mac MAC=node-1
 
-Each VIP gets a UDP probe every 5 ms, 20 HTTP requests a second on new connections, and an ARP or NDP query
-every 20 ms (see `frames`).  The client is a separate process, so that other work does not delay it.
-`commands` describes its input and output.  It ends when its input ends.  All times are CLOCK_MONOTONIC, which
-is the same for all processes on this machine.
+Each VIP gets a UDP probe every 5 ms, 20 HTTP requests a second on new connections, and an ARP request or
+neighbor solicitation every 20 ms (see `lab/frames.py`).  Each reply shows which node has sent it.
+
+This is a separate process, so that other work does not delay it.  `prober.py` starts it, and `commands.py`
+describes its input and output.  It ends when its input ends.  All times are CLOCK_MONOTONIC, which is the
+same for all processes on this machine.
 """
 
 from __future__ import annotations
@@ -38,17 +40,17 @@ from lab.host.realtime import Arrivals, use_realtime_priority
 INTERFACE: Final = "eth0"
 PROBE_INTERVAL: Final = 0.005
 PROBE_DEADLINE: Final = 0.1
-"""Seconds after which a probe without an answer counts as lost.
+"""Seconds after which a probe without a reply counts as lost.
 
-Answers usually need less than a millisecond.
+Replies usually need less than a millisecond.
 """
 REQUEST_INTERVAL: Final = 0.05
 REQUEST_DEADLINE: Final = 1.0
-ASK_INTERVAL: Final = 0.02
-ASK_DEADLINE: Final = 0.1
-QUIET: Final = 10
+ARP_INTERVAL: Final = 0.02
+ARP_DEADLINE: Final = 0.1
+QUIET_FACTOR: Final = 10
 """A quiet client sends this many times fewer probes and requests."""
-LATE: Final = 0.02
+MIN_RECORDED_DELAY: Final = 0.02
 """Delays of the client or of a backend are recorded if they are longer than this many seconds.
 
 While the client is delayed, it sends no probes, so it cannot see an outage.
@@ -62,7 +64,7 @@ Handler: TypeAlias = Callable[[float], None]
 
 @dataclass(slots=True)
 class ProbeTarget:
-    """A VIP, and the logs of the probes, requests and queries that were sent to it."""
+    """A VIP with its UDP and TCP port, and the logs of the probes, HTTP requests and ARP requests to it."""
 
     address: IPAddress
     udp: int | None
@@ -71,10 +73,12 @@ class ProbeTarget:
     """Number of source ports of the UDP probes.  The data path of a node selects a pod for each."""
     probes: AttemptLog = field(default_factory=lambda: AttemptLog(PROBE_DEADLINE))
     requests: AttemptLog = field(default_factory=lambda: AttemptLog(REQUEST_DEADLINE))
-    asks: AttemptLog = field(default_factory=lambda: AttemptLog(ASK_DEADLINE, several=True))
+    arp_requests: AttemptLog = field(
+        default_factory=lambda: AttemptLog(ARP_DEADLINE, allows_several_replies=True)
+    )
     socks: list[socket.socket] = field(default_factory=list)
     forwarder: str | None = None
-    """The node to which the client's kernel sends the packets: the last one that announced the VIP."""
+    """The node to which the client's kernel sends the packets: the last one that sent gratuitous ARP."""
 
     @classmethod
     def parse(cls, text: str) -> ProbeTarget:
@@ -87,7 +91,7 @@ class ProbeTarget:
         return socket.AF_INET if self.address.version == 4 else socket.AF_INET6
 
     def logs(self) -> dict[str, AttemptLog]:
-        return {"probes": self.probes, "requests": self.requests, "asks": self.asks}
+        return {"probes": self.probes, "requests": self.requests, "arp_requests": self.arp_requests}
 
 
 class Exchange:
@@ -118,9 +122,9 @@ class Exchange:
         self.sock.send(data)
 
     def read(self) -> str | None:
-        """Read a part of the answer.  Return the node that served, or None if the answer is not complete.
+        """Read a part of the response.  Return the node that served, or None if the response is not complete.
 
-        Raises OSError if the connection fails, and h11.ProtocolError or ValueError if the answer is invalid.
+        Raises OSError if the connection fails, and h11.ProtocolError or ValueError for an invalid response.
         """
         self._http.receive_data(self.sock.recv(4096))
         while True:
@@ -137,15 +141,15 @@ class Exchange:
                 raise OSError("closed before it answered")
 
 
-def _node(answer: bytes) -> str:
-    """Return the node in a backend's JSON answer.  Raises ValueError if the answer is invalid."""
-    document = json.loads(answer)
+def _node(response: bytes) -> str:
+    """Return the node in a backend's JSON response.  Raises ValueError if the response is invalid."""
+    document = json.loads(response)
     if not isinstance(document, dict) or not isinstance(document.get("node"), str):
         raise ValueError("no node in the answer")  # noqa: TRY004
     return str(document["node"])
 
 
-def decode_answer(datagram: bytes) -> tuple[int, str, float]:
+def decode_reply(datagram: bytes) -> tuple[int, str, float]:
     """Return a probe's number, the node that served it, and the seconds it waited in the backend's socket.
 
     Raises ValueError for any other datagram.
@@ -161,6 +165,10 @@ def decode_answer(datagram: bytes) -> tuple[int, str, float]:
 
 
 class Client:
+    """The event loop that sends and receives all probes.  The methods `do_*` are the commands from
+    `prober.py`.
+    """
+
     def __init__(self, targets: list[ProbeTarget], nodes: dict[str, str]) -> None:
         self.targets = targets
         self._by_address = {target.address: target for target in targets}
@@ -174,17 +182,20 @@ class Client:
         self._commands = Commands(self)
         self._ended = False
         self._arrivals = Arrivals()
-        self._drained_at = 0.0  # all answers that arrived before this time have been read
+        self._drained_at = 0.0  # all replies that arrived before this time have been read
 
     # -- the loop
 
     def run(self, slowdown: int = 1, probe_interval: float = PROBE_INTERVAL) -> None:
+        """Run until the standard input ends.  `slowdown` multiplies the intervals of UDP probes and HTTP
+        requests.
+        """
         self._listen()
         start = time.monotonic()
         # The intervals start at different times, so that the handlers do not delay each other.
         ticks: list[tuple[float, float, Handler]] = [
             (start, probe_interval * slowdown, self._probe),
-            (start + 0.0015, ASK_INTERVAL, self._ask),
+            (start + 0.0015, ARP_INTERVAL, self._send_arp_requests),
             (start + 0.0035, REQUEST_INTERVAL * slowdown, self._request),
         ]
         due = [first for first, _, _ in ticks]
@@ -196,7 +207,7 @@ class Client:
             now = time.monotonic()
             for index, (_, interval, handler) in enumerate(ticks):
                 if due[index] <= now:
-                    if now - due[index] > LATE:
+                    if now - due[index] > MIN_RECORDED_DELAY:
                         self._late.append((now, now - due[index]))
                     handler(now)
                     # Skip probes that were not sent in time, instead of sending all of them now.
@@ -205,19 +216,19 @@ class Client:
     def _listen(self) -> None:
         self._selector.register(sys.stdin.fileno(), selectors.EVENT_READ, self._on_command)
         versions = {target.address.version for target in self.targets}
-        self._askers = {}
+        self._packet_sockets = {}
         for version, ethertype in ((4, frames.ETH_ARP), (6, frames.ETH_IPV6)):
             if version in versions:
-                self._askers[version] = frames.listen(ethertype, INTERFACE)
-                self._arrivals.enable_timestamps(self._askers[version])
-                self._selector.register(self._askers[version], selectors.EVENT_READ, self._on_frame)
+                self._packet_sockets[version] = frames.listen(ethertype, INTERFACE)
+                self._arrivals.enable_timestamps(self._packet_sockets[version])
+                self._selector.register(self._packet_sockets[version], selectors.EVENT_READ, self._on_frame)
         for target in self.targets:
             for _ in range(target.flows if target.udp is not None else 0):
                 sock = socket.socket(target.family, socket.SOCK_DGRAM)
                 sock.setblocking(False)
                 self._arrivals.enable_timestamps(sock)
                 sock.connect((str(target.address), target.udp))
-                self._selector.register(sock, selectors.EVENT_READ, partial(self._on_answer, target))
+                self._selector.register(sock, selectors.EVENT_READ, partial(self._on_reply, target))
                 target.socks.append(sock)
 
     # -- sending
@@ -225,23 +236,21 @@ class Client:
     def _probe(self, _: float) -> None:
         for target in self.targets:
             if target.socks:
-                number = target.probes.send(
-                    time.monotonic()
-                )  # read the clock again, because the previous targets took some time
-                with suppress(
-                    OSError
-                ):  # the address is unresolved, or an old probe got an ICMP error: the probe counts as lost
+                # Read the clock again, because the previous targets took some time.
+                number = target.probes.send(time.monotonic())
+                # If the address is unresolved, or an old probe got an ICMP error, the probe counts as lost.
+                with suppress(OSError):
                     target.socks[number % target.flows].send(b"%d" % number)
                 target.probes.decide(self._drained_at)
 
-    def _ask(self, _: float) -> None:
+    def _send_arp_requests(self, _: float) -> None:
         for target in self.targets:
-            number = target.asks.send(time.monotonic())
+            number = target.arp_requests.send(time.monotonic())
             with suppress(OSError):
-                self._askers[target.address.version].send(
-                    frames.question(target.address, number % frames.ASKERS)
+                self._packet_sockets[target.address.version].send(
+                    frames.encode_request(target.address, number % frames.SOURCE_COUNT)
                 )
-            target.asks.decide(self._drained_at)
+            target.arp_requests.decide(self._drained_at)
 
     def _request(self, now: float) -> None:
         self._arrivals.calibrate()
@@ -262,16 +271,17 @@ class Client:
 
     # -- receiving
 
-    def _on_answer(self, target: ProbeTarget, sock: socket.socket, _: int, __: float) -> None:
+    def _on_reply(self, target: ProbeTarget, sock: socket.socket, _: int, __: float) -> None:
         with suppress(OSError):
             while True:
                 datagram, at, _ = self._arrivals.receive(sock)
                 with suppress(ValueError):
-                    number, node, waited = decode_answer(datagram)
-                    if waited > LATE:
+                    number, node, waited = decode_reply(datagram)
+                    if waited > MIN_RECORDED_DELAY:
                         self._waits.append((at, waited))
-                    # With several flows, the pods on all nodes answer.
-                    target.probes.answer(number, at, node if target.flows == 1 else target.forwarder or node)
+                    # With several flows, the pods on all nodes reply.  So record the node that forwards.
+                    responder = node if target.flows == 1 else target.forwarder or node
+                    target.probes.record_reply(number, at, responder)
 
     def _on_frame(self, sock: socket.socket, _: int, __: float) -> None:
         with suppress(OSError):
@@ -282,6 +292,7 @@ class Client:
                         self._on_claim(frames.decode(frame), at)
 
     def _on_claim(self, claim: frames.Claim | None, now: float) -> None:
+        """Record an ARP reply, a neighbor advertisement or a gratuitous ARP for one of the VIPs."""
         if claim is None or (target := self._by_address.get(claim.address)) is None:
             return
         node = self._nodes.get(claim.mac, claim.mac)
@@ -289,10 +300,10 @@ class Client:
             target.forwarder = node
         if claim.gratuitous:
             self._announcements.append((now, str(claim.address), node))
-        elif claim.asker is not None:
-            number = target.asks.newest(frames.ASKERS, claim.asker)
+        elif claim.source_number is not None:
+            number = target.arp_requests.newest(frames.SOURCE_COUNT, claim.source_number)
             if number is not None:
-                target.asks.answer(number, now, node)
+                target.arp_requests.record_reply(number, now, node)
 
     def _on_exchange(self, exchange: Exchange, sock: socket.socket, events: int, now: float) -> None:
         try:
@@ -300,7 +311,7 @@ class Client:
                 exchange.write()
                 self._selector.modify(sock, selectors.EVENT_READ, partial(self._on_exchange, exchange))
             elif (node := exchange.read()) is not None:
-                exchange.target.requests.answer(exchange.number, now, node)
+                exchange.target.requests.record_reply(exchange.number, now, node)
                 self._close(exchange)
         except (OSError, h11.ProtocolError, ValueError, RecursionError):
             self._close(exchange)
@@ -323,8 +334,8 @@ class Client:
                 "address": str(target.address),
                 "good_since": None if target.udp is None else target.probes.good_since,
                 "served_by": _last(target.probes.segments),
-                "owners": list(target.asks.summary(now - 0.5, now).answerers),
-                "owners_now": _last(target.asks.segments),
+                "owners": list(target.arp_requests.summary(now - 0.5, now).responders),
+                "owners_now": _last(target.arp_requests.segments),
             }
             for target in self.targets
         ]
@@ -342,8 +353,8 @@ class Client:
                     "address": str(target.address),
                     **{kind: asdict(log.summary(since, until)) for kind, log in target.logs().items()},
                     "announcements": [
-                        [at, who]
-                        for at, address, who in self._announcements
+                        [at, node]
+                        for at, address, node in self._announcements
                         if address == str(target.address) and since <= at <= until
                     ],
                 }
@@ -352,16 +363,16 @@ class Client:
         }
 
     def do_segments(self, _: float, since: float) -> list[dict[str, Any]]:
-        """Return for each VIP when each node served it, and when it answered ARP or NDP.
+        """Return for each VIP when each node served it, and when each node replied to ARP or NDP.
 
         With several flows, the node that forwards the probes counts as the one that serves.  `pods` says
-        whose pods answered the HTTP requests.
+        whose pods served the HTTP requests.
         """
         return [
             {
                 "address": str(target.address),
                 "served": [_plain(s) for s in target.probes.segments if s.end >= since],
-                "owners": [_plain(s) for s in target.asks.segments if s.end >= since],
+                "owners": [_plain(s) for s in target.arp_requests.segments if s.end >= since],
                 "pods": [
                     _plain(s)
                     for s in join_by_node((s for s in target.requests.segments if s.end >= since), POD_GAP)
@@ -372,11 +383,11 @@ class Client:
 
 
 def _last(segments: deque[Segment]) -> list[str]:
-    return list(segments[-1].answerers) if segments else []
+    return list(segments[-1].responders) if segments else []
 
 
 def _plain(segment: Segment) -> list[Any]:
-    return [segment.start, segment.end, list(segment.answerers)]
+    return [segment.start, segment.end, list(segment.responders)]
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -391,7 +402,7 @@ def main(argv: list[str] | None = None) -> int:
     use_realtime_priority()
     client = Client(options.target, dict(pair.split("=", 1) for pair in options.mac))
     gc.freeze()
-    client.run(QUIET if options.quiet else 1, options.probe_interval)
+    client.run(QUIET_FACTOR if options.quiet else 1, options.probe_interval)
     return 0
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from crier.net import bpf
 from crier.net.bpf import EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, Instruction
-from lab.frames import ASKER_MAC, ETH_ARP, ETH_IPV6, mac_bytes
+from lab.frames import ARP_SOURCE_MAC, ETH_ARP, ETH_IPV6, mac_bytes
 from lab.host import netns
 
 RECEIVE_BUFFER: Final = 1 << 20
@@ -38,7 +38,7 @@ def build_filter(host_mac: str, failing_mac: str) -> bytes:
         "from host": _match_mac(_SOURCE_MAC, host_mac, "ethertype", "from failing node"),
         "from failing node": _match_mac(_SOURCE_MAC, failing_mac, "to host", "drop"),
         "to host": _match_mac(_DESTINATION_MAC, host_mac, "ethertype", "to ARP prober"),
-        "to ARP prober": _match_mac(_DESTINATION_MAC, ASKER_MAC, "ethertype", "drop"),
+        "to ARP prober": _match_mac(_DESTINATION_MAC, ARP_SOURCE_MAC, "ethertype", "drop"),
         "ethertype": [
             (LOAD_HALF, _ETHERTYPE, None, None),
             (EQUAL, ETH_ARP, "take", None),

@@ -119,8 +119,8 @@ def _draw_nodes(scene: Scene, width: int, span: float) -> list[Text]:
     for index, node in enumerate(snapshot.speakers):
         colour = COLOURS[index % len(COLOURS)]
         strip = axis.draw(
-            (SERVES, colour, (period for period in serving if node in period.answerers)),
-            (ANSWERS, colour, (period for period in owners if node in period.answerers)),
+            (SERVES, colour, (period for period in serving if node in period.responders)),
+            (ANSWERS, colour, (period for period in owners if node in period.responders)),
         )
         count = snapshot.connections.get(node, 0)
         bar = " " + CONNECTIONS * -(-count * (right - 5) // total) if wide else ""
@@ -129,7 +129,7 @@ def _draw_nodes(scene: Scene, width: int, span: float) -> list[Text]:
         name = Text(f"{node:8}", BAD if node in scene.faults and not wide else colour)
         lines.append(Text.assemble(name, state, strip, f"{count:4}", (bar, colour)))
     probes = [period for vip in vips for period in vip.served]
-    strip = axis.draw((FINE, "dim", probes), (LOST, BAD, (p for p in probes if not p.answerers)))
+    strip = axis.draw((FINE, "dim", probes), (LOST, BAD, (p for p in probes if not p.responders)))
     lines.append(Text.assemble("client".ljust(left), strip))
     if scene.outgoing is not None:
         lines.append(Text(scene.outgoing.describe(), BAD if scene.outgoing.problem() else "green"))

@@ -15,7 +15,7 @@ from lab.api.listen import listen
 from lab.client.connections import COUNT, SEND_INTERVAL
 from lab.client.prober import ProbedVip, Prober, RoutedProber
 from lab.client.queries import (
-    ASK_INTERVAL,
+    ARP_INTERVAL,
     PROBE_DEADLINE,
     PROBE_INTERVAL,
     REQUEST_DEADLINE,
@@ -72,7 +72,7 @@ class Side:
                 "probe_deadline_ms": PROBE_DEADLINE * 1000,
                 "request_interval_ms": REQUEST_INTERVAL * 1000,
                 "request_deadline_ms": REQUEST_DEADLINE * 1000,
-                "ask_interval_ms": ASK_INTERVAL * 1000,
+                "ask_interval_ms": ARP_INTERVAL * 1000,
                 "connections": COUNT,
                 "send_interval_ms": SEND_INTERVAL * 1000,
                 "node_grace_s": GRACE,

@@ -193,11 +193,11 @@ def _bands(
     for segments, y, tall in ((row.served, top, height - thin - 1), (row.owners, top + height - thin, thin)):
         for segment in list(_clip(segments, start, end))[-MAX_BARS:]:
             x, width = left + (segment.start - start) * scale, (segment.end - segment.start) * scale
-            if not segment.answerers:
+            if not segment.responders:
                 parts.append(_bar(x, y, max(width, 2.0), tall, DOWN))
                 continue
-            share = tall / len(segment.answerers)  # two owners: one above the other
-            for index, node in enumerate(segment.answerers):
+            share = tall / len(segment.responders)  # two owners: one above the other
+            for index, node in enumerate(segment.responders):
                 colour = colours.get(node, "#8c959f")
                 parts.append(_bar(x, y + index * share, max(width, 0.5), share, colour))
     return parts
@@ -206,7 +206,7 @@ def _bands(
 def _clip(segments: Iterable[Segment], start: float, end: float) -> Iterable[Segment]:
     for segment in segments:
         if segment.end >= start and segment.start <= end:
-            yield Segment(max(segment.start, start), min(segment.end, end), segment.answerers)
+            yield Segment(max(segment.start, start), min(segment.end, end), segment.responders)
 
 
 def _bar(x: float, y: float, width: float, height: float, colour: str) -> str:

@@ -19,7 +19,7 @@ import trio
 
 from lab.cluster import Cluster
 from lab.demo import capture
-from lab.frames import ASKER_MAC
+from lab.frames import ARP_SOURCE_MAC
 from lab.host import netns
 from lab.node.kubelet import SECRET_FILE
 from memberlist.cli.decode import decode_packet
@@ -147,7 +147,7 @@ class Tap:
 
         cluster = self._cluster
         names = {host.mac: host.name for host in (cluster.lan.client, *cluster.lan.nodes.values())}
-        names[ASKER_MAC] = "client"
+        names[ARP_SOURCE_MAC] = "client"
         secret = (cluster.kubelet.secret_directory(lost) / SECRET_FILE).read_bytes()
         gossip, port = Wire(Keyring.metallb(secret)), cluster.settings.gossip_port or GOSSIP_PORT
         packets, frames, end = [], [], math.inf

@@ -1,4 +1,12 @@
-"""Faults of nodes and of the programs that run there."""
+"""Faults of nodes and of the programs on them, which the command `crier` must diagnose.
+
+`tests/e2e/long/faults.py` injects each `Fault` into a lab cluster, matches the output of `crier` against the
+regular expressions `cause` and `remedy`, and repairs the fault.  The functions here are steps for that, and
+get the running lab as `stage`.
+
+A speaker is Crier's pod on each node; the speakers gossip with each other.  The controller assigns the VIPs,
+the addresses of LoadBalancer Services.  The process `datapath-NODE` imitates a node's kube-proxy.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +19,14 @@ from typing import Final
 from lab.faults.fault import Fault, Step
 from lab.faults.stage import Stage
 from lab.faults.steps import (
-    NEW,
+    NEW_SERVICE,
     create_service,
     delete,
     delete_service,
-    follow,
     on,
     patch,
     restore,
+    run_suggested_command,
     serve_on,
 )
 from lab.node.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
@@ -36,22 +44,26 @@ while True:
     api.merge(path + "/status", {"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.9"}]}}})
     time.sleep(0.2)
 """
+"""A program that keeps writing a foreign address into a Service's status, as a second load balancer does."""
 
 
 async def stop_proxy(stage: Stage) -> None:
-    """Stop the kube-proxy of the Service's node.  Then give the Service a port that it does not learn."""
-    stage.victim = await stage.owner(NEW)
+    """Freeze kube-proxy on the node that has the VIP.
+
+    Then change the Service's port, which it cannot learn.
+    """
+    stage.victim = await stage.owner(NEW_SERVICE)
     stage.process(f"datapath-{stage.victim}").send(signal.SIGSTOP)
-    patch(f"service/{NEW}", ports=OTHER_PORT)(stage)
+    patch(f"service/{NEW_SERVICE}", ports=OTHER_PORT)(stage)
 
 
 async def kill_proxy(stage: Stage) -> None:
-    """Do the same, but end kube-proxy."""
-    stage.victim = await stage.owner(NEW)
+    """Kill kube-proxy on the node that has the VIP.  Then change the Service's port."""
+    stage.victim = await stage.owner(NEW_SERVICE)
     process = stage.process(f"datapath-{stage.victim}")
     process.expected = True
     process.kill_tree()
-    patch(f"service/{NEW}", ports=OTHER_PORT)(stage)
+    patch(f"service/{NEW_SERVICE}", ports=OTHER_PORT)(stage)
 
 
 def start_proxy(stage: Stage) -> None:
@@ -59,7 +71,7 @@ def start_proxy(stage: Stage) -> None:
 
 
 async def wait_for_address(stage: Stage) -> None:
-    await stage.wait(lambda: stage.serves(NEW))
+    await stage.wait(lambda: stage.serves(NEW_SERVICE))
 
 
 async def replace_speaker(stage: Stage) -> None:
@@ -87,15 +99,15 @@ def crash_speaker(stage: Stage) -> None:
     stage.set_ready("node-2", ready=False, restarts=12)
 
 
-async def repel_speaker(stage: Stage) -> None:
-    """Keep speakers away from a node with a taint, as an administrator who knows only the pods."""
+async def evict_speaker_by_taint(stage: Stage) -> None:
+    """Give a node a taint that the speaker does not tolerate, and delete the speaker's pod."""
     taint = {"key": "dedicated", "value": "database", "effect": "NoExecute"}
     stage.api.merge(stage.path("node/node-2"), {"spec": {"taints": [taint]}})
     stage.api.delete(stage.path(f"speaker/{speaker_pod('node-2')}"))
     await stage.cluster.stop_speaker("node-2")
 
 
-async def admit_speaker(stage: Stage) -> None:
+async def remove_taint(stage: Stage) -> None:
     stage.api.merge(stage.path("node/node-2"), {"spec": {"taints": None}})
     await stage.replace_speaker("node-2")
 
@@ -146,10 +158,10 @@ async def replace_controller(stage: Stage) -> None:
     await stage.cluster.start_controller()
 
 
-def answer_for_all(stage: Stage) -> None:
-    """Let every node's kernel have the VIPs, as kube-proxy does in IPVS mode.
+def imitate_ipvs(stage: Stage) -> None:
+    """Put the VIPs on an interface of every node, as kube-proxy does in IPVS mode.
 
-    Also serve the path with which kube-proxy says its mode.
+    Also serve `/proxyMode`, where kube-proxy reports its mode.
     """
     directory = stage.cluster.run.directory / "ipvs"
     directory.mkdir(exist_ok=True)
@@ -162,7 +174,7 @@ def answer_for_all(stage: Stage) -> None:
         stage.cluster.processes.start(f"ipvs-{name}", command, namespace=host.netns)
 
 
-def stop_answering(stage: Stage) -> None:
+def stop_imitating_ipvs(stage: Stage) -> None:
     for name in stage.lan.nodes:
         for vip in (*stage.addresses("web"), *stage.addresses("voice")):
             stage.run(name, f"ip address delete {vip}/32 dev lo")
@@ -171,14 +183,14 @@ def stop_answering(stage: Stage) -> None:
         process.kill_tree()
 
 
-def start_rival(stage: Stage) -> None:
+def start_other_load_balancer(stage: Stage) -> None:
     path = stage.path("service/web")
     command = [sys.executable, "-c", OVERWRITE, stage.cluster.server, path]
     namespace = stage.lan.control_plane.netns
     stage.cluster.processes.start("servicelb", command, namespace=namespace)
 
 
-def end_rival(stage: Stage) -> None:
+def stop_other_load_balancer(stage: Stage) -> None:
     process = stage.process("servicelb")
     process.expected = True
     process.kill_tree()
@@ -187,151 +199,151 @@ def end_rival(stage: Stage) -> None:
 FAULTS: Final = (
     Fault(
         name="proxy-hangs",
-        broken="kube-proxy hangs on the node that has the address",
+        description="kube-proxy hangs on the node that has the address",
         cause=r"kube-proxy.*(answer|serve|work|respond)",
         remedy=r"10256/healthz",
-        make=(create_service(), wait_for_address, stop_proxy),
-        mend=(lambda stage: stage.process(f"datapath-{stage.victim}").send(signal.SIGCONT),),
-        clean=(delete_service(),),
-        service=NEW,
+        inject=(create_service(), wait_for_address, stop_proxy),
+        repair=(lambda stage: stage.process(f"datapath-{stage.victim}").send(signal.SIGCONT),),
+        cleanup=(delete_service(),),
+        service=NEW_SERVICE,
         simulated="the lab's program for kube-proxy, with its health port",
     ),
     Fault(
         name="no-proxy",
-        broken="kube-proxy does not run on the node that has the address",
+        description="kube-proxy does not run on the node that has the address",
         cause=r"kube-proxy.*(answer|serve|work|run|respond)",
         remedy=r"10256/healthz",
-        make=(create_service(), wait_for_address, kill_proxy),
-        mend=(start_proxy,),
-        clean=(delete_service(),),
-        service=NEW,
+        inject=(create_service(), wait_for_address, kill_proxy),
+        repair=(start_proxy,),
+        cleanup=(delete_service(),),
+        service=NEW_SERVICE,
         simulated="the lab's program for kube-proxy, with its health port",
     ),
     Fault(
         name="strict-arp",
-        broken="kube-proxy in IPVS mode without strictARP: all nodes answer",
+        description="kube-proxy in IPVS mode without strictARP: all nodes answer",
         cause=r"mode ipvs without strictARP",
         remedy=r"strictARP: true.*: kubectl",
-        make=(answer_for_all,),
-        mend=(on("every", "sysctl -qw net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"),),
-        clean=(
-            stop_answering,
+        inject=(imitate_ipvs,),
+        repair=(on("every", "sysctl -qw net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"),),
+        cleanup=(
+            stop_imitating_ipvs,
             on("every", "sysctl -qw net.ipv4.conf.all.arp_ignore=0 net.ipv4.conf.all.arp_announce=0"),
         ),
-        cuts_off=False,
+        causes_outage=False,
         simulated="the nodes have the VIPs on lo, not on kube-ipvs0, and a web server says the mode",
     ),
     Fault(
         name="other-key",
-        broken="the speaker on one node has another gossip key",
+        description="the speaker on one node has another gossip key",
         cause=r"gossip key of node-2 is not that of",
         remedy=r"kubectl .*delete pod speaker-node-2",
-        make=(start_with_other_key,),
-        mend=(follow(), replace_speaker),
-        cuts_off=False,
+        inject=(start_with_other_key,),
+        repair=(run_suggested_command(), replace_speaker),
+        causes_outage=False,
     ),
     Fault(
         name="other-port",
-        broken="the speaker on one node uses another gossip port",
+        description="the speaker on one node uses another gossip port",
         cause=r"node-2 does not answer .* port 7946, only on other ports: Connection refused",
         remedy=r"METALLB_ML_BIND_PORT",
-        make=(start_with_other_port,),
-        mend=(replace_speaker,),
-        cuts_off=False,
+        inject=(start_with_other_port,),
+        repair=(replace_speaker,),
+        causes_outage=False,
     ),
     Fault(
         name="clock",
-        broken=f"the clock of a node is {SECONDS_AHEAD} s ahead",
+        description=f"the clock of a node is {SECONDS_AHEAD} s ahead",
         cause=r"clock of node-2 differs",
         remedy=r"chrony|timesyncd",
-        make=(start_with_other_clock,),
-        mend=(replace_speaker,),
-        cuts_off=False,
+        inject=(start_with_other_clock,),
+        repair=(replace_speaker,),
+        causes_outage=False,
         simulated="only the speaker's process has the wrong time",
     ),
     Fault(
         name="speaker-crashes",
-        broken="a speaker crashes again and again",
+        description="a speaker crashes again and again",
         cause=r"speaker-node-2.* is not ready, after 12 restarts",
         remedy=r"check its previous log for why it exited: kubectl .*logs speaker-node-2 --previous",
-        make=(crash_speaker,),
-        mend=(replace_speaker,),
-        cuts_off=False,
+        inject=(crash_speaker,),
+        repair=(replace_speaker,),
+        causes_outage=False,
     ),
     Fault(
         name="taint",
-        broken="a taint keeps the speaker away from the only node with a pod of the Service",
+        description="a taint keeps the speaker away from the only node with a pod of the Service",
         cause=r"node-2.*(taint|no speaker)",
         remedy=r"taint|toleration",
-        make=(serve_on("voice", "node-2"), repel_speaker),
-        mend=(admit_speaker,),
-        clean=(restore("endpoints/voice-ipv4"),),
+        inject=(serve_on("voice", "node-2"), evict_speaker_by_taint),
+        repair=(remove_taint,),
+        cleanup=(restore("endpoints/voice-ipv4"),),
         service="voice",
     ),
     Fault(
         name="pods-unready",
-        broken="no pod of the Service is ready",
+        description="no pod of the Service is ready",
         cause=r"none of its 3 pods is ready",
         remedy=r"find out why they are not ready: kubectl .*describe pods -l",
-        make=(set_pods_ready(("node-1", "node-2", "node-3"), ready=False),),
-        mend=(set_pods_ready(("node-1", "node-2", "node-3"), ready=True),),
+        inject=(set_pods_ready(("node-1", "node-2", "node-3"), ready=False),),
+        repair=(set_pods_ready(("node-1", "node-2", "node-3"), ready=True),),
     ),
     Fault(
         name="full-disk",
-        broken="the disk of the node with the Service's only pod is full",
+        description="the disk of the node with the Service's only pod is full",
         cause=r"its pod is not ready, because node-2 has no free disk space",
         remedy=r"unused images; on node-2: crictl",
-        make=(serve_on("web", "node-2"), lambda stage: set_disk_pressure(stage, full=True)),
-        mend=(lambda stage: set_disk_pressure(stage, full=False),),
-        clean=(restore("endpoints/web-ipv4"),),
+        inject=(serve_on("web", "node-2"), lambda stage: set_disk_pressure(stage, full=True)),
+        repair=(lambda stage: set_disk_pressure(stage, full=False),),
+        cleanup=(restore("endpoints/web-ipv4"),),
         simulated="the Node's condition and the evicted pod, as the kubelet reports them",
     ),
     Fault(
         name="renamed-node",
-        broken="a machine was renamed, and its old Node remains",
+        description="a machine was renamed, and its old Node remains",
         cause=r"db-3 has the address 172\.30\.0\.13 of node-3",
         remedy=r"delete it: kubectl delete node db-3",
-        make=(add_old_node,),
-        mend=(follow(),),
-        clean=(delete("node/db-3"),),
-        cuts_off=False,
+        inject=(add_old_node,),
+        repair=(run_suggested_command(),),
+        cleanup=(delete("node/db-3"),),
+        causes_outage=False,
     ),
     Fault(
         name="no-controller",
-        broken="there is no controller, and a new Service waits",
+        description="there is no controller, and a new Service waits",
         cause=r"there is no controller pod",
         remedy=r"apply Crier.s manifests again",
-        make=(end_controller, create_service()),
-        mend=(lambda stage: stage.cluster.start_controller(),),
-        clean=(delete_service(),),
-        service=NEW,
+        inject=(end_controller, create_service()),
+        repair=(lambda stage: stage.cluster.start_controller(),),
+        cleanup=(delete_service(),),
+        service=NEW_SERVICE,
     ),
     Fault(
         name="controller-hangs",
-        broken="the controller hangs, and a new Service waits",
+        description="the controller hangs, and a new Service waits",
         cause=r"the controller did not answer",
         remedy=r"read its log: kubectl .*logs controller",
-        make=(lambda stage: stage.process("controller").send(signal.SIGSTOP), create_service()),
-        mend=(replace_controller,),
-        clean=(delete_service(),),
-        service=NEW,
+        inject=(lambda stage: stage.process("controller").send(signal.SIGSTOP), create_service()),
+        repair=(replace_controller,),
+        cleanup=(delete_service(),),
+        service=NEW_SERVICE,
     ),
     Fault(
         name="api-hangs",
-        broken="the API server hangs",
+        description="the API server hangs",
         cause=r"Kubernetes API at .* does not answer",
         remedy=r"Check kube-apiserver",
-        make=(lambda stage: stage.process("api").send(signal.SIGSTOP),),
-        mend=(lambda stage: stage.process("api").send(signal.SIGCONT),),
-        cuts_off=False,
+        inject=(lambda stage: stage.process("api").send(signal.SIGSTOP),),
+        repair=(lambda stage: stage.process("api").send(signal.SIGCONT),),
+        causes_outage=False,
     ),
     Fault(
         name="overwritten",
-        broken="another load balancer replaces the address in the Service's status",
+        description="another load balancer replaces the address in the Service's status",
         cause=r"another load balancer writes its status",
         remedy=r"stop the other load balancer",
-        make=(start_rival,),
-        mend=(end_rival,),
-        cuts_off=False,
+        inject=(start_other_load_balancer,),
+        repair=(stop_other_load_balancer,),
+        causes_outage=False,
     ),
 )  # fmt: skip

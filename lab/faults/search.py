@@ -1,6 +1,10 @@
-"""Searches drawn topologies for false verdicts of `crier why`.  `tests/e2e/long/verdicts.py` is the command.
+"""Tests on random network topologies that the verdict of `crier why` agrees with real traffic.
 
-A verdict is false only if it stays so for `PATIENCE`, while the real connections are measured again and
+For each topology, it rewires a two-node lab cluster, creates one Service for inbound traffic and one whose
+pods send from its address (egress), and makes real connections.  `verdicts.py` compares their results with
+what `crier why` says.  `tests/e2e/long/verdicts.py` is the command.
+
+A verdict counts as false only if it stays so for `VERDICT_TIMEOUT`, while the connections are tried again and
 again.  So a busy machine causes no false alarm.
 """
 
@@ -44,24 +48,30 @@ from lab.rest import Object
 from lab.senders import wait_for_senders
 from lab.services import CATALOGUE, POOL, ROUTED_POOL, LabService
 
-PATIENCE: Final = 90.0
+VERDICT_TIMEOUT: Final = 90.0
 TRAFFIC_TIME: Final = 12.0
-"""Seconds for which the pods send before `crier why` is asked.  A speaker needs two scans of conntrack."""
+"""Seconds for which the pods send before `crier why` runs.  Crier needs two scans of conntrack."""
 CALL_TIMEOUT: Final = 3.0
 DEAD_SERVER: Final = "192.0.2.77"
 UDP_SINKS: Final = ("192.0.2.78", "192.0.2.79", "192.0.2.80")
 BACKENDS: Final = CATALOGUE["dual"]
-"""The Service whose servers, on each node, also are the pods of all others."""
+"""A Service with a backend on each node.  All Services of the test use these backends as their pods."""
 OFF_SUBNET: Final = ("10.99.0.200-10.99.0.250", "fd00:99::200-fd00:99::250")
 POOL_NAME: Final = "drawn"
 
 
 class Result(NamedTuple):
+    """For one topology: a sentence for each false verdict, and the conclusions that `crier why` has
+    printed.
+    """
+
     false_verdicts: list[str]
     conclusions: list[str]
 
 
 class _Cluster(Cluster):
+    """A two-node cluster with the routing and the network plugin of a platform."""
+
     def __init__(self, platform: Platform) -> None:
         plugin = PluginSettings(health=True, drops_other_ports=platform.plugin == "ebpf-dropping")
         settings = ClusterSettings(
@@ -76,7 +86,7 @@ class _Cluster(Cluster):
         self._platform = platform
 
     async def start_controller(self) -> None:
-        if self._platform.stateful_switch:  # before the speakers test their paths
+        if self._platform.stateful_switch:  # before Crier tests the paths between the nodes
             make_switch_stateful(self.lan.switch)
         await super().start_controller()
 
@@ -91,10 +101,12 @@ def open_search(platform: Platform) -> Iterator[Search]:
     finally:
         cluster.run.remove()
         for process in cluster.processes.all.values():
-            process.popen.wait(PATIENCE)
+            process.popen.wait(VERDICT_TIMEOUT)
 
 
 class Search:
+    """Tests one topology after the other on a running cluster."""
+
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._stage, self._wiring = cluster, Stage(cluster), Rewiring(cluster)
         self._tools = Tools(cluster.run.directory / "kubeconfig-nodes")
@@ -105,6 +117,7 @@ class Search:
         self._wait("the speakers", lambda: all(map(self._stage.is_ready, cluster.lan.nodes)))
 
     def examine(self, topology: Topology) -> Result:
+        """Test one topology, and leave the cluster ready for the next."""
         result = self._examine(topology)
         if topology.dead_node:
             with self._wiring.apply(Topology(platform=topology.platform)), ExitStack() as self._undo:
@@ -120,7 +133,7 @@ class Search:
             mail, pods = self._add_outbound(topology, number)
             if topology.dead_node:
                 self._undo.enter_context(self._wiring.cut_off("node-2"))
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + VERDICT_TIMEOUT
             while True:
                 is_last = time.monotonic() > deadline
                 result = self._compare(topology, web, mail, pods)
@@ -140,7 +153,7 @@ class Search:
             api.merge(pools.path(pool["metadata"]["namespace"], pool["metadata"]["name"]), patch)
 
     def _create(self, kind: str, manifest: Object) -> None:
-        """Create an object for the present topology."""
+        """Create an API object, which is deleted after the current topology."""
         self._stage.create(kind, manifest)
         self._undo.callback(
             self._stage.api.delete, self._stage.path(f"{kind}/{manifest['metadata']['name']}")
@@ -194,28 +207,30 @@ class Search:
         return mail.name, pods
 
     def _compare(self, topology: Topology, web: str, mail: str, pods: Sequence[Pod]) -> Result:
+        """Make connections in both directions, run `crier why` for both Services, and compare the results."""
         stage, client = self._stage, self._cluster.lan.client.netns
         outcomes: list[Outcome] = []
         traffic_ends = time.monotonic() + TRAFFIC_TIME
         while topology.workload.startswith("calls") and time.monotonic() < traffic_ends:
             outcomes = self._call_servers(topology, pods, stage.addresses(mail)[0])
             time.sleep(1)
-        outbound = self._tools.ask(client, "why", mail, "--no-client-test")
+        outbound = self._tools.run_json(client, "why", mail, "--no-client-test")
         local, routed = (
             frozenset(protocol for protocol in topology.protocols if stage.serves(web, host, protocol))
             for host in (client, self._cluster.run.netns("outside"))
         )
-        inbound = self._tools.ask(client, "why", web)
+        inbound = self._tools.run_json(client, "why", web)
         found = [
             *check_inbound(inbound, topology, Served(local, routed)),
             *(check_outbound(outbound, outcomes) if pods else check_idle(outbound)),
         ]
         if topology.is_documented and local == routed == {*topology.protocols}:
             # `check_outbound` judges egress, and a Service without pods gets a hint
-            found += check_warnings(self._tools.ask(client, "doctor"), ignored=("egress", "endpoints"))
+            found += check_warnings(self._tools.run_json(client, "doctor"), ignored=("egress", "endpoints"))
         return Result(found, [inbound["conclusion"], outbound["conclusion"]])
 
     def _call_servers(self, topology: Topology, pods: Sequence[Pod], vip: str) -> list[Outcome]:
+        """Connect from each pod to each server, and return which source address each server has seen."""
         lans = [lan for lan in range(1, topology.lans + 1) if lan not in topology.exempt_lans]
         servers = SERVER[0], NARROW_SERVER[0], *map(server_of, lans)
         servers = servers[:1] if topology.workload == "calls-to-one-server" else servers
@@ -226,15 +241,15 @@ class Search:
                 calls.enter_context(Call(pod, DEAD_SERVER))
                 for sink in UDP_SINKS:
                     calls.enter_context(Call(pod, sink, "UDP")).send()
-            answers = ask(expected, CALL_TIMEOUT)
+            replies = ask(expected, CALL_TIMEOUT)
         return [
-            Outcome(call.pod.node, call.server, source, answers[call].address)
+            Outcome(call.pod.node, call.server, source, replies[call].address)
             for call, source in expected.items()
         ]
 
     def _wait(self, what: str, condition: Callable[[], bool]) -> None:
-        if not trio.run(self._stage.wait, condition, 2 * PATIENCE):
-            raise LabError(f"waited {2 * PATIENCE:g} s for {what}")
+        if not trio.run(self._stage.wait, condition, 2 * VERDICT_TIMEOUT):
+            raise LabError(f"waited {2 * VERDICT_TIMEOUT:g} s for {what}")
 
 
 def _list_ranges(topology: Topology) -> Sequence[str]:

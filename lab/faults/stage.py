@@ -1,4 +1,8 @@
-"""The running lab in which faults are made, with the actions that they consist of."""
+"""Gives the steps of a fault (see `fault.py`) access to the running lab cluster.
+
+Through a `Stage`, a step changes API objects, runs commands on hosts, restarts a speaker (Crier's pod on a
+node), or tests a Service as a client.  API objects are named `kind/name`, with a kind from `KINDS`.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +31,12 @@ from lab.rest import Object
 from lab.router import BFD, NODES_ASN, Neighbour, Router
 from lab.services import NAMESPACE
 
-PATIENCE: Final = 0.8
-"""Seconds in which a client must get its answer."""
+REPLY_TIMEOUT: Final = 0.8
+"""Seconds in which a client must get its reply."""
 REQUESTS: Final = 6
 """Number of new connections with which a client tests a Service."""
-READY_PATIENCE: Final = 60.0
-OBEY_PATIENCE: Final = 60.0
+READY_TIMEOUT: Final = 60.0
+REMEDY_TIMEOUT: Final = 60.0
 _NODE: Final = re.compile(r"\bnode-\d+\b")
 
 
@@ -68,7 +72,7 @@ KINDS: Final = {
 
 
 class Stage:
-    """A lab cluster, and the client on its LAN."""
+    """A lab cluster with a client on its LAN, and the state that the steps of one fault share."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -76,10 +80,10 @@ class Stage:
         self.api = cluster.kubelet.api
         self.before: dict[str, Object] = {}
         """The objects that steps have changed, as they were before.  The keys are `kind/name`."""
-        self.others: dict[str, Host] = {}
+        self.extra_hosts: dict[str, Host] = {}
         """The hosts that faults have connected to the LAN."""
         self.victim = ""
-        """The node that a fault has chosen."""
+        """The node on which an earlier step has injected the fault."""
         self.remedy = ""
         """The remedy that `crier` has named; "" if it has named none."""
 
@@ -94,9 +98,9 @@ class Stage:
         hosts = self.lan.nodes.values()
         return [Neighbour(address=str(host.ipv4), asn=NODES_ASN, bfd=BFD) for host in hosts]
 
-    async def wait(self, condition: Callable[[], bool], patience: float = READY_PATIENCE) -> bool:
-        """Wait until a condition is true.  Return False after `patience` seconds."""
-        with trio.move_on_after(patience):
+    async def wait(self, condition: Callable[[], bool], timeout: float = READY_TIMEOUT) -> bool:
+        """Wait until a condition is true.  Return False after `timeout` seconds."""
+        with trio.move_on_after(timeout):
             while not condition():  # noqa: ASYNC110 - it is about other processes
                 await trio.sleep(0.5)
             return True
@@ -136,14 +140,13 @@ class Stage:
         space = self.lan.switch if host == "switch" else self.lan.host(host).netns
         return netns.run("nsenter", f"--net={netns.path(space)}", "sh", "-ec", command)
 
-    def obey(self, edit: str) -> None:
+    def run_remedy(self, edit: str) -> None:
         """Run the command in the remedy that `crier` has named, as a user does.
 
-        It runs on the nodes that the last words before it name, otherwise on the user's machine.  `edit` is
-        what the user changes if the command opens an editor, as an expression of sed(1).
+        If the remedy says "on node-N", the command runs on those nodes, otherwise on the user's machine.
+        `edit` is what the user changes if the command opens an editor, as an expression of sed(1).
 
-        Raises:
-            LabError: there is no command, or it fails.
+        Raises LabError if there is no command, or if it fails.
         """
         words, command = read_remedy(self.remedy)
         if not command:
@@ -166,7 +169,7 @@ class Stage:
             env=environment,
             capture_output=True,
             text=True,
-            timeout=OBEY_PATIENCE,
+            timeout=REMEDY_TIMEOUT,
         )
         if done.returncode:
             raise LabError(f"{command}: {done.stderr.strip() or done.stdout.strip()}")
@@ -216,7 +219,7 @@ class Stage:
     def is_ready(self, node: str) -> bool:
         """Return the result of the kubelet's readiness probe for a speaker."""
 
-        def ask() -> bool:
+        def send_requests() -> bool:
             connection = http.client.HTTPConnection("127.0.0.1", 17472, timeout=5)
             try:
                 connection.request("GET", "/readyz")
@@ -226,33 +229,34 @@ class Stage:
             finally:
                 connection.close()
 
-        return netns.inside(self.lan.nodes[node].netns, ask)
+        return netns.inside(self.lan.nodes[node].netns, send_requests)
 
     # -- the client
 
     def serves(self, service: str, namespace: str = "", protocol: str = "") -> bool:
-        """Return whether a client gets all answers to `REQUESTS` new connections to a Service.
+        """Return whether a client gets a reply on each of `REQUESTS` new connections to a Service.
 
-        The client forgets the Service's MAC addresses first, as a new client does not know them.
-        `namespace`: that of another client than the one on the LAN.  `protocol`: by default, TCP comes first.
+        The client on the LAN first flushes its neighbor cache, as a new client would not know the MAC
+        addresses. `namespace` selects another client by its network namespace.  Without a `protocol`, TCP is
+        preferred.
         """
         addresses = self.addresses(service)
         ports = self.object(f"service/{service}").get("spec", {}).get("ports") or []
         ports = [port for port in ports if protocol in ("", port.get("protocol", "TCP"))]
         tcp = next((port["port"] for port in ports if port.get("protocol", "TCP") == "TCP"), 0)
 
-        def ask() -> bool:
+        def send_requests() -> bool:
             probe, port = (_get, tcp) if tcp else (_echo, ports[0]["port"])
             return all(probe(address, port) for _ in range(REQUESTS) for address in addresses)
 
         if not addresses or not ports:
             return False
         self.run("client", "ip neigh flush dev eth0")
-        return netns.inside(namespace or self.lan.client.netns, ask)
+        return netns.inside(namespace or self.lan.client.netns, send_requests)
 
 
 def _get(address: str, port: int) -> bool:
-    connection = http.client.HTTPConnection(address, port, timeout=PATIENCE)
+    connection = http.client.HTTPConnection(address, port, timeout=REPLY_TIMEOUT)
     try:
         connection.request("GET", "/")
         return bool(json.loads(connection.getresponse().read()))
@@ -265,7 +269,7 @@ def _get(address: str, port: int) -> bool:
 def _echo(address: str, port: int) -> bool:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
-        sock.settimeout(PATIENCE)
+        sock.settimeout(REPLY_TIMEOUT)
         try:
             sock.connect((address, port))
             sock.send(b"hello")

@@ -1,4 +1,8 @@
-"""Steps that faults and their remedies consist of.  Each function returns a step."""
+"""The building blocks with which the test cases in this package inject and repair faults in a lab cluster.
+
+A step is a function that gets the running lab (`Stage`) and does one thing to it.  Most functions here return
+a step.  An `item` names an API object as `kind/name`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from lab.node.kubelet import slice_manifest
 from lab.rest import Object
 from lab.services import LabService, ServicePort
 
-NEW: Final = "shop"
+NEW_SERVICE: Final = "shop"
 """Name of the Service that faults create.  Its pods are those of `web`."""
 _CONTENT: Final[tuple[str, ...]] = ("spec", "endpoints", "ports")
 """The fields of an object that `restore` writes back."""
@@ -31,7 +35,7 @@ def patch(item: str, **fields: Any) -> Step:
 
 
 def restore(item: str) -> Step:
-    """Correct an object: give it the spec or the endpoints back that it had before the fault."""
+    """Give an object the spec or the endpoints back that it had before the fault."""
 
     def step(stage: Stage) -> None:
         before, now = stage.before.pop(item), stage.object(item)
@@ -47,12 +51,15 @@ def restore(item: str) -> Step:
     return step
 
 
-def follow(edit: str = "") -> Step:
-    """Run the command that `crier` has named, if it has named one.  `edit`: see `Stage.obey`."""
+def run_suggested_command(edit: str = "") -> Step:
+    """Run the command that `crier` has suggested as the remedy, if any.
+
+    `edit` is a sed expression for what the user changes if that command opens an editor.
+    """
 
     async def step(stage: Stage) -> None:
         if stage.remedy:
-            await trio.to_thread.run_sync(stage.obey, edit)
+            await trio.to_thread.run_sync(stage.run_remedy, edit)
 
     return step
 
@@ -103,7 +110,7 @@ def _change_metadata(item: str, metadata: Object) -> Step:
 
 
 def create_service(
-    name: str = NEW,
+    name: str = NEW_SERVICE,
     *,
     families: tuple[str, ...] = ("IPv4",),
     policy: str = "Cluster",
@@ -131,7 +138,7 @@ async def let_controller_read(_: Stage) -> None:
     await trio.sleep(1.0)
 
 
-def delete_service(name: str = NEW) -> Step:
+def delete_service(name: str = NEW_SERVICE) -> Step:
     def step(stage: Stage) -> None:
         for item in (f"service/{name}", f"endpoints/{name}-ipv4", f"endpoints/{name}-ipv6"):
             stage.api.delete(stage.path(item))

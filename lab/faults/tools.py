@@ -1,4 +1,8 @@
-"""Runs `crier status`, `why` and `doctor`, and finds out what an operator learns from them."""
+"""Runs `crier status`, `why` and `doctor` (the tools) against a lab cluster, and reads their JSON output.
+
+The tests in this package use the result to check that a tool names the cause of an injected fault, and its
+remedy.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +24,12 @@ from lab.faults.fault import Fault
 from lab.host import netns
 from lab.rest import Object
 
-PATIENCE: Final = 60.0
-GOOD: Final = frozenset({"ok", "skipped", "info"})
+COMMAND_TIMEOUT: Final = 60.0
+HARMLESS_STATES: Final = frozenset({"ok", "skipped", "info"})
 """States of a step or check, and severities of a problem, that are no problem."""
-VERBS: Final = ("status", "why", "doctor")
-NAMING: Final = VERBS[:2]
-"""The verbs that must name each fault.  People try them first."""
+SUBCOMMANDS: Final = ("status", "why", "doctor")
+MUST_NAME_CAUSE: Final = SUBCOMMANDS[:2]
+"""The subcommands that must name the cause of each fault, because people try them first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +53,7 @@ class Report:
 
     @property
     def problems(self) -> tuple[Statement, ...]:
-        return tuple(each for each in self.statements if each.state not in GOOD)
+        return tuple(each for each in self.statements if each.state not in HARMLESS_STATES)
 
     def find(self, fault: Fault) -> Statement | None:
         """Return the statement that names the cause of a fault and its remedy; None if there is none.
@@ -64,14 +68,16 @@ class Report:
         return None
 
     @property
-    def content(self) -> list[str]:
+    def tools_without_problem(self) -> list[str]:
         """The tools that report no problem at all."""
         tools = dict.fromkeys(each.tool for each in self.statements)
         return [tool for tool in tools if not any(each.tool == tool for each in self.problems)]
 
 
 class Tools:
-    """Runs the command `crier` as a user does, but without importing it each time."""
+    """Runs the command `crier` as a user does.  Each run is forked from a server that has imported it
+    already.
+    """
 
     def __init__(self, kubeconfig: Path) -> None:
         self._kubeconfig = kubeconfig
@@ -87,26 +93,26 @@ class Tools:
         )
 
     def show(self, service: str) -> str:
-        """Return what a user reads on the terminal."""
+        """Return what a user reads on the terminal after `crier status` and `crier why`."""
         with tempfile.TemporaryDirectory() as directory:
             texts = []
             for words in (["status"], ["why", service]):
                 output = str(Path(directory, words[0]))
                 process = self._processes.Process(
-                    target=_run_verb, args=([*words, "--no-color"], str(self._kubeconfig), output)
+                    target=_run_crier, args=([*words, "--no-color"], str(self._kubeconfig), output)
                 )
                 process.start()
-                process.join(PATIENCE)
+                process.join(COMMAND_TIMEOUT)
                 shown = (Path(output + end).read_text(encoding="utf-8") for end in (".out", ".err"))
                 texts.append(f"$ crier {' '.join(words)}\n{''.join(shown)}")
         return "\n".join(texts)
 
-    def ask(self, namespace: str, *arguments: str) -> Object:
-        """Return the JSON document of a `crier` command on a host of the lab.  Raises LabError."""
+    def run_json(self, namespace: str, *arguments: str) -> Object:
+        """Run `crier` in a network namespace of the lab, and return its JSON document.  Raises LabError."""
         with tempfile.TemporaryDirectory() as directory:
             output, words = Path(directory, "output"), [*arguments, "--json", "--timeout=30"]
             process = self._processes.Process(
-                target=_run_verb, args=(words, str(self._kubeconfig), str(output), namespace)
+                target=_run_crier, args=(words, str(self._kubeconfig), str(output), namespace)
             )
             process.start()
             process.join()  # the command has its own timeout
@@ -117,33 +123,33 @@ class Tools:
                     f"crier {words[0]}: {output.with_suffix('.err').read_text(encoding='utf-8')}"
                 ) from None
 
-    def run(self, service: str, verbs: Sequence[str] = VERBS) -> Report:
+    def run(self, service: str, subcommands: Sequence[str] = SUBCOMMANDS) -> Report:
         """Run the tools at the same time, `why` for one Service."""
         with tempfile.TemporaryDirectory() as directory:
             running = {}
-            for verb in verbs:
-                words = [verb, *([service] if verb == "why" else []), "--json", "--no-color"]
-                output = str(Path(directory, verb))
+            for subcommand in subcommands:
+                words = [subcommand, *([service] if subcommand == "why" else []), "--json", "--no-color"]
+                output = str(Path(directory, subcommand))
                 process = self._processes.Process(
-                    target=_run_verb, args=(words, str(self._kubeconfig), output)
+                    target=_run_crier, args=(words, str(self._kubeconfig), output)
                 )
                 process.start()
-                running[verb] = process, output
+                running[subcommand] = process, output
             statements: list[Statement] = []
-            for verb, (process, output) in running.items():
-                process.join(PATIENCE)
+            for subcommand, (process, output) in running.items():
+                process.join(COMMAND_TIMEOUT)
                 if process.exitcode is None:
                     process.kill()
-                    text = f"`crier {verb}` did not end within {PATIENCE:g} s"
-                    statements.append(Statement(verb, "error", text, is_first=True))
+                    text = f"`crier {subcommand}` did not end within {COMMAND_TIMEOUT:g} s"
+                    statements.append(Statement(subcommand, "error", text, is_first=True))
                     continue
                 texts = (Path(output + end).read_text(encoding="utf-8") for end in (".out", ".err"))
-                statements += _read(verb, *texts)
+                statements += _read(subcommand, *texts)
         return Report(tuple(statements))
 
 
-def _run_verb(words: list[str], kubeconfig: str, output: str, namespace: str = "") -> None:
-    """Run `crier` in this process, and write its output to two files."""
+def _run_crier(words: list[str], kubeconfig: str, output: str, namespace: str = "") -> None:
+    """Run `crier` in this process, and write its output to the files `output`.out and `output`.err."""
     os.environ["KUBECONFIG"] = kubeconfig
     os.environ[NO_CLIENT_TEST] = "" if namespace else "1"  # no packet may leave the lab
 
@@ -178,5 +184,5 @@ def _read(tool: str, output: str, errors: str) -> Iterator[Statement]:
         about = entry.get("about") if entry.get("about") != entry.get("check") else ""  # as people see it
         text = ": ".join(filter(None, (about, entry["text"])))
         remedy = str(entry.get("remedy") or entry.get("advice") or "")
-        yield Statement(tool, state, text, remedy, is_first=is_first and state not in GOOD)
-        is_first = is_first and state in GOOD
+        yield Statement(tool, state, text, remedy, is_first=is_first and state not in HARMLESS_STATES)
+        is_first = is_first and state in HARMLESS_STATES

@@ -1,4 +1,9 @@
-"""Compares what `crier why` says with what clients and pods really get.  Does no I/O."""
+"""Compares what `crier why` and `crier doctor` say with what clients and pods really get.  Does no I/O.
+
+`search.py` calls it for each random topology.  Each `check_*` function gets the command's JSON output, and
+yields a sentence for each false statement.  Inbound is traffic from clients to a LoadBalancer Service.
+Outbound is traffic from the Service's pods, which must have the Service's address as its source (egress).
+"""
 
 from __future__ import annotations
 
@@ -9,12 +14,14 @@ from typing import Final, NamedTuple
 from lab.nemesis.topology import Topology
 from lab.rest import Object
 
-OF_THE_LAB: Final = frozenset({"clock", "lateness", "loss", "pauses", "pod-failover", "realtime"})
+EXPECTED_IN_LAB: Final = frozenset({"clock", "lateness", "loss", "pauses", "pod-failover", "realtime"})
 """The checks whose warnings are true in the lab: it shares a busy machine, and runs without pod failover."""
 
 
 class Served(NamedTuple):
-    """The protocols on which each client gets all its replies."""
+    """The protocols on which a client gets all its replies: the client on the LAN, and one behind
+    the router.
+    """
 
     local: frozenset[str]
     routed: frozenset[str]
@@ -26,6 +33,7 @@ class Outcome(NamedTuple):
     node: str
     server: str
     expected: str
+    """The source address that the server should see."""
     seen: str
     """The source that the server has seen; "" if it has not replied."""
 
@@ -35,16 +43,17 @@ class Outcome(NamedTuple):
 
 
 def check_inbound(why: Object, topology: Topology, served: Served) -> Iterator[str]:
-    """Check a `why` that has run on the client of the LAN.  The other client is behind the router."""
+    """Check the verdict of a `crier why` that has run on the LAN's client."""
     verdict, conclusion = why["verdict"], why["conclusion"]
     local_works, routed_works = (each == {*topology.protocols} for each in served)
     can_be_proven = topology.protocols == ("TCP",) or topology.platform.plugin == "netfilter"
     is_limited = "clients behind a router" in why["untested"] or "Other clients may fail" in conclusion
+    understates = {"broken": True, "partial": routed_works, "unconfirmed": can_be_proven}.get(verdict)
     if verdict == "works" and not local_works and ("this machine" in conclusion or not routed_works):
         yield f"the client gets no reply, but: {conclusion}"
     elif verdict == "works" and not routed_works and not is_limited:
         yield f"a client behind the router gets no reply, but: {conclusion}"
-    elif local_works and {"broken": True, "partial": routed_works, "unconfirmed": can_be_proven}.get(verdict):
+    elif local_works and understates:
         yield f"the client is served, but: {conclusion}"
     if not any(served) and (cause := _name_cause(topology)) not in conclusion:
         yield f"no client is served, but the first line lacks '{cause}': {conclusion}"
@@ -62,14 +71,16 @@ def _name_cause(topology: Topology) -> str:
 
 
 def check_warnings(doctor: Object, ignored: Collection[str] = ()) -> Iterator[str]:
-    """Check the `doctor` of a setup that works as documented."""
+    """Check that `crier doctor` does not warn about a setup that works as documented."""
     for each in doctor["checks"]:
-        if each["state"] in ("warn", "fail") and each["name"] not in {*OF_THE_LAB, *ignored}:
+        if each["state"] in ("warn", "fail") and each["name"] not in {*EXPECTED_IN_LAB, *ignored}:
             yield f"it works as documented, but {each['name']} warns: {each['text']}"
 
 
 def check_outbound(why: Object, outcomes: Collection[Outcome]) -> Iterator[str]:
-    """`outcomes`: of the connections that the pods have been repeating for a while."""
+    """Check the egress step of `crier why` against the connections that the pods have repeated for
+    a while.
+    """
     conclusion, broken = why["conclusion"], [each for each in outcomes if each.seen != each.expected]
     states = {each["state"] for each in why["steps"] if each["step"] == "egress"}
     if not outcomes:
@@ -88,10 +99,12 @@ def check_outbound(why: Object, outcomes: Collection[Outcome]) -> Iterator[str]:
 
 
 def check_idle(why: Object) -> Iterator[str]:
+    """Check that `crier why` reports no failure for a Service with egress that has no pods now."""
     if any(each["state"] == "fail" for each in why["steps"]):
         yield f"the Service only waits for its next Job, but: {why['conclusion']}"
 
 
 def _list_evidence(why: Object, node: str, field: str) -> list[str]:
+    """Return the servers or networks that `crier why` lists for a node, as `replying` or as `unreplied`."""
     addresses = (address for each in why["egress"] if each["node"] == node for address in each["addresses"])
     return [value for each in addresses for value in each[field]]

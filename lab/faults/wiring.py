@@ -1,4 +1,8 @@
-"""Rewires a running cluster to a drawn topology.  LAN N is the interface ethN, except that LAN 1 is eth0."""
+"""Rewires a running lab cluster to one of the random topologies on which `search.py` tests `crier why`.
+
+It adds LANs, routes, reverse path filters and firewalls, and removes them afterwards.  LAN N is the interface
+ethN, except that LAN 1 is eth0.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +23,7 @@ LANS: Final = {1: NETWORK4, 2: IPv4Network("10.52.0.0/24"), 3: IPv4Network("10.5
 VLAN: Final = IPv4Network("10.54.0.0/24")
 VLAN_INTERFACE: Final = "eth4"
 SERVER_NUMBER: Final = 50
+"""The last byte of the address of each LAN's server."""
 UNUSED_NUMBER: Final = 77
 FAR_POD: Final = "10.244.77.9"
 """A pod on node-1 whose address is in no Node's `podCIDRs`, as with Calico's own IPAM."""
@@ -42,14 +47,14 @@ def make_switch_stateful(switch: str) -> None:
 
 
 class Rewiring:
-    """Needs a cluster with `egress`, and the nodes node-1 and node-2."""
+    """Builds topologies around one cluster.  That cluster needs `egress`, and the nodes node-1 and node-2."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster, self._lan = cluster, cluster.lan
         self._router = cluster.router.host if cluster.router else cluster.lan.host("gateway")
 
     def start_servers(self) -> Iterator[LabProcess]:
-        """Give each LAN its bridge and its server, and start the far pod."""
+        """Give each LAN its bridge and its server, and start the pod with the address `FAR_POD`."""
         cluster = self._cluster
         netns.ip(self._lan.switch, "link add lan4 up type bridge mcast_snooping 0")
         set_gateway(self._lan.client, self._router)
@@ -72,6 +77,7 @@ class Rewiring:
 
     @contextmanager
     def apply(self, topology: Topology) -> Iterator[None]:
+        """Build a topology for the duration of the block."""
         router, nodes = self._router, self._lan.nodes
         with ExitStack() as undo:
             for lan in range(2, topology.lans + 1):
@@ -104,6 +110,7 @@ class Rewiring:
 
     @contextmanager
     def cut_off(self, node: str) -> Iterator[None]:
+        """Drop all frames of a node for the duration of the block."""
         self._lan.cut(node, silent=True)
         try:
             yield

@@ -104,7 +104,7 @@ def warnings(lab, reason):
 
 def why(lab, service):
     tools = Tools(lab.cluster.run.directory / "kubeconfig-nodes")
-    return tools.ask(lab.lan.host("control-plane").netns, "why", service)["conclusion"]
+    return tools.run_json(lab.lan.host("control-plane").netns, "why", service)["conclusion"]
 
 
 def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):

@@ -145,7 +145,7 @@ async def test_without_planners_nothing_moves_and_a_failover_still_happens(share
         for address, record in records.items():
             if owners[address] != (victim,):
                 assert lost_nothing(record, late), f"{address} was not touched"
-                assert record.asks.answerers == owners[address]
+                assert record.arp_requests.responders == owners[address]
         lab.cluster.lan.heal(victim)
         await lab.director.steady()
         for node, pid in (await _planners(lab)).items():
@@ -166,8 +166,8 @@ async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client
         assert {a: v.owners for a, v in after.items()} == {a: v.owners for a, v in before.items()}
         assert all(pid != first[node] for node, pid in (await _planners(lab)).items())
         for record in records.values():
-            assert record.asks.answerers == record.probes.answerers, "the same node all along"
-            assert len(record.asks.answerers) == 1
+            assert record.arp_requests.responders == record.probes.responders, "the same node all along"
+            assert len(record.arp_requests.responders) == 1
             assert lost_nothing(record, late)
 
 
@@ -202,8 +202,8 @@ async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_liv
         records, late = await lab.prober.result(at, time.monotonic())
         assert lost_nothing(records[address], late)
         assert records[address].connections.reset == 0
-        assert records[address].asks.recovered
-        assert records[address].asks.answerers == (victim,)
+        assert records[address].arp_requests.recovered
+        assert records[address].arp_requests.responders == (victim,)
         assert not records[address].announcements
         assert await trio.to_thread.run_sync(nodes) == [victim]
         lab.cluster.start_speaker(victim)

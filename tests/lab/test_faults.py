@@ -60,9 +60,9 @@ def play(stage: Stage, steps: Iterable[Step]) -> None:
 @pytest.mark.parametrize("fault", configuration.FAULTS, ids=lambda fault: fault.name)
 def test_a_mistake_is_made_and_corrected(stage: Stage, fault: Any) -> None:
     before = contents(stage.api)
-    play(stage, fault.make)
+    play(stage, fault.inject)
     assert contents(stage.api) != before
-    play(stage, (*fault.mend, *fault.clean))
+    play(stage, (*fault.repair, *fault.cleanup))
     assert contents(stage.api) == before
 
 
@@ -86,7 +86,7 @@ def test_a_fault_is_named_only_with_its_remedy() -> None:
     ):
         report = Report((good, statement))
         assert (report.find(fault) is not None) == expected
-        assert "why" in report.content
+        assert "why" in report.tools_without_problem
 
 
 @pytest.mark.extended
@@ -96,16 +96,16 @@ def test_the_program_does_what_the_remedy_says(stage: Stage) -> None:
     here = Stage(stage.cluster)
     here.run = lambda host, command: asked.append((host, command)) or ""  # type: ignore[method-assign]
     here.remedy = "it has an MTU of 1400, and node-1 has 1500; on node-2: ip link set eth0 mtu 1500"
-    here.obey("")
+    here.run_remedy("")
     assert asked == [("node-2", "ip link set eth0 mtu 1500")]
     here.remedy = "look at the switch"
     with pytest.raises(LabError, match="no command"):
-        here.obey("")
+        here.run_remedy("")
 
 
 @pytest.mark.system
 def test_the_program_edits_what_the_remedy_names(stage: Stage) -> None:
     here = Stage(stage.cluster)
     here.remedy = "correct it: kubectl -n metallb-system edit ipaddresspool lan"
-    here.obey("s/172.30.0.250/172.30.0.240/")
+    here.run_remedy("s/172.30.0.250/172.30.0.240/")
     assert "172.30.0.200-172.30.0.240" in here.object("pool/lan")["spec"]["addresses"]

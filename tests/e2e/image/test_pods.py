@@ -198,7 +198,7 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
         since = time.monotonic()
         await stop_speaker(stage, owners)
         for address, record in (await stage.records(since)).items():
-            assert record.asks.recovered, address
+            assert record.arp_requests.recovered, address
 
 
 FILTERED = "2"

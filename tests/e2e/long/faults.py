@@ -33,7 +33,7 @@ from lab.faults import configuration, network, nodes, routes
 from lab.faults.fault import Fault, Step
 from lab.faults.stage import Stage
 from lab.faults.steps import on
-from lab.faults.tools import NAMING, VERBS, Report, Statement, Tools
+from lab.faults.tools import MUST_NAME_CAUSE, SUBCOMMANDS, Report, Statement, Tools
 from lab.host import run_directory
 from lab.services import parse_services
 
@@ -65,7 +65,7 @@ class Row:
 
     def __str__(self) -> str:
         named = self.named
-        cells = [self.fault.broken]
+        cells = [self.fault.description]
         if named is not None:
             words, command = read_remedy(named.remedy)
             remedy = ": ".join(filter(None, (words, f"`{command}`" * bool(command))))
@@ -88,30 +88,32 @@ class Examiner:
 
     async def examine(self, fault: Fault) -> Row:
         """Make a fault, let the tools find it, carry out the remedy, and check that the fault has ended."""
-        self._say(f"{fault.name}: {fault.broken}")
+        self._say(f"{fault.name}: {fault.description}")
         try:
-            await self._play(fault.make)
+            await self._play(fault.inject)
         except LabError as error:  # in the program, not in the cluster
             self._say(f"  {error}")
-            for step in (*fault.mend, *fault.clean):
+            for step in (*fault.repair, *fault.cleanup):
                 with suppress(LabError, KeyError):
                     await self._play([step])
             return Row(fault, problem="it could not be made")
         began = time.monotonic()
-        is_noticed = not fault.cuts_off or await self._stage.wait(lambda: not self._serves(fault), EFFECT)
+        is_noticed = not fault.causes_outage or await self._stage.wait(
+            lambda: not self._serves(fault), EFFECT
+        )
         named, problem, seconds = await self._find(fault, began)
         problem = problem if is_noticed else "clients do not notice it"
         if self._verbose:
             self._say(await trio.to_thread.run_sync(self._tools.show, fault.service))
         self._stage.remedy = named.remedy if named else ""
-        for step in fault.mend:
+        for step in fault.repair:
             try:
                 await self._play([step])
             except LabError as error:
                 problem = f"the remedy fails: {error}"
         ended = await self._wait_for_end(fault, named.tool) if named else None
         row = Row(fault, named, seconds, ended, problem)
-        await self._play(fault.clean)
+        await self._play(fault.cleanup)
         self._say(f"  {row}")
         return row
 
@@ -130,12 +132,16 @@ class Examiner:
         """
         named, seconds = None, 0.0
         while True:
-            report = await self._ask(fault.service, *NAMING)
+            report = await self._ask(fault.service, *MUST_NAME_CAUSE)
             elapsed = time.monotonic() - began
             if named is None and (named := report.find(fault)):
                 seconds = elapsed
-            content = [tool for tool in report.content if not (fault.outside and tool == "status")]
-            content = content if fault.cuts_off else []
+            content = [
+                tool
+                for tool in report.tools_without_problem
+                if not (fault.is_outside_crier and tool == "status")
+            ]
+            content = content if fault.causes_outage else []
             if named and not content:
                 return named, "too late" if seconds > LIMIT else "", seconds
             if elapsed > LIMIT:
@@ -155,8 +161,8 @@ class Examiner:
         self._explain(await self._ask(fault.service))
         return None
 
-    async def _ask(self, service: str, *verbs: str) -> Report:
-        return await trio.to_thread.run_sync(self._tools.run, service, verbs or VERBS)
+    async def _ask(self, service: str, *subcommands: str) -> Report:
+        return await trio.to_thread.run_sync(self._tools.run, service, subcommands or SUBCOMMANDS)
 
     def _explain(self, report: Report) -> None:
         for each in report.problems:
@@ -220,7 +226,7 @@ class Results:
             print(f"| nothing, for {self.minutes:g} min, with an update of the speakers | {said} | | | |")
         print(f"\n{len(self.rows) - self.failures} of {len(self.rows)} faults: named in time, and ended.")
         for fault in (row.fault for row in self.rows if row.fault.simulated):
-            print(f"- {fault.broken}: {fault.simulated}")
+            print(f"- {fault.description}: {fault.simulated}")
 
     @property
     def failures(self) -> int:
@@ -282,7 +288,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.list:
         for fault in (*LAN_FAULTS, *ROUTED_FAULTS):
-            print(f"{fault.name:24} {fault.broken}")
+            print(f"{fault.name:24} {fault.description}")
         return 0
     try:
         select(options)

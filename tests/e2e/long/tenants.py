@@ -190,13 +190,15 @@ class Lan:
                 return
             for address in tuple(self._asked):
                 with suppress(OSError):
-                    self._socket.send(frames.question(IPv4Address(address), number % frames.ASKERS))
+                    self._socket.send(
+                        frames.encode_request(IPv4Address(address), number % frames.SOURCE_COUNT)
+                    )
             time.sleep(QUESTION_INTERVAL)
             with suppress(BlockingIOError):
                 while frame := self._socket.recv(2048):
                     with suppress(frames.BadFrame):
                         claim = frames.decode(frame)
-                        if claim and claim.asker is not None:
+                        if claim and claim.source_number is not None:
                             self._on_answer(str(claim.address), time.monotonic())
 
     def _on_answer(self, address: str, now: float) -> None:

@@ -91,7 +91,8 @@ async def test_there_and_back_again(
                 for address, record in (await stage.records(since)).items():
                     progress(
                         f"{node} to {name}, {way.__name__}: {address} at {owners[address]}: no answer for "
-                        f"{record.asks.outage * 1000:.0f} ms, two for {record.asks.shared * 1000:.0f} ms, "
+                        f"{record.arp_requests.outage * 1000:.0f} ms, "
+                        f"two for {record.arp_requests.shared * 1000:.0f} ms, "
                         f"{record.probes.lost} of {record.probes.sent} probes lost"
                     )
                     assert record.probes.recovered

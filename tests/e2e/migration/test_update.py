@@ -95,7 +95,9 @@ async def test_there_and_back(version: str, tmp_path: Path) -> None:
                 where = f"{what}: {address} at {owners[address]}: {record}"
                 assert record.probes.recovered, where
                 if stays(owners[address]):
-                    assert record.asks.answerers == (owners[address],), f"another node answered; {where}"
+                    assert record.arp_requests.responders == (owners[address],), (
+                        f"another node answered; {where}"
+                    )
                 if keeps or stays(owners[address]):
                     assert record.connections.reset == 0, where
             assert cluster.kubelet.addresses() == addresses

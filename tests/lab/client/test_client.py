@@ -21,7 +21,7 @@ from lab import frames
 from lab.client.connections import COUNT
 from lab.client.prober import ConnectionCounts, ProbedVip, Prober
 from lab.client.probes import Attempt, AttemptLog, Segment, Summary, count_moves, summarize
-from lab.client.queries import ProbeTarget, decode_answer
+from lab.client.queries import ProbeTarget, decode_reply
 from lab.host import netns
 from lab.lan import Host
 from lab.node.datapath import Backend, Front, render
@@ -78,7 +78,7 @@ def test_two_owners_are_counted_as_long_as_they_overlap() -> None:
     assert _summary("..++..").shared == pytest.approx(0.010)
     assert _summary("..bb..").shared == 0.0
     assert _summary("...+++").shared == pytest.approx(0.015)
-    assert _summary(".bb.").answerers == ("a", "b")
+    assert _summary(".bb.").responders == ("a", "b")
 
 
 @given(st.text(alphabet=".bx+", max_size=60))
@@ -104,7 +104,7 @@ def test_a_log_has_the_same_result_for_any_order_of_answers(
         if what == "sent":
             assert log.send(at) == number
         else:
-            log.answer(number, at, who)
+            log.record_reply(number, at, who)
         if random.Random(seed + number).random() < 0.3:
             log.decide(at)
     log.decide(1e9)
@@ -114,23 +114,23 @@ def test_a_log_has_the_same_result_for_any_order_of_answers(
     assert result.lost == len(answers) - in_time == log.late
     for left, right in zip(list(log.segments), list(log.segments)[1:], strict=False):
         assert left.end == right.start, "segments leave no gap"
-        assert left.answerers != right.answerers, "and differ from their neighbors"
+        assert left.responders != right.responders, "and differ from their neighbors"
 
 
 def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
     log = AttemptLog(0.1, capacity=4)
     for n in range(10):
         log.send(n * 1.0)
-    assert not log.answer(0, 9.0, "a"), "forgotten"
-    assert not log.answer(10, 9.0, "a"), "never sent"
-    assert log.answer(9, 9.05, "a")
-    assert not log.answer(8, 9.05, "a"), "too late"
+    assert not log.record_reply(0, 9.0, "a"), "forgotten"
+    assert not log.record_reply(10, 9.0, "a"), "never sent"
+    assert log.record_reply(9, 9.05, "a")
+    assert not log.record_reply(8, 9.05, "a"), "too late"
     log.decide(100.0)
     assert log.summary(0, 100).sent == 4
 
 
 @pytest.mark.parametrize(
-    ("answerers", "moves"),
+    ("responders", "moves"),
     [
         (["a", "", "a"], 0),
         (["a", "b", "a"], 1),
@@ -138,8 +138,8 @@ def test_a_log_forgets_the_oldest_and_ignores_unknown_numbers() -> None:
         (["b", "bc", "a", "b"], 2),
     ],
 )
-def test_another_node_that_begins_to_answer_is_a_move(answerers: list[str], moves: int) -> None:
-    segments = [Segment(float(n), n + 1.0, tuple(nodes)) for n, nodes in enumerate(answerers)]
+def test_another_node_that_begins_to_answer_is_a_move(responders: list[str], moves: int) -> None:
+    segments = [Segment(float(n), n + 1.0, tuple(nodes)) for n, nodes in enumerate(responders)]
     assert count_moves(segments, "a") == moves
 
 
@@ -155,35 +155,35 @@ def test_the_newest_attempt_of_an_asker() -> None:
 # ----------------------------------------------------------------------------------------- frames
 
 
-@given(st.ip_addresses(network="10.0.0.0/8"), st.integers(0, frames.ASKERS - 1))
-def test_scapy_reads_our_arp_question(address: IPv4Address, asker: int) -> None:
-    packet = Ether(frames.question(address, asker))
+@given(st.ip_addresses(network="10.0.0.0/8"), st.integers(0, frames.SOURCE_COUNT - 1))
+def test_scapy_reads_our_arp_question(address: IPv4Address, source_number: int) -> None:
+    packet = Ether(frames.encode_request(address, source_number))
     assert packet.dst == frames.BROADCAST
     arp = packet[ARP]
-    assert (arp.op, arp.pdst, arp.hwsrc) == (1, str(address), frames.ASKER_MAC)
+    assert (arp.op, arp.pdst, arp.hwsrc) == (1, str(address), frames.ARP_SOURCE_MAC)
     answer = Ether(src=MAC, dst=arp.hwsrc) / ARP(
         op=2, hwsrc=MAC, psrc=address, hwdst=arp.hwsrc, pdst=arp.psrc
     )
-    assert frames.decode(bytes(answer)) == frames.Claim(address, MAC, asker, gratuitous=False)
+    assert frames.decode(bytes(answer)) == frames.Claim(address, MAC, source_number, gratuitous=False)
 
 
-@given(st.ip_addresses(network="fd00::/8"), st.integers(0, frames.ASKERS - 1))
-def test_scapy_reads_our_solicitation(address: IPv6Address, asker: int) -> None:
-    packet = Ether(frames.question(address, asker))
+@given(st.ip_addresses(network="fd00::/8"), st.integers(0, frames.SOURCE_COUNT - 1))
+def test_scapy_reads_our_solicitation(address: IPv6Address, source_number: int) -> None:
+    packet = Ether(frames.encode_request(address, source_number))
     group = IPv6Address(packet[IPv6].dst)
     assert packet.dst == "33:33:" + ":".join(f"{octet:02x}" for octet in group.packed[12:])
     assert IPv6Address(packet[ICMPv6ND_NS].tgt) == address
-    assert packet[ICMPv6NDOptSrcLLAddr].lladdr == frames.ASKER_MAC
+    assert packet[ICMPv6NDOptSrcLLAddr].lladdr == frames.ARP_SOURCE_MAC
     checksum = packet[ICMPv6ND_NS].cksum
     del packet[ICMPv6ND_NS].cksum
     assert Ether(bytes(packet))[ICMPv6ND_NS].cksum == checksum
     advertisement = (
-        Ether(src=MAC, dst=frames.ASKER_MAC)
+        Ether(src=MAC, dst=frames.ARP_SOURCE_MAC)
         / IPv6(src="fe80::1", dst=packet[IPv6].src, hlim=255)
         / ICMPv6ND_NA(R=0, S=1, O=1, tgt=str(address))
         / ICMPv6NDOptDstLLAddr(lladdr=MAC)
     )
-    assert frames.decode(bytes(advertisement)) == frames.Claim(address, MAC, asker, gratuitous=False)
+    assert frames.decode(bytes(advertisement)) == frames.Claim(address, MAC, source_number, gratuitous=False)
 
 
 @pytest.mark.parametrize("operation", [1, 2])
@@ -212,8 +212,8 @@ def test_an_unsolicited_advertisement_is_recognised_and_a_bad_one_refused() -> N
 
 
 def test_another_hosts_query_is_no_claim() -> None:
-    assert frames.decode(frames.question(VIP4, 0)) is None
-    assert frames.decode(frames.question(VIP6, 0)) is None
+    assert frames.decode(frames.encode_request(VIP4, 0)) is None
+    assert frames.decode(frames.encode_request(VIP6, 0)) is None
 
 
 @given(st.binary(max_size=120), st.sampled_from([b"", b"\x08\x06", b"\x86\xdd"]))
@@ -225,7 +225,7 @@ def test_any_octets_are_a_claim_or_none_or_a_bad_frame(data: bytes, ethertype: b
 @given(st.binary(max_size=100) | st.from_type(dict).map(lambda d: json.dumps(d, default=str).encode()))
 def test_any_datagram_is_an_answer_or_a_value_error(data: bytes) -> None:
     with suppress(ValueError):
-        number, node, waited = decode_answer(data)
+        number, node, waited = decode_reply(data)
         assert isinstance(number, int)
         assert isinstance(node, str)
         assert isinstance(waited, float)
@@ -234,7 +234,7 @@ def test_any_datagram_is_an_answer_or_a_value_error(data: bytes) -> None:
 def test_a_backends_answer_is_read() -> None:
     from lab.node.backend import udp_answer
 
-    assert decode_answer(udp_answer("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (
+    assert decode_reply(udp_answer("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (
         123,
         "node-1",
         0.25,
@@ -306,20 +306,20 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         assert two.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
         records, late = await prober.result(steady_at, 1e12)
         record = records[str(VIP4)]
-        assert record.probes.answerers == ("node-1", "node-2")
+        assert record.probes.responders == ("node-1", "node-2")
         assert 0 < record.probes.lost < record.probes.sent
         assert record.probes.recovered
         assert record.requests.lost > 0
         for each in records.values():
             assert each.connections == ConnectionCounts(open=COUNT, reset=COUNT)
         assert [who for _, who in record.announcements] == ["node-2"]
-        assert record.probes.outage > record.asks.outage, (
+        assert record.probes.outage > record.arp_requests.outage, (
             "asking found the new owner before the cache learned"
         )
         assert late.client >= 0
         assert late.backend >= 0
         segments = (await prober.segments(0.0))[str(VIP4)]
-        served = [s.answerers for s in segments.served]
+        served = [s.responders for s in segments.served]
         moved = served[max(n for n, who in enumerate(served) if who == ("node-1",)) + 1 :]
         assert moved[:2] == [(), ("node-2",)]
         assert set(moved) == {(), ("node-2",)}, "a busy backend may be passed over once more"

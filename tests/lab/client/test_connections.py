@@ -52,11 +52,11 @@ def test_a_reset_connection_has_ended_and_is_opened_again(server: socket.socket)
 
 def test_a_connection_that_stands_still_is_unanswered(server: socket.socket) -> None:
     connection = _open(server, 1.0)
-    assert not connection.unanswered()
+    assert not connection.is_stalled()
     for _ in range(ENOUGH):
         connection.send(2.0)
-        if connection.unanswered():
+        if connection.is_stalled():
             break
-    assert connection.unanswered()
+    assert connection.is_stalled()
     assert connection.open
     connection.end(3.0)

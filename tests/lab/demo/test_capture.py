@@ -9,7 +9,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from crier.net import bpf
 from lab.demo.capture import build_filter
-from lab.frames import ASKER_MAC, BROADCAST
+from lab.frames import ARP_SOURCE_MAC, BROADCAST
 
 HOST, FAILING, OTHER = "02:c7:1e:07:00:01", "02:c7:1e:07:00:02", "06:c7:1e:07:00:01"
 IPV4, IPV6 = IP(src="192.0.2.1", dst="192.0.2.2"), IPv6(src="2001:db8::1", dst="2001:db8::2")
@@ -39,7 +39,7 @@ def test_tcp_does_not_fill_the_buffer():
     [
         (HOST, BROADCAST, True),
         (FAILING, HOST, True),
-        (FAILING, ASKER_MAC, True),
+        (FAILING, ARP_SOURCE_MAC, True),
         (FAILING, BROADCAST, False),
         (OTHER, HOST, False),
     ],

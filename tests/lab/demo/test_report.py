@@ -30,7 +30,7 @@ VIP = ProbedVip(CATALOGUE["web"], "172.30.0.200")
 def _summary(**changes: Any) -> Summary:
     fields: dict[str, Any] = {
         "sent": 100, "lost": 0, "outage": 0.0, "outage_at": None, "last_lost_at": None,
-        "recovered": True, "shared": 0.0, "answerers": (),
+        "recovered": True, "shared": 0.0, "responders": (),
     }  # fmt: skip
     return Summary(**{**fields, **changes})
 
@@ -41,7 +41,7 @@ def _result(
     record = VipRecord(
         probes=_summary(lost=40, outage=0.2051, recovered=recovered),
         requests=_summary(sent=20, lost=4, last_lost_at=100.45),
-        asks=_summary(outage=0.21, shared=0.02),
+        arp_requests=_summary(outage=0.21, shared=0.02),
         connections=ConnectionCounts(open=100, reset=99),
         announcements=((99.9, "node-2"), (100.2, "node-1"), (100.25, "node-2"), (101.3, "node-2")),
     )
