@@ -1,7 +1,9 @@
-"""Runs a whole cluster on the lab's LAN: API server, controller, speakers, data paths and backends.
+"""Runs a whole Kubernetes cluster with Crier on the lab's LAN of network namespaces, for tests and the demo.
 
-Controller and speakers are the installed programs.  Each runs as a process in the network namespace of its
-node.
+The control plane host runs an API server and Crier's controller, which assigns VIPs (the addresses of
+LoadBalancer Services).  Each node runs Crier's speaker, which announces the VIPs; a data path, which is
+kube-proxy or an imitation of it; and a backend, which stands for the pods of all Services.  Controller and
+speakers are the installed programs.  Each program is a process in the network namespace of its host.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from lab.kube import KubePrograms
 from lab.kube.control_plane import Plane, proxy_command, start_plane
 from lab.kubeconfig import write_kubeconfig
 from lab.lan import Host, Lan, Wiring
-from lab.node.datapath import Backend, Front, render
+from lab.node.datapath import Backend, Frontend, render
 from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.kubelet import CONTROLLER_POD, SECRET, SYSTEM, Kubelet, speaker_pod
 from lab.node.plugin.kernel import list_programs
@@ -48,10 +50,10 @@ STATUS_PORT: Final = 17472
 HOST_SETTINGS: Final = Path("/etc/metallb")
 """Directory with the settings of a speaker on a node of a real cluster.  If this machine is such a node, the
 lab's speakers must not read them."""
-START_PATIENCE: Final = 60.0
-STATUS_PATIENCE: Final = 1.0
+START_TIMEOUT: Final = 60.0
+STATUS_TIMEOUT: Final = 1.0
 MAX_STATUS: Final = 4 * 1024 * 1024
-STOP_PATIENCE: Final = 15.0
+STOP_TIMEOUT: Final = 15.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +66,14 @@ class Programs:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
+    """The size of a lab cluster, its network, and the programs that it runs."""
+
     nodes: int
     services: tuple[LabService, ...]
     gossip_port: int | None = None
     """Port for gossip.  If None, the default port 7946."""
     keep: bool = False
+    """If True, the processes outlive the program that starts them (`crier demo --keep`)."""
     programs: Programs | None = None
     """Programs to run.  If None, Crier's own controller and speaker run.
 
@@ -137,7 +142,7 @@ class Cluster:
         self.kubelet: Kubelet
         self.pods: PodNetwork
         self._gateway: Host | None = None
-        """The nodes' way to the server outside."""
+        """The nodes' router to the server outside."""
 
     # -- coming up
 
@@ -191,8 +196,10 @@ class Cluster:
                 for host in self.lan.nodes.values()
             ]
         )
-        ways = zip(ROUTED_NETWORKS, (started.host.ipv4, started.host.ipv6), strict=True)
-        netns.ip(self.lan.client.netns, *(f"route replace {pool} via {way}" for pool, way in ways))
+        gateways = zip(ROUTED_NETWORKS, (started.host.ipv4, started.host.ipv6), strict=True)
+        netns.ip(
+            self.lan.client.netns, *(f"route replace {pool} via {gateway}" for pool, gateway in gateways)
+        )
         self.router = started
 
     async def _start_outside(self) -> None:
@@ -206,6 +213,7 @@ class Cluster:
         )
 
     def _announcement(self) -> list[Object] | None:
+        """Return the objects that configure BGP; None for layer 2."""
         if self.router is None:
             return None
         return routed_manifests(
@@ -234,7 +242,7 @@ class Cluster:
         finally:
             os.close(writable)
         try:
-            line = await trio.to_thread.run_sync(partial(_read_line, readable, START_PATIENCE))
+            line = await trio.to_thread.run_sync(partial(_read_line, readable, START_TIMEOUT))
         finally:
             os.close(readable)
         try:
@@ -338,7 +346,7 @@ class Cluster:
         if (running := self.processes.all.get(f"datapath-{name}")) is not None:
             running.expected = True
             running.send(signal.SIGTERM)
-            await running.wait(STOP_PATIENCE)
+            await running.wait(STOP_TIMEOUT)
         self.start_datapath(name)
         await self._wait_for_line(self.processes.all[f"datapath-{name}"], ATTACHED)
 
@@ -417,7 +425,9 @@ class Cluster:
         )
 
     def _prepare_egress(self) -> dict[str, str]:
-        """Return a speaker's variables.  It must not announce on the pods' links, as with the manifests."""
+        """Return a speaker's variables for egress.  As in the manifests, it must not respond on the pods'
+        veths.
+        """
         excluded = self.run.directory / "excludel2.yaml"
         if not excluded.exists():
             excluded.write_text('announcedInterfacesToExclude: ["^veth.*"]\n', encoding="ascii")
@@ -457,7 +467,7 @@ class Cluster:
         speaker = self.speaker(node)
         speaker.expected = True
         speaker.send(signal.SIGTERM)
-        await speaker.wait(STOP_PATIENCE)
+        await speaker.wait(STOP_TIMEOUT)
 
     def kill_speaker(self, node: str) -> None:
         speaker = self.speaker(node)
@@ -474,7 +484,7 @@ class Cluster:
     async def power_on(self, node: str) -> None:
         """Boot a node, and wait until its pods serve."""
         for process in tuple(self._on(node)):
-            await process.wait(STOP_PATIENCE)  # a busy machine needs a moment to end the killed ones
+            await process.wait(STOP_TIMEOUT)  # a busy machine needs a moment to end the killed ones
         self.lan.power_on(node)
         # A kubelet reports first that the containers are not running.
         await trio.to_thread.run_sync(self.kubelet.set_pods_ready, node, False)
@@ -485,6 +495,7 @@ class Cluster:
         await trio.to_thread.run_sync(self.kubelet.set_pods_ready, node, True)
 
     def _on(self, node: str) -> Iterable[LabProcess]:
+        """Return the processes of a node."""
         return (p for name, p in self.processes.all.items() if name.endswith(f"-{node}"))
 
     async def addresses(self) -> dict[str, list[str]]:
@@ -500,7 +511,7 @@ class Cluster:
         return addresses
 
     async def status(self, node: str) -> dict[str, Any] | None:
-        """Return the `/status` document of a node's speaker; None if it does not answer."""
+        """Return the `/status` document of a node's speaker; None if it does not respond."""
         if not self.lan.is_on(node):
             return None
         return await trio.to_thread.run_sync(_fetch_status, self.lan.nodes[node].netns)
@@ -512,10 +523,10 @@ class Cluster:
             raise LabError(f"{process.name} did not start:\n{process.tail()}")
 
     async def _wait_for(self, what: str, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + START_PATIENCE
+        deadline = time.monotonic() + START_TIMEOUT
         while not await trio.to_thread.run_sync(condition):
             if time.monotonic() > deadline:
-                raise LabError(f"waited {START_PATIENCE:g} s for {what}")
+                raise LabError(f"waited {START_TIMEOUT:g} s for {what}")
             await trio.sleep(0.05)
 
 
@@ -528,7 +539,7 @@ def our_programs() -> Programs:
 def check_machine() -> None:
     """Check that this machine can run a cluster.  Raises NotPossible with the reason if it cannot."""
     backends = [(Backend(host, 80), Backend(host + 1, 80)) for host in (lan.NETWORK4[1], lan.NETWORK6[1])]
-    fronts = [Front(pair[0].address, "tcp", 80, pair[:count]) for pair in backends for count in (0, 1, 2)]
+    fronts = [Frontend(pair[0].address, "tcp", 80, pair[:count]) for pair in backends for count in (0, 1, 2)]
     lan.check_machine(render(fronts))
 
 
@@ -547,7 +558,7 @@ def hiding(directory: Path) -> list[str]:
 
 def _fetch_status(namespace: str) -> dict[str, Any] | None:
     def fetch() -> bytes:
-        connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=STATUS_PATIENCE)
+        connection = http.client.HTTPConnection("127.0.0.1", STATUS_PORT, timeout=STATUS_TIMEOUT)
         try:
             connection.request("GET", "/status")
             response = connection.getresponse()
@@ -562,9 +573,9 @@ def _fetch_status(namespace: str) -> dict[str, Any] | None:
     return document if isinstance(document, dict) else None
 
 
-def _read_line(descriptor: int, patience: float) -> bytes:
-    """Read a line from a pipe.  Stop at the end of the pipe or after `patience` seconds."""
-    deadline = time.monotonic() + patience
+def _read_line(descriptor: int, timeout: float) -> bytes:
+    """Read a line from a pipe.  Stop at the end of the pipe or after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
     line = b""
     with selectors.DefaultSelector() as selector:
         selector.register(descriptor, selectors.EVENT_READ)

@@ -1,4 +1,4 @@
-"""Defines the exceptions that the lab raises."""
+"""Defines the exceptions of the lab, the simulated cluster for tests and the demo."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes kubeconfigs for the lab's API servers."""
+"""Writes kubeconfigs for the API servers of the lab, the simulated cluster for tests and the demo."""
 
 from __future__ import annotations
 

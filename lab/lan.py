@@ -77,7 +77,7 @@ _NEIGHBOUR_SYSCTLS: Final[Mapping[str, int]] = {
 }  # fmt: skip
 _TOOLS: Final = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux", "setpriv": "util-linux"}
 _STOPPED: Final = "rate 80bit burst 1600"
-"""Rate of a port that keeps its frames.  Each `_FILLER` takes 150 s, and the others wait behind it."""
+"""Rate of a port that holds its frames back.  A `_FILLER` takes 150 s, and later frames wait behind it."""
 _UNLIMITED: Final = "rate 10gbit burst 1m"
 _FILLER: Final = bytes(12) + b"\x88\xb5" + bytes(1500)
 """A frame that no host accepts, with an EtherType for experiments (IEEE 802)."""
@@ -162,9 +162,9 @@ def render_faults(silent: AbstractSet[str], lossy: Mapping[str, float]) -> str:
     """
     shares = {port: round(share * 10000) for port, share in lossy.items()} | dict.fromkeys(silent, 10000)
     rules = [
-        f'{way} "{port}" ' + ("drop" if share >= 10000 else f"numgen random mod 10000 < {share} drop")
+        f'{direction} "{port}" ' + ("drop" if share >= 10000 else f"numgen random mod 10000 < {share} drop")
         for port, share in sorted(shares.items())
-        for way in ("iifname", "oifname")
+        for direction in ("iifname", "oifname")
         if share > 0
     ]
     body = "".join(f"    {rule}\n" for rule in rules)
@@ -256,7 +256,7 @@ class Lan:
         return host
 
     def limit_frames(self, per_second: int = 50_000) -> None:
-        """Keep frames that circle from taking the whole machine."""
+        """Limit the switch's frame rate, so that a forwarding loop cannot take the whole machine."""
         netns.nft(self.switch, _CEILING.format(per_second=per_second))
 
     def mtu_of(self, name: str) -> int:
@@ -298,8 +298,8 @@ class Lan:
         )
         if host.routes:
             neighbours = (
-                f"neigh add {asker} lladdr {ARP_SOURCE_MAC} dev eth0 nud permanent"
-                for asker in list_ndp_sources()
+                f"neigh add {source} lladdr {ARP_SOURCE_MAC} dev eth0 nud permanent"
+                for source in list_ndp_sources()
             )
             netns.ip(host.netns, *neighbours)
         if host.on_fabric:
@@ -366,7 +366,7 @@ class Lan:
         """Stop a whole host for some seconds, as a live migration does.  Blocks until it continues.
 
         Its processes stand still.  The switch keeps the frames for the host and delivers them afterwards, so
-        its kernel does not answer either, and nothing is lost.
+        its kernel does not reply either, and nothing is lost.
         """
         host = self.host(name)
         ports = _ports(host)

@@ -1,7 +1,7 @@
-"""A small Kubernetes client for the lab's own programs.
+"""A small Kubernetes client for the programs of the lab, the simulated cluster for tests and the demo.
 
-They simulate kubelets, kube-proxy and users, and must start within milliseconds.  Crier's own programs use
-`crier.kube`.
+Those programs simulate kubelets, kube-proxy and users, and must start within milliseconds.  Crier's own
+programs use `crier.kube`.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ RECONNECT_PAUSE: Final = 0.2
 
 
 class RestError(LabError):
+    """Raised if a request fails.  `status` is the HTTP status, or 0 without a response."""
+
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
@@ -68,7 +70,10 @@ class Rest:
         return http.client.HTTPConnection(self._host, self._port, timeout=timeout)
 
     def request(self, method: str, path: str, body: Object | None = None, *, kind: str = "json") -> Object:
-        """Send a request, and return the answer.  Raises RestError with the server's message if it fails."""
+        """Send a request, and return the response.
+
+        Raises RestError with the server's message if it fails.
+        """
         connection = self._connect(REQUEST_TIMEOUT)
         try:
             connection.request(
@@ -82,13 +87,13 @@ class Rest:
                 },
             )
             response = connection.getresponse()
-            answer = response.read()
+            content = response.read()
         except (OSError, http.client.HTTPException) as problem:
             raise RestError(0, f"{method} {path}: {problem or type(problem).__name__}") from None
         finally:
             connection.close()
         try:
-            document = json.loads(answer) if answer else {}
+            document = json.loads(content) if content else {}
         except ValueError:
             document = {}
         if response.status >= 400:
@@ -125,9 +130,8 @@ class Rest:
             try:
                 yield from self._watch_once(collection)
             except (OSError, http.client.HTTPException, ValueError, KeyError, RestError):
-                time.sleep(
-                    RECONNECT_PAUSE
-                )  # the server is down, or the resourceVersion is too old: list again
+                # The server is down, or the resourceVersion is too old: list again.
+                time.sleep(RECONNECT_PAUSE)
 
     def _watch_once(self, collection: str) -> Iterator[dict[str, Object]]:
         listing = self.request("GET", collection)

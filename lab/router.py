@@ -1,7 +1,8 @@
-"""Runs a BGP router on the lab's LAN: FRR or BIRD in a network namespace.
+"""Runs a BGP router on the lab's LAN, for tests and the demo: FRR or BIRD in a network namespace.
 
-It distributes packets over all nodes that announce a VIP (ECMP).  Its files are in the run's directory.  The
-router never opens BGP sessions itself, because the tests are for sessions that speakers open.
+The router distributes packets over all nodes that announce a VIP, the address of a LoadBalancer Service
+(ECMP).  It never opens BGP sessions itself, because the tests are for sessions that the speakers, Crier's
+pods on the nodes, open.  Its files are in the directory of the lab's run.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from lab.host.process import LabProcess, Processes
 from lab.host.realtime import PRIORITY
 from lab.lan import Host, Lan
 
-PATIENCE: Final = 15.0
+TIMEOUT: Final = 15.0
+"""Seconds within which a daemon must start, stop or respond."""
 DAEMONS: Final = Path("/usr/lib/frr")
 USER: Final = "frr"
 REALTIME_PREFIX: Final = ("chrt", "--fifo", str(PRIORITY))
@@ -35,10 +37,11 @@ A router on a separate machine would not have to wait for a processor, and a lon
 sessions.
 """
 NUMBER: Final = 120
-"""Last part of the router's addresses.  The client's queries use 128 to 191 (see `frames`)."""
+"""Last part of the router's addresses.  The client's ARP requests use 128 to 191 (see `frames.py`)."""
 NODES_ASN: Final = 64500
 """AS number of the lab's nodes."""
 BFD: Final = (50, 3)
+"""The BFD interval in milliseconds, and the multiplier."""
 MARK: Final = "198.18.255.254"
 """An unused address.  `watch_fib` adds and removes a route to it, to check that the monitor has started."""
 PATHS: Final = 16
@@ -123,12 +126,12 @@ class Router(ABC):
         """Stop the router with SIGTERM, so that it removes its routes from the kernel."""
         self.signal(signal.SIGTERM)
         for process in self._all():
-            process.popen.wait(PATIENCE)
+            process.popen.wait(TIMEOUT)
 
     def crash(self) -> None:
         self.signal(signal.SIGKILL)
         for process in self._all():
-            process.popen.wait(PATIENCE)
+            process.popen.wait(TIMEOUT)
 
     def freeze(self) -> None:
         self.signal(signal.SIGSTOP)
@@ -145,8 +148,10 @@ class Router(ABC):
         for family in ("-4", "-6"):
             for route in json.loads(netns.run("ip", "-j", family, "-n", self.host.netns, "route")):
                 if route.get("protocol") in ("bgp", "bird"):
-                    ways = route.get("nexthops") or [route]
-                    hops = frozenset(way.get("gateway") or way.get("via", {}).get("host", "") for way in ways)
+                    paths = route.get("nexthops") or [route]
+                    hops = frozenset(
+                        path.get("gateway") or path.get("via", {}).get("host", "") for path in paths
+                    )
                     found[route["dst"]] = found.get(route["dst"], frozenset()) | hops
         return found
 
@@ -168,6 +173,8 @@ class Router(ABC):
 
 @dataclass(frozen=True, slots=True)
 class FibLog:
+    """The output of `ip monitor route` on the router."""
+
     process: LabProcess
 
     def events(self, prefix: str) -> list[str]:
@@ -180,7 +187,7 @@ class FibLog:
 
     def stop(self) -> None:
         self.process.popen.kill()
-        self.process.popen.wait(PATIENCE)
+        self.process.popen.wait(TIMEOUT)
 
 
 class Frr(Router):
@@ -189,10 +196,8 @@ class Frr(Router):
     def start(self, neighbours: Sequence[Neighbour]) -> None:
         self._neighbours = tuple(neighbours)
         self._daemons: dict[str, LabProcess] = {}
-        for above in (
-            self._home.parent,
-            self._home.parent.parent,
-        ):  # otherwise only root may use the run's directory
+        # Otherwise only root may use the run's directory.
+        for above in (self._home.parent, self._home.parent.parent):
             shutil.chown(above, group=USER)
             above.chmod(0o710)
         (self._home / "vtysh.conf").write_text("no service integrated-vtysh-config\n", encoding="ascii")
@@ -241,15 +246,15 @@ class Frr(Router):
         ]
 
     def configure(self, neighbours: Sequence[Neighbour]) -> None:
-        was, now = (
+        old, new = (
             {neighbour.address: neighbour for neighbour in self._neighbours},
             {neighbour.address: neighbour for neighbour in neighbours},
         )
-        for address in was:
-            if was[address] != now.get(address):
+        for address in old:
+            if old[address] != new.get(address):
                 self.do(f"router bgp {self.asn}", f"no neighbor {address}")
         self._neighbours = tuple(neighbours)
-        changed = [neighbour for neighbour in neighbours if was.get(neighbour.address) != neighbour]
+        changed = [neighbour for neighbour in neighbours if old.get(neighbour.address) != neighbour]
         if changed:
             self.do(*_lines(self.asn, changed))
 
@@ -264,7 +269,7 @@ class Frr(Router):
 
     def known(self, prefix: str) -> list[LearnedRoute]:
         family = "ipv6" if ":" in prefix else "ipv4"
-        answer = self.ask(f"show bgp {family} unicast {prefix}") or {}
+        output = self.ask(f"show bgp {family} unicast {prefix}") or {}
         return [
             LearnedRoute(
                 _global(path["nexthops"]),
@@ -272,16 +277,16 @@ class Frr(Router):
                 frozenset(path.get("community", {}).get("list", ()))
                 | frozenset(path.get("largeCommunity", {}).get("list", ())),
             )
-            for path in answer.get("paths", ())
+            for path in output.get("paths", ())
         ]
 
     def neighbour(self, address: str) -> dict[str, Any]:
-        answer = self.ask(f"show bgp neighbors {address}") or {}
-        return dict(answer.get(address, {}))
+        output = self.ask(f"show bgp neighbors {address}") or {}
+        return dict(output.get(address, {}))
 
     def established(self) -> set[str]:
-        answer = self.ask("show bgp neighbors") or {}
-        return {name for name, one in answer.items() if dict(one).get("bgpState") == "Established"}
+        output = self.ask("show bgp neighbors") or {}
+        return {name for name, one in output.items() if dict(one).get("bgpState") == "Established"}
 
     def _vtysh(self, *words: str) -> str:
         command = ["vtysh", "--vty_socket", str(self._home), "--config_dir", str(self._home), *words]
@@ -289,6 +294,7 @@ class Frr(Router):
 
 
 def _lines(asn: int, neighbours: Iterable[Neighbour]) -> list[str]:
+    """Return FRR's configuration commands for these neighbors."""
     lines = [f"router bgp {asn}"]
     for neighbour in neighbours:
         at = f"neighbor {neighbour.address}"
@@ -324,9 +330,9 @@ class Bird(Router):
 
     def configure(self, neighbours: Sequence[Neighbour]) -> None:
         self._config.write_text(self._render(neighbours), encoding="ascii")
-        answer = self.ask("configure")
-        if "Reconfig" not in answer:
-            raise LabError(f"BIRD refused: {answer}")
+        output = self.ask("configure")
+        if "Reconfig" not in output:
+            raise LabError(f"BIRD refused: {output}")
 
     def _render(self, neighbours: Iterable[Neighbour]) -> str:
         merge = f"merge paths yes limit {PATHS};"
@@ -355,7 +361,7 @@ protocol kernel {{ {merge} ipv6 {{ import none; export where source = RTS_BGP; }
     def ask(self, command: str) -> str:
         """Run a command of `birdc`, and return its output."""
         with socket.socket(socket.AF_UNIX) as sock:
-            sock.settimeout(PATIENCE)
+            sock.settimeout(TIMEOUT)
             sock.connect(str(self._control))
             with sock.makefile("rb") as stream:
                 stream.readline()
@@ -416,8 +422,8 @@ def _bird_bfd(bfd: tuple[int, int] | None) -> str:
 
 
 def _wait_for(condition: Any, what: str) -> None:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
-            raise LabError(f"waited {PATIENCE:g} s for {what}")
+            raise LabError(f"waited {TIMEOUT:g} s for {what}")
         time.sleep(0.02)

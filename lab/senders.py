@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from crier.kube.model.annotations import EGRESS_ANNOTATION
-from lab.cluster import START_PATIENCE, Cluster
+from lab.cluster import START_TIMEOUT, Cluster
 from lab.errors import LabError
 from lab.node.pod_network import Pod
 from lab.rest import Object
@@ -52,9 +52,9 @@ async def wait_for_status(
     cluster: Cluster, node: str, what: str, condition: Callable[[Object], bool]
 ) -> None:
     """Wait until a speaker's `/status` meets a condition.  Raises LabError, which says `what` it must do."""
-    with trio.move_on_after(START_PATIENCE):
+    with trio.move_on_after(START_TIMEOUT):
         while True:
             if (status := await cluster.status(node)) is not None and condition(status):
                 return
             await trio.sleep(POLL_INTERVAL)
-    raise LabError(f"waited {START_PATIENCE:g} s for the speaker of {node} to {what}")
+    raise LabError(f"waited {START_TIMEOUT:g} s for the speaker of {node} to {what}")

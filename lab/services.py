@@ -1,4 +1,6 @@
-"""Defines the demo's Services and address pools."""
+"""Defines the LoadBalancer Services and address pools of the lab, the simulated cluster for tests and the
+demo.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +31,8 @@ class ServicePort:
 
 @dataclass(frozen=True, slots=True)
 class LabService:
+    """A LoadBalancer Service whose backends run on every node of the lab."""
+
     name: str
     families: tuple[str, ...]
     """`IPv4`, `IPv6`, or both in order of preference."""

@@ -1,4 +1,8 @@
-"""Runs speakers without Kubernetes on the nodes of a LAN, and finds the node that has a VIP."""
+"""Runs Crier's speaker without Kubernetes on the nodes of the lab's LAN, for tests and benchmarks.
+
+In this standalone mode, the speakers share a virtual IP address (VIP) from their command line, as keepalived
+would.  `accepts` tells which node has the VIP.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from lab.lan import NETWORK4, NETWORK6, Lan
 
 VIP4: Final = NETWORK4[200]
 VIP6: Final = NETWORK6[0x200]
-STOP_PATIENCE: Final = 15.0
+STOP_TIMEOUT: Final = 15.0
 SECRET: Final = "the secret of this lab"  # noqa: S105 - of no cluster
 
 
@@ -32,7 +36,7 @@ class StandaloneSpeakers:
     def start(self, node: str, *arguments: str, secret: str = SECRET) -> LabProcess:
         """Start the speaker of a node with the VIP `VIP4`.  `arguments` can override the other flags."""
         if (last := self._processes.all.get(f"speaker-{node}")) is not None:
-            last.popen.wait(STOP_PATIENCE)
+            last.popen.wait(STOP_TIMEOUT)
         key = self.directory(node) / "key"
         key.write_text(secret, encoding="utf-8")
         peers = ",".join(str(host.ipv4) for host in self._lan.nodes.values())

@@ -1,4 +1,6 @@
-"""Fills in missing fields of objects as the API server does, and refuses invalid objects."""
+"""The admission step of the lab's small Kubernetes API server: fills in defaults, and refuses invalid
+objects.
+"""
 
 from __future__ import annotations
 

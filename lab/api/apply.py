@@ -1,4 +1,4 @@
-"""Implements server-side apply.
+"""Implements server-side apply for the lab's small Kubernetes API server.
 
 A field manager sends the fields that it wants, and they are merged into the object.  `metadata.managedFields`
 records in the real format (FieldsV1) which manager owns which field.  Unlike in a real server, updates and

@@ -1,4 +1,4 @@
-"""Decodes request bodies."""
+"""Decodes the request bodies of the lab's small Kubernetes API server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists the kinds that the API server serves without CRDs."""
+"""Lists the kinds that the lab's small Kubernetes API server serves without CRDs."""
 
 from __future__ import annotations
 

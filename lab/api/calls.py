@@ -1,4 +1,4 @@
-"""Decodes path, query and headers of a request."""
+"""Decodes path, query and headers of a request to the lab's small Kubernetes API server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Creates a new cluster with its kinds, four namespaces and the Service `kubernetes`."""
+"""Assembles the lab's small Kubernetes API server, with the namespaces and the Service of a new cluster."""
 
 from __future__ import annotations
 

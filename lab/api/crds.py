@@ -1,4 +1,4 @@
-"""Creates served kinds from CustomResourceDefinitions.
+"""Lets the lab's small Kubernetes API server serve the kinds that CustomResourceDefinitions define.
 
 From the schemas it uses only default values and the keys of lists.  It does not validate objects.
 """

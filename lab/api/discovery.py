@@ -1,4 +1,6 @@
-"""Lists the served groups, versions and resources, so that kubectl finds them."""
+"""The discovery documents of the lab's small Kubernetes API server, with which kubectl finds the
+resources.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Defines the exception for refused requests, with the `Status` body that clients get.
+"""Defines the errors of the lab's small Kubernetes API server, with the `Status` body that clients get.
 
 The texts are those of the real server (apimachinery `api/errors`), because clients search for them.
 """
@@ -27,7 +27,7 @@ _REASONS = {
 
 
 class RefusedRequest(Exception):
-    """Raised to refuse a request.  `body()` returns the body of the answer."""
+    """Raised to refuse a request.  `body()` returns the body of the response."""
 
     def __init__(
         self,

@@ -1,4 +1,8 @@
-"""Decides which requests fail, as a test has requested.  The server then causes the fault."""
+"""Lets a test make requests to the lab's small Kubernetes API server fail or take long.
+
+The test sets rules.  This module decides for each request which rule applies, and `server.py` injects the
+fault.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +30,11 @@ class FaultRule:
     retry_after: int | None = None
     """Value of the header Retry-After in seconds, for status 429 (default: 1) and 503."""
     latency: float = 0.0
-    """Seconds by which the answer is delayed."""
+    """Seconds by which the response is delayed."""
     times: int | None = None
     """Number of requests that fail.  If None, there is no limit."""
     applied: bool = False
-    """If True, the request is carried out although its answer is an error."""
+    """If True, the request is carried out although its response is an error."""
 
     def matches(self, verb: str, resource: str) -> bool:
         return self.verb in ("*", verb) and self.resource in ("*", resource)
@@ -43,7 +47,7 @@ class Outcome:
     latency: float = 0.0
     error: RefusedRequest | None = None
     applied: bool = True
-    """True if the request is carried out, whatever its answer is."""
+    """True if the request is carried out, whatever its response is."""
 
 
 class Faults:

@@ -1,7 +1,7 @@
-"""Answers requests with a response or a watch.  Does no I/O.
+"""The request handler of the lab's small Kubernetes API server: returns a response or a watch.  Does no I/O.
 
-It decides which faults to inject into a request (a delay, an error, a crash), and the server injects them.
-If tokens are configured, clients must send one.
+It also decides which faults a test wants injected into a request (a delay or an error); `server.py` injects
+them.  If tokens are configured, clients must send one.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ The longest is twice that, as in the real server.
 PODS_POLICY: Final = "crier-controller.metallb-system"
 """The admission policy that limits how the controller may change pods.  This server enforces no other one."""
 TOKEN_SECONDS: Final = 3600
-"""Lifetime in seconds in the answer to a TokenRequest.  In fact, the tokens never expire."""
+"""Lifetime in seconds in the response to a TokenRequest.  In fact, the tokens never expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,21 +69,20 @@ class WatchResponse:
     content_type: str = JSON
 
 
-Answer = ApiResponse | WatchResponse | podproxy.PodRequest
+AnyResponse = ApiResponse | WatchResponse | podproxy.PodRequest
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A decoded request: `verdict` has the faults to cause, and `run` carries the request out."""
+    """A decoded request: `outcome` has the faults to inject, and `run` carries the request out."""
 
-    verdict: Outcome
-    run: Callable[[float], Answer]
-    """Function that carries the request out.  Its argument is the Unix time.  It returns an error as an
-    answer."""
+    outcome: Outcome
+    run: Callable[[float], AnyResponse]
+    """Function that carries the request out at a Unix time.  It returns an error as a response."""
 
 
 class Handler:
-    """Answers API requests from one `Store`."""
+    """Handles API requests with the objects of one `Store`."""
 
     def __init__(
         self,
@@ -115,10 +114,10 @@ class Handler:
         try:
             call = self._parse(request)
         except RefusedRequest as error:
-            answer = refusal(error)
-            return Plan(Outcome(), lambda _: answer)
-        verdict = self._faults.judge(call.verb, call.resource, call.name)
-        return Plan(verdict, lambda now: self._run(call, now))
+            response = refusal(error)
+            return Plan(Outcome(), lambda _: response)
+        outcome = self._faults.judge(call.verb, call.resource, call.name)
+        return Plan(outcome, lambda now: self._run(call, now))
 
     def _parse(self, request: ApiRequest) -> Call:
         try:
@@ -146,7 +145,7 @@ class Handler:
             raise RefusedRequest(401, "Unauthorized")
         call.user = user
 
-    def _run(self, call: Call, now: float) -> Answer:
+    def _run(self, call: Call, now: float) -> AnyResponse:
         try:
             return self._dispatch(call, now)
         except RefusedRequest as error:
@@ -154,16 +153,16 @@ class Handler:
         except RecursionError:
             return refusal(bad_request("the object is nested too deeply"))
         except Exception:
-            # A bug must not end the server.  Answer 500, as the real server's panic handler does.
+            # A bug must not end the server.  Return 500, as the real server's panic handler does.
             log.exception("a request failed: %s %s", call.request.method, call.path)
             return refusal(RefusedRequest(500, "Internal error occurred: see the server's log"))
 
-    def _dispatch(self, call: Call, now: float) -> Answer:
+    def _dispatch(self, call: Call, now: float) -> AnyResponse:
         if call.target is not None:
             return self._resource(call, call.target, now)
         if call.path in reviews.KINDS:
             body = decode(call.request.body, call.content_type)
-            return answer(reviews.review(call.path, body, self._tokens | self._minted), 201)
+            return json_response(reviews.review(call.path, body, self._tokens | self._minted), 201)
         if (account := podproxy.parse_token_path(call.path)) is not None:
             return self._token(call, account, now)
         if call.request.method not in ("GET", "HEAD"):
@@ -180,7 +179,7 @@ class Handler:
         body = decode(call.request.body, call.content_type)
         self._core("serviceaccounts", *account)  # raises 404 if there is none
         until = datetime.fromtimestamp(now + TOKEN_SECONDS, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        return answer(podproxy.token_request(*account, body, self._mint, until), 201)
+        return json_response(podproxy.token_request(*account, body, self._mint, until), 201)
 
     def _mint(self, user: str) -> str:
         token = f"lab-{self._rng.getrandbits(128):032x}"
@@ -196,27 +195,29 @@ class Handler:
     def _document(self, call: Call) -> ApiResponse | podproxy.PodRequest:
         if (pod := podproxy.parse_pod_path(call.path)) is not None:
             target = self._core("pods", pod.namespace, pod.name)
-            return podproxy.visit(pod, target, call.request.headers, urlsplit(call.request.target).query)
+            return podproxy.build_request(
+                pod, target, call.request.headers, urlsplit(call.request.target).query
+            )
         match [step for step in call.path.split("/") if step]:
             case ["healthz" | "readyz" | "livez", *_]:
                 return ApiResponse(200, b"ok", "text/plain; charset=utf-8")
             case ["version"]:
-                return answer(dict(discovery.VERSION))
+                return json_response(dict(discovery.VERSION))
             case ["api"]:
-                return answer(discovery.api_versions())
+                return json_response(discovery.api_versions())
             case ["api", "v1"]:
-                return answer(discovery.api_resources(self._kinds, "", "v1"))
+                return json_response(discovery.api_resources(self._kinds, "", "v1"))
             case ["apis"]:
-                return answer(discovery.api_groups(self._kinds))
+                return json_response(discovery.api_groups(self._kinds))
             case ["apis", group, version]:
-                return answer(discovery.api_resources(self._kinds, group, version))
+                return json_response(discovery.api_resources(self._kinds, group, version))
             case ["openapi", "v2"]:  # empty, so that `kubectl apply` leaves the validation to this server
                 return ApiResponse(200, b"", discovery.OPENAPI_V2)
         raise no_such_path()
 
     # ---------------------------------------------------------------------------------- resources
 
-    def _resource(self, call: Call, target: ResourcePath, now: float) -> Answer:
+    def _resource(self, call: Call, target: ResourcePath, now: float) -> AnyResponse:
         match call.verb:
             case "get":
                 stored = self.registry.get(target.kind, target.version, target.namespace, target.name)
@@ -258,7 +259,7 @@ class Handler:
         return self._shown(call, target, patched, now, 201 if is_new else 200)
 
     def _try_patch(self, call: Call, target: ResourcePath, now: float) -> ApiResponse:
-        """Answer a dry run.  Only the controller sends one, and its admission policy must refuse it."""
+        """Handle a dry run.  Only Crier's controller sends one, and its admission policy must refuse it."""
         found = self.registry.get(target.kind, target.version, target.namespace, target.name)
         binding = self._kinds.find("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings")
         assert binding is not None, "a built-in kind"
@@ -270,7 +271,7 @@ class Handler:
 
     def _delete(self, call: Call, target: ResourcePath) -> ApiResponse:
         options, key = parse_delete_options(call), (target.namespace, target.name)
-        return answer(self.registry.delete(target.kind, target.version, key, options))
+        return json_response(self.registry.delete(target.kind, target.version, key, options))
 
     def _list(self, call: Call, target: ResourcePath, now: float) -> ApiResponse:
         limit = parse_number(call.query, "limit") or 0
@@ -285,8 +286,8 @@ class Handler:
                 metadata["remainingItemCount"] = page.remaining
         items = [target.kind.to_version(target.version, item) for item in page.items]
         if is_table_wanted(call):
-            return answer(table(target.kind, items, metadata, now))
-        return answer(
+            return json_response(table(target.kind, items, metadata, now))
+        return json_response(
             {
                 "kind": f"{target.kind.kind}List",
                 "apiVersion": target.kind.api_version(target.version),
@@ -314,14 +315,14 @@ class Handler:
         self, call: Call, target: ResourcePath, item: Object, now: float, status: int = 200
     ) -> ApiResponse:
         if is_table_wanted(call):
-            return answer(table(target.kind, [item], {}, now), status)
-        return answer(item, status)
+            return json_response(table(target.kind, [item], {}, now), status)
+        return json_response(item, status)
 
 
 _OPEN_PATHS: Final = frozenset({"/healthz", "/readyz", "/livez", "/version"})
 
 
-def answer(value: Any, status: int = 200) -> ApiResponse:
+def json_response(value: Any, status: int = 200) -> ApiResponse:
     return ApiResponse(status, msgspec.json.encode(value) + b"\n")
 
 
@@ -338,7 +339,7 @@ def _is_discovery(path: str) -> bool:
 
 
 def _is_virtual(path: str) -> bool:
-    """Return True for paths whose answer is not a stored object."""
+    """Return True for paths whose response is not a stored object."""
     return (
         path in reviews.KINDS
         or podproxy.parse_token_path(path) is not None

@@ -1,4 +1,4 @@
-"""Describes the resources that the API server serves."""
+"""Describes the resources that the lab's small Kubernetes API server serves."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ class ResourceKind:
     custom: bool = False
     """True for a kind from a CRD.  A write to the status then does not change the metadata."""
     unconditional_update: bool = True
+    """True if an update needs no resourceVersion."""
     selectable: frozenset[str] = frozenset()
     """Fields that field selectors can use, besides name and namespace (`selectableFields` in a CRD)."""
     merge_keys: tuple[tuple[str, str], ...] = ()

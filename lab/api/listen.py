@@ -1,4 +1,4 @@
-"""Opens listening sockets."""
+"""Opens the listening sockets of the lab's small Kubernetes API server, and of its port forwarder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Divides lists into pages.  All pages of a list show the same revision.
+"""Divides the lists of the lab's small Kubernetes API server into pages, which all show the same revision.
 
 When the first page is sent, the rest of the list is kept in memory.  Stored objects are never changed, so it
 stays correct.

@@ -1,4 +1,4 @@
-"""Applies merge patches (RFC 7396) and JSON patches (RFC 6902)."""
+"""Applies merge patches (RFC 7396) and JSON patches (RFC 6902), for the lab's small Kubernetes API server."""
 
 from __future__ import annotations
 

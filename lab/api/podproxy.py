@@ -1,7 +1,7 @@
-"""Forwards requests to pods (`pods/NAME/proxy`), and issues tokens of service accounts.
+"""The pod proxy (`pods/NAME/proxy`) and the service account tokens of the lab's small Kubernetes API server.
 
-As in the real server, the pod's certificate is not verified, and the header `Authorization` is not forwarded.
-Only GET is supported.
+The command `crier` uses both to reach Crier's pods.  As in the real server, the pod's certificate is not
+verified, and the header `Authorization` is not forwarded.  Only GET is supported.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from typing import Any, Final
 from lab.api.errors import RefusedRequest, bad_request
 from lab.api.store import Object
 
-PATIENCE: Final = 10.0
-MAX_ANSWER: Final = 16 * 1024 * 1024
-_KEPT: Final = frozenset({"authorization", "host", "connection", "content-length", "transfer-encoding"})
+TIMEOUT: Final = 10.0
+MAX_RESPONSE: Final = 16 * 1024 * 1024
+_DROPPED_HEADERS: Final = frozenset(
+    {"authorization", "host", "connection", "content-length", "transfer-encoding"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,8 @@ class PodRequest:
 
 @dataclass(frozen=True, slots=True)
 class PodPath:
+    """The decoded parts of a proxy URL.  `rest` is the path on the pod."""
+
     namespace: str
     scheme: str
     name: str
@@ -62,36 +66,38 @@ def parse_pod_path(path: str) -> PodPath | None:
     return PodPath(namespace, scheme, name, int(port), "/" + "/".join(rest))
 
 
-def visit(path: PodPath, pod: Object, headers: Mapping[str, str], query: str = "") -> PodRequest:
+def build_request(path: PodPath, pod: Object, headers: Mapping[str, str], query: str = "") -> PodRequest:
     """Return the request to send to a pod.  Raises RefusedRequest (503) if the pod has no address."""
     address = (pod.get("status") or {}).get("podIP")
     if not address:
         raise RefusedRequest(503, f"pod {path.name!r} has no address")
-    passed = {name: value for name, value in headers.items() if name not in _KEPT}
+    passed = {name: value for name, value in headers.items() if name not in _DROPPED_HEADERS}
     target = f"{path.rest}?{query}" if query else path.rest
     return PodRequest(path.scheme, address, path.port, target, passed)
 
 
-def call(there: PodRequest) -> tuple[int, bytes, str]:
-    """Send a request to a pod, and return status, body and content type of the answer.
+def call(request: PodRequest) -> tuple[int, bytes, str]:
+    """Send a request to a pod, and return status, body and content type of the response.
 
-    Raises RefusedRequest (503) if the pod does not answer.
+    Raises RefusedRequest (503) if the pod does not respond.
     """
     connection: http.client.HTTPConnection
-    if there.scheme == "https":
-        anybody = ssl.create_default_context()
-        anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE
-        connection = http.client.HTTPSConnection(there.address, there.port, timeout=PATIENCE, context=anybody)
+    if request.scheme == "https":
+        unverified = ssl.create_default_context()
+        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+        connection = http.client.HTTPSConnection(
+            request.address, request.port, timeout=TIMEOUT, context=unverified
+        )
     else:
-        connection = http.client.HTTPConnection(there.address, there.port, timeout=PATIENCE)
+        connection = http.client.HTTPConnection(request.address, request.port, timeout=TIMEOUT)
     try:
-        connection.request("GET", there.target, headers=dict(there.headers))
-        answer = connection.getresponse()
-        body = answer.read(MAX_ANSWER)
-        return answer.status, body, answer.headers.get("Content-Type", "text/plain")
+        connection.request("GET", request.target, headers=dict(request.headers))
+        response = connection.getresponse()
+        body = response.read(MAX_RESPONSE)
+        return response.status, body, response.headers.get("Content-Type", "text/plain")
     except (OSError, http.client.HTTPException) as problem:
         why = getattr(problem, "strerror", None) or str(problem)
-        text = f"error trying to reach service: dial tcp {there.address}:{there.port}: {why}"
+        text = f"error trying to reach service: dial tcp {request.address}:{request.port}: {why}"
         raise RefusedRequest(503, text) from None
     finally:
         connection.close()
@@ -106,7 +112,7 @@ def parse_token_path(path: str) -> tuple[str, str] | None:
 
 
 def token_request(namespace: str, name: str, body: Any, mint: Callable[[str], str], until: str) -> Object:
-    """Return the answer to a TokenRequest.  `mint` returns a new token for a user."""
+    """Return the response to a TokenRequest.  `mint` returns a new token for a user."""
     spec = body.get("spec") if isinstance(body, dict) else None
     return {
         "kind": "TokenRequest",

@@ -1,4 +1,4 @@
-"""Carries out create, update, patch, apply and delete on a `Store`.
+"""Carries out create, update, patch, apply and delete for the lab's small Kubernetes API server.
 
 The body of a request becomes the stored object, so callers must not change it afterwards.
 """

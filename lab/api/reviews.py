@@ -1,4 +1,4 @@
-"""Answers token and access reviews.  All users with a known token may do everything."""
+"""Token and access reviews for the lab's small Kubernetes API server.  Each known user may do everything."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ KINDS: Final = {
     "/apis/authorization.k8s.io/v1/subjectaccessreviews": "SubjectAccessReview",
     "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews": "SelfSubjectAccessReview",
 }
-"""Paths of the review kinds.  The server answers a review, but does not store it."""
+"""Paths of the review kinds.  The server responds to a review, but does not store it."""
 
 
 def review(path: str, body: Any, tokens: Mapping[str, str]) -> Object:

@@ -1,4 +1,4 @@
-"""Maps URL paths to resources."""
+"""Maps the URL paths of the lab's small Kubernetes API server to resources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parses label and field selectors into predicates."""
+"""Parses label and field selectors into predicates, for the lab's small Kubernetes API server."""
 
 from __future__ import annotations
 

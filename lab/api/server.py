@@ -1,7 +1,7 @@
-"""Serves the API over HTTP/1.1, streams watches, and causes the faults that `handler` has decided.
+"""The HTTP/1.1 front of the lab's small Kubernetes API server: streams watches, and injects a test's faults.
 
-Each connection has one task.  During a watch it has a second one that reads, because only reading shows that
-the client has closed the connection.
+`handler.py` decides about responses and faults.  Each connection has one task.  During a watch it has a
+second one that reads, because only reading shows that the client has closed the connection.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ MAX_DISCARDED: Final = 64 * 1024 * 1024
 """Largest number of bytes of an oversized body that are read and discarded.
 
 If the server closed the connection earlier, the client would get an error while it writes, and not read the
-answer.
+response.
 """
 
 LINGER: Final = 1.0
@@ -56,7 +56,7 @@ class _Broken(Exception):
 
 
 class HttpServer:
-    """Serves the answers of a `Handler` on listening sockets."""
+    """Serves the responses of a `Handler` on listening sockets."""
 
     def __init__(self, handler: Handler, faults: Faults, *, clock: Clock) -> None:
         self._handler = handler
@@ -107,7 +107,7 @@ class HttpServer:
             connection.close()
 
     async def _exchange(self, connection: _Connection) -> bool:
-        """Read and answer one request.  Return False if the connection must be closed."""
+        """Read one request, and respond to it.  Return False if the connection must be closed."""
         try:
             request = await connection.receive()
         except RefusedRequest as error:
@@ -119,38 +119,38 @@ class HttpServer:
         plan = self._handler.plan(request)
         if self._faults.outage:
             connection.reset()
-        verdict = plan.verdict
-        if verdict.latency:
-            await trio.sleep(verdict.latency)
-        if verdict.error is not None:
-            if verdict.applied and request.method != "GET":
+        outcome = plan.outcome
+        if outcome.latency:
+            await trio.sleep(outcome.latency)
+        if outcome.error is not None:
+            if outcome.applied and request.method != "GET":
                 plan.run(self._clock())
-            await connection.send(refusal(verdict.error), head_only=request.method == "HEAD")
+            await connection.send(refusal(outcome.error), head_only=request.method == "HEAD")
             return connection.reusable()
-        answer = plan.run(self._clock())
-        if isinstance(answer, PodRequest):
-            answer = await trio.to_thread.run_sync(self._visit, answer, abandon_on_cancel=True)
-        if isinstance(answer, WatchResponse):
-            await self._stream(connection, answer)
+        response = plan.run(self._clock())
+        if isinstance(response, PodRequest):
+            response = await trio.to_thread.run_sync(self._proxy_to_pod, response, abandon_on_cancel=True)
+        if isinstance(response, WatchResponse):
+            await self._stream(connection, response)
             return connection.reusable()
         if self._faults.outage:
             connection.reset()
-        await connection.send(answer, head_only=request.method == "HEAD")
+        await connection.send(response, head_only=request.method == "HEAD")
         return connection.reusable()
 
-    def _visit(self, there: PodRequest) -> ApiResponse:
-        """Send a request to a pod from `pod_network`, and return the answer."""
+    def _proxy_to_pod(self, request: PodRequest) -> ApiResponse:
+        """Send a request to a pod from `pod_network`, and return the response."""
         try:
             if self.pod_network:
-                return ApiResponse(*netns.inside(self.pod_network, lambda: podproxy.call(there)))
-            return ApiResponse(*podproxy.call(there))
+                return ApiResponse(*netns.inside(self.pod_network, lambda: podproxy.call(request)))
+            return ApiResponse(*podproxy.call(request))
         except RefusedRequest as error:
             return refusal(error)
         except OSError as problem:  # the network namespace is gone
             return refusal(RefusedRequest(503, f"error trying to reach service: {problem}"))
 
-    async def _stream(self, connection: _Connection, answer: WatchResponse) -> None:
-        watch = answer.watch
+    async def _stream(self, connection: _Connection, response: WatchResponse) -> None:
+        watch = response.watch
         wake = Wakeup()
         watch.listen(wake.set)
         scope = trio.CancelScope()
@@ -161,7 +161,7 @@ class HttpServer:
                 nursery.start_soon(connection.read_until_gone, scope)
                 with scope:
                     try:
-                        await connection.start_stream(answer.content_type)
+                        await connection.start_stream(response.content_type)
                         await self._feed(connection, watch, wake)
                     except _Broken:  # a nursery would wrap it in a group
                         broken = True
@@ -207,7 +207,7 @@ class _Connection:
         self._sock.close()
 
     async def linger(self) -> None:
-        """Read and discard the rest of the request, so that the client gets the answer."""
+        """Read and discard the rest of the request, so that the client gets the response."""
         with suppress(OSError):
             self._sock.shutdown(socket.SHUT_WR)
         with trio.move_on_after(LINGER):
@@ -221,15 +221,15 @@ class _Connection:
         Raises:
             _Reset: always, to end the connection's task.
         """
-        self._linger_not()
+        self._make_close_reset()
         raise _Reset
 
     def abort(self) -> None:
         """Reset the connection.  Any task may call this."""
-        self._linger_not()
+        self._make_close_reset()
         self.scope.cancel()
 
-    def _linger_not(self) -> None:
+    def _make_close_reset(self) -> None:
         self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     async def receive(self) -> ApiRequest | None:
@@ -267,7 +267,7 @@ class _Connection:
                 if size > MAX_BODY:
                     raise too_large()
                 return _request(head, bytes(body))
-            else:  # PAUSED is possible only after our answer
+            else:  # PAUSED is possible only after the response
                 return None
 
     async def send(self, response: ApiResponse, *, close: bool = False, head_only: bool = False) -> None:
@@ -282,7 +282,7 @@ class _Connection:
         try:
             data = self._http.send(head) or b""
         except h11.LocalProtocolError:
-            raise _Broken from None  # the client has ended the request early, so there is nothing to answer
+            raise _Broken from None  # the client has ended the request early, so it needs no response
         if not head_only:
             data += self._http.send(h11.Data(data=response.body)) or b""
         data += self._http.send(h11.EndOfMessage()) or b""

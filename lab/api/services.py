@@ -1,4 +1,4 @@
-"""Fills in missing fields of Services as the API server does: defaults, IP families and cluster IPs.
+"""Fills in the defaults, IP families and cluster IPs of Services, for the lab's small Kubernetes API server.
 
 The cluster is dual-stack, and IPv4 is the first family.  Services get no node ports, because the lab does not
 need them.
@@ -41,18 +41,25 @@ class Services:
         for port in spec.get("ports") or ():
             port.setdefault("protocol", "TCP")
             port.setdefault("targetPort", port["port"])
-        balances, balanced = spec["type"] == "LoadBalancer", before.get("type") == "LoadBalancer"
-        if balances:
+        is_load_balancer, was_load_balancer = (
+            spec["type"] == "LoadBalancer",
+            before.get("type") == "LoadBalancer",
+        )
+        if is_load_balancer:
             spec.setdefault("externalTrafficPolicy", "Cluster")
-        elif balanced:
+        elif was_load_balancer:
             spec.pop("externalTrafficPolicy", None)
             spec.pop("loadBalancerClass", None)
-        if balances and balanced and spec.get("loadBalancerClass") != before.get("loadBalancerClass"):
+        if (
+            is_load_balancer
+            and was_load_balancer
+            and spec.get("loadBalancerClass") != before.get("loadBalancerClass")
+        ):
             raise _invalid(new, "spec.loadBalancerClass", "Invalid value: may not change once set")
         self._choose_addresses(spec, before)
         status = {"loadBalancer": {}, **(new.get("status") or {})}
         ingress = (status["loadBalancer"] or {}).get("ingress") or []
-        if ingress and not (balances or balanced):
+        if ingress and not (is_load_balancer or was_load_balancer):
             text = "Forbidden: may only be used when `spec.type` is 'LoadBalancer'"
             raise _invalid(new, "status.loadBalancer.ingress", text)
         # `ipMode` is VIP by default (KEP-1860)

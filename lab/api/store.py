@@ -1,4 +1,4 @@
-"""Stores objects and their latest changes in memory.  Does no I/O.
+"""Stores the objects of the lab's small Kubernetes API server in memory, with their latest changes.
 
 As in etcd, one counter numbers all changes, and an object's `resourceVersion` is the number of its last one.
 The latest changes of each resource are kept, so that a watch can start at an earlier revision.  If the
@@ -56,9 +56,8 @@ class ChangeLog:
 
     def append(self, change: ObjectChange) -> None:
         self._changes.append(change)
-        if (
-            len(self._changes) > 2 * self._limit
-        ):  # rarely drop many, because each time costs as much as the length
+        # Drop many changes at once, because each drop copies the whole list.
+        if len(self._changes) > 2 * self._limit:
             self._drop(len(self._changes) - self._limit)
         for listener in tuple(self.listeners):
             listener()

@@ -1,4 +1,4 @@
-"""Renders objects as the Table that `kubectl get` prints."""
+"""Renders objects as the Table that `kubectl get` prints, for the lab's small Kubernetes API server."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Implements watches.  Does no I/O.
+"""Implements the watches of the lab's small Kubernetes API server.  Does no I/O.
 
-The server calls `Watch.take` and sends the returned events.  Then it sleeps until `wake_at`, or until the log
-of the resource calls its listener.
+The server calls `Watch.take` and sends the returned events.  Then it sleeps until `wake_at`, or until the
+change log of the resource calls its listener.
 """
 
 from __future__ import annotations

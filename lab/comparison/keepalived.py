@@ -28,7 +28,7 @@ SERVICE: Final = LabService(
     "Cluster",
     "TCP and UDP, IPv4, on the node itself",
 )
-STOP_PATIENCE: Final = 15.0
+STOP_TIMEOUT: Final = 15.0
 
 
 def render(host: Host, priority: int, advert_int: float | None, check: str = "") -> str:
@@ -50,7 +50,11 @@ def render(host: Host, priority: int, advert_int: float | None, check: str = "")
 
 
 class Keepalived:
-    """A LAN whose nodes run keepalived and a backend."""
+    """A LAN whose nodes run keepalived and a backend.
+
+    It has the methods of `lab.cluster.Cluster`, so that benchmarks treat both alike.  There, the program that
+    announces the address is called the speaker; here that is keepalived.
+    """
 
     def __init__(self, run: Run, nodes: int, advert_int: float | None) -> None:
         """Prepare the LAN.  Raises NotPossible if keepalived is not installed."""
@@ -88,10 +92,9 @@ class Keepalived:
         directory.mkdir(exist_ok=True)
         priority = 200 - 10 * list(self.lan.nodes).index(name)
         config = directory / "keepalived.conf"
-        for left in directory.glob(
-            "*.pid"
-        ):  # left after a power-off: the process id may now belong to another process
-            left.unlink()
+        # After a power-off, the process id in such a file may belong to another process.
+        for pid_file in directory.glob("*.pid"):
+            pid_file.unlink()
         config.write_text(render(self.lan.nodes[name], priority, self._advert_int), encoding="utf-8")
         self.processes.start(
             f"speaker-{name}",
@@ -106,7 +109,7 @@ class Keepalived:
         speaker = self.processes.all[f"speaker-{node}"]
         speaker.expected = True
         speaker.send(signal.SIGTERM)
-        await speaker.wait(STOP_PATIENCE)
+        await speaker.wait(STOP_TIMEOUT)
 
     def kill_speaker(self, node: str) -> None:
         speaker = self.processes.all[f"speaker-{node}"]

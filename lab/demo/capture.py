@@ -1,4 +1,4 @@
-"""Captures frames at a port of the lab's switch.
+"""Captures frames at a port of the lab's switch, for the packet trace that `crier demo` shows of a failover.
 
 The filter is written by hand, because compiling an expression needs libpcap, which a minimal system lacks.
 """

@@ -1,4 +1,9 @@
-"""The command line of `crier demo`."""
+"""The command line of `crier demo`, which fails nodes of a cluster in network namespaces on this machine.
+
+It checks the flags and the privileges, and then starts the demo (`run.py`).  Without `--scenario`, the demo
+plays a fixed sequence of faults, the story.  Speakers are Crier's pods on the nodes, and a VIP is the address
+of a LoadBalancer Service.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +37,7 @@ CONFLICTS = (
     ("compare", "bgp"), ("compare", "keep"), ("compare", "json"), ("compare", "interactive"),
     ("interactive", "json"), ("interactive", "scenario"),
 )  # fmt: skip
+"""Pairs of flags that cannot be combined."""
 T = TypeVar("T")
 
 
@@ -56,6 +62,8 @@ def _number(low: int, high: int) -> Callable[[str], int]:
 
 
 def _checked(parse: Callable[[str], T]) -> Callable[[str], T]:
+    """Wrap a parser so that argparse reports its LabError as a usage error."""
+
     def checked(text: str) -> T:
         try:
             return parse(text)
@@ -195,7 +203,7 @@ def main(argv: list[str]) -> int:
         if not is_root:
             _refuse_flags_of_root(options)
         if options.remove is not None:
-            return remove(options.remove, _complain)
+            return remove(options.remove, _print_error)
         if options.bgp:
             router.check(*router.KINDS[options.bgp].programs)
         _make_directory("--report-dir", options.report_dir)
@@ -217,13 +225,13 @@ def main(argv: list[str]) -> int:
         ).run()
     except NotPermitted as problem:
         arguments = f" ARGS={shlex.quote(shlex.join(argv))}" if argv else ""
-        _complain(f"crier demo: {problem}: {advise_root(f'make demo{arguments}')}")
+        _print_error(f"crier demo: {problem}: {advise_root(f'make demo{arguments}')}")
         return USAGE_ERROR
     except NotPossible as problem:
-        _complain(f"crier demo: {problem}")
+        _print_error(f"crier demo: {problem}")
         return USAGE_ERROR
     except LabError as problem:
-        _complain(f"crier demo: {problem}")
+        _print_error(f"crier demo: {problem}")
         return 1
     except KeyboardInterrupt:
         return 130
@@ -257,20 +265,22 @@ def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, C
         router=options.bgp,
         failover_time=options.failover_time,
         balance=options.balance or (story and has_bpf and not options.bgp),
-        # Behind a router, the client finds out by the pod that answers which node has its flow.  In a
-        # comparison, the pods of a dead node would hide MetalLB's failover for 45 s.
+        # Behind a router, only the replying pod tells the client which node has its flow.  In a comparison,
+        # the pods of a dead node would hide MetalLB's failover for 45 s.
         pod_failover=not (story or options.bgp or options.compare),
         egress=EGRESS in (options.scenario or ()),
     )
     if not options.compare:
         return {"Crier": ours}
-    theirs = replace(ours, programs=metallb.programs(_complain), kube=_kube(options.data_path), balance=False)
+    theirs = replace(
+        ours, programs=metallb.programs(_print_error), kube=_kube(options.data_path), balance=False
+    )
     return {"Crier": ours, f"MetalLB {metallb.VERSION}": theirs}
 
 
 def _kube(data_path: str) -> KubePrograms:
     """Find or build the programs of a real API server.  Raises LabError if that fails."""
-    kube = programs(_complain)
+    kube = programs(_print_error)
     if data_path == "kube-proxy" and kube.proxy is None:
         raise NotPossible(f"--data-path: there is {kube.apiserver} but no kube-proxy beside it or on PATH")
     return kube
@@ -286,5 +296,5 @@ def _make_directory(flag: str, directory: Path) -> None:
         raise NotPossible(f"{flag}: {directory} is not writable: remove it, or name another")
 
 
-def _complain(text: str) -> None:
+def _print_error(text: str) -> None:
     print(text, file=sys.stderr)

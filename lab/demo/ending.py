@@ -1,4 +1,8 @@
-"""Words the results of a demo: a few sentences after the story, or a table."""
+"""Formats the results at the end of `crier demo`: a few sentences, or a table.
+
+The sentences are for the story, the fixed sequence of faults that runs without `--scenario`.  A scenario has
+up to two phases: the fault, and its repair.  With `--compare`, there is one report for each load balancer.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,7 @@ DEAD_PODS: Final = (
     "The outage ends when another node has the address.  Some new connections fail",
     "for longer: they go to the lost node's pods until these leave the Service.",
 )
+"""The footnote for a table in which requests have failed for longer than the outage lasted."""
 
 
 class CpuTime(NamedTuple):
@@ -42,7 +47,7 @@ def read_cpu() -> CpuTime:
 
 
 def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime) -> list[Text]:
-    """Return a warning if the figures cannot be trusted."""
+    """Return a warning if this machine was so busy that the measurements cannot be trusted."""
     phases = [phase for report in reports for scenario in report.scenarios for phase in scenario.phases()]
     late = max((max(phase.client_late_ms, phase.backend_late_ms) for phase in phases), default=0)
     idle = (after.idle - before.idle) / max(1, after.total - before.total)
@@ -52,8 +57,8 @@ def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime)
     return [Text(f"This machine was too busy to measure: {why}.", "bold yellow")]
 
 
-def tell(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) -> list[Text]:
-    """Return one line for each accident of the story, with the worst figures of each load balancer."""
+def summarize_story(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) -> list[Text]:
+    """Return one line for each event of the story, with the worst figures of each load balancer."""
     lines: list[Text] = []
     for number, (name, index, headline) in enumerate(HEADLINES, 1):
         results = [
@@ -63,7 +68,7 @@ def tell(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) -> list[Tex
         if all(results):
             title = f"{number} {headline}:"  # the number is its mark in the picture
             brief = len(reports) > 1
-            cells = (f"{_tell(phases, brief=brief, has_bpf=has_bpf):28} " for phases in results)
+            cells = (f"{_summarize_event(phases, brief=brief, has_bpf=has_bpf):28} " for phases in results)
             lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
     if lines and len(reports) > 1:
         lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
@@ -77,7 +82,8 @@ def describe_settings(settings: ClusterSettings) -> Text:
     )
 
 
-def _tell(phases: Sequence[EventResult], *, brief: bool, has_bpf: bool) -> str:
+def _summarize_event(phases: Sequence[EventResult], *, brief: bool, has_bpf: bool) -> str:
+    """Return the longest outage and the fewest kept connections of all runs of one event."""
     outage = max(phase.outage_ms for phase in phases)
     gap = f"{duration(outage)} outage" if outage else "no outage"
     if not has_bpf and any(phase.has_moved_vip for phase in phases):
@@ -93,7 +99,7 @@ def _tell(phases: Sequence[EventResult], *, brief: bool, has_bpf: bool) -> str:
 
 
 def tabulate(reports: Mapping[str, DemoReport]) -> Iterator[Text]:
-    """Yield the lines of a table with the results of all events for all VIPs."""
+    """Yield the lines of a table with the effect of each event on each Service address."""
     for system, report in reports.items():
         if not report.scenarios:
             continue

@@ -1,4 +1,7 @@
-"""Lets the user cause faults with keys: `crier demo --interactive`."""
+"""The keyboard control of `crier demo --interactive`: the user selects a node, and injects faults with keys.
+
+A speaker is Crier's pod on a node.  A `Side` is the demo's cluster with its test client.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,14 @@ ACTIONS: Final = {
 }
 """The scenario and the label of each key."""
 STEPS: Final = {"KEY_UP": -1, "KEY_DOWN": 1, "KEY_TAB": 1}
+"""The keys that move the selection, and by how many nodes."""
 MAX_WAITING: Final = 3
 """Number of keys that can wait while the client measures."""
 
 
-def refuse(scenario: str, node: str, nodes: Collection[str], faults: Mapping[str, Fault]) -> str | None:
+def find_obstacle(
+    scenario: str, node: str, nodes: Collection[str], faults: Mapping[str, Fault]
+) -> str | None:
     """Return why a scenario cannot happen to a node now; None if it can."""
     if scenario == "return":
         return None if node in faults else f"{node} has no fault"
@@ -39,6 +45,8 @@ def refuse(scenario: str, node: str, nodes: Collection[str], faults: Mapping[str
 
 
 class Keys:
+    """Reads the keys, queues the scenarios that they start, and shows the key help below the picture."""
+
     def __init__(self, side: Side, view: View) -> None:
         self._side = side
         self._view = view
@@ -48,16 +56,16 @@ class Keys:
         self._page = side.forward_status_page() if shares_loopback else "only with sudo"
 
     async def run(self) -> None:
-        """Obey keys until `q`."""
+        """Handle keys until `q`."""
         from blessed import Terminal  # only this mode needs it
 
         terminal = Terminal()
         orders, waiting = trio.open_memory_channel[tuple[str, str]](MAX_WAITING)
-        self._chosen = next(iter((await self._side.director.steady(hold=0)).vips.values())).owners[0]
+        self._chosen = next(iter((await self._side.runner.steady(hold=0)).vips.values())).owners[0]
         self._show()
         with terminal.cbreak():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._obey, waiting)
+                nursery.start_soon(self._run_scenarios, waiting)
                 while (key := terminal.inkey(timeout=0)) != "q":
                     if not key:
                         await trio.lowlevel.wait_readable(sys.stdin)
@@ -75,22 +83,22 @@ class Keys:
             self._chosen = f"node-{key}"
         self._show()
 
-    async def _obey(self, waiting: trio.MemoryReceiveChannel[tuple[str, str]]) -> None:
-        director = self._side.director
+    async def _run_scenarios(self, waiting: trio.MemoryReceiveChannel[tuple[str, str]]) -> None:
+        runner = self._side.runner
         async for scenario, node in waiting:
-            refusal = refuse(scenario, node, self._nodes, director.faults)
-            self._show(refusal or "")
-            if refusal is None:
+            obstacle = find_obstacle(scenario, node, self._nodes, runner.faults)
+            self._show(obstacle or "")
+            if obstacle is None:
                 result = await (
-                    director.mend(node) if scenario == "return" else director.strike(scenario, node)
+                    runner.repair(node) if scenario == "return" else runner.inject_fault(scenario, node)
                 )
                 self._side.report.scenarios.append(ScenarioResult(scenario, 1, node, result, None))
 
-    def _show(self, refusal: str = "") -> None:
+    def _show(self, obstacle: str = "") -> None:
         keys = [*((key, label) for key, (_, label) in ACTIONS.items()), ("q", "quit")]
         self._view.footer = (
             Text.assemble(
-                (f"> {self._chosen}", "bold"), (" (digits or arrows choose)  ", "dim"), (refusal, "yellow")
+                (f"> {self._chosen}", "bold"), (" (digits or arrows choose)  ", "dim"), (obstacle, "yellow")
             ),
             Text("  ").join(Text.assemble((key, "bold"), f" {label}") for key, label in keys),
             Text(f"Status page: {self._page}"),

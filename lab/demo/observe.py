@@ -1,4 +1,9 @@
-"""Collects the state of the whole lab, and finds the reason if it is not steady."""
+"""Takes snapshots of a lab cluster, and decides whether it is steady: fully recovered from the last fault.
+
+The demo, the tests and the benchmarks wait for that before and after each fault.  A snapshot has the
+`/status` of each speaker (Crier's pod on a node), and what the test client sees of each VIP (address of a
+LoadBalancer Service).  A VIP's owner is the node whose MAC address is in the ARP or NDP replies.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +20,15 @@ from lab.errors import LabError
 
 INTERVAL: Final = 0.25
 HISTORY: Final = 60.0
-"""Seconds for which a snapshot says who answered."""
-GREEN: Final = 1.0
+"""Seconds for which a snapshot says which nodes replied."""
+MIN_LOSSLESS_TIME: Final = 1.0
 """Seconds without a lost probe that a VIP needs before the lab counts as steady."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
+    """A node as one speaker knows it from gossip."""
+
     name: str
     state: str
     reachable: bool
@@ -29,9 +36,12 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class SpeakerVip:
+    """A VIP as one speaker reports it."""
+
     address: str
     owner: str | None
     answering: bool
+    """True if this speaker responds to ARP or NDP for the VIP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,10 +89,12 @@ def decode_status(document: Mapping[str, Any]) -> SpeakerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
+    """The state of all speakers and of the client at one moment."""
+
     begun_at: float
     """Time at which the snapshot was started."""
     speakers: Mapping[str, SpeakerStatus | None]
-    """The status of the speaker on each node; None if it did not answer."""
+    """The status of the speaker on each node; None if it did not respond."""
     vips: Mapping[str, VipView]
     """The state of each VIP, as the client sees it."""
     segments: Mapping[str, VipSegments] = field(default_factory=dict)
@@ -103,15 +115,15 @@ def find_client_problem(
         if snapshot.routed:
             if missing := live - set(vip.owners):
                 return f"the router does not send packets for {address} to {', '.join(sorted(missing))}"
-            if ghosts := set(vip.owners) - live:
-                return f"the router still sends packets for {address} to {', '.join(sorted(ghosts))}"
+            if failed_nodes := set(vip.owners) - live:
+                return f"the router still sends packets for {address} to {', '.join(sorted(failed_nodes))}"
         elif not vip.owners:
             return f"no node answers for {address}"
         elif len(vip.owners) > 1:
             return f"{' and '.join(vip.owners)} answer for {address}"
         elif vip.owners[0] not in live | without_speaker:
             return f"{vip.owners[0]} still answers for {address}"
-        if vip.good_since is None or snapshot.begun_at - vip.good_since < GREEN:
+        if vip.good_since is None or snapshot.begun_at - vip.good_since < MIN_LOSSLESS_TIME:
             return f"test packets to {address} are lost"
     return None
 
@@ -124,14 +136,14 @@ def find_problem(
     The lab is steady if
     - each running speaker reaches all other running speakers and no others, and passes connections on to them
       if it has `--balance`,
-    - exactly one node answers for each VIP, and all speakers report this node as the owner,
-    - the client has lost no probe for `GREEN` seconds.
+    - exactly one node responds for each VIP, and all speakers report this node as the owner,
+    - the client has lost no probe for `MIN_LOSSLESS_TIME`.
 
-    With a router, the second condition is that it sends packets to all running nodes and no others, and BFD
-    is up.
+    With a router, the second condition is that the router sends packets to all running nodes and no others,
+    and BFD is up.
 
     `live`: the nodes with a running speaker.  `without_speaker`: the other nodes that run.  They keep their
-    VIPs, and the speaker of one other node answers with their MAC address.
+    VIPs, and the speaker of one other node responds with their MAC address (proxy ARP).
     """
     for node in sorted(live):
         status = snapshot.speakers.get(node)
@@ -141,12 +153,12 @@ def find_problem(
             return f"the speaker of {node} is still joining"
         if missing := live - status.reachable:
             return f"{node} does not reach {', '.join(sorted(missing))}"
-        if ghosts := status.reachable - live:
-            return f"{node} still reports as reachable: {', '.join(sorted(ghosts))}"
+        if failed_nodes := status.reachable - live:
+            return f"{node} still reports as reachable: {', '.join(sorted(failed_nodes))}"
         if status.balancing is not None and (missing := live - status.balancing):
             return f"{node} passes no connection on to {', '.join(sorted(missing))} yet"
-    if wrong := find_client_problem(snapshot, live, without_speaker):
-        return wrong
+    if client_problem := find_client_problem(snapshot, live, without_speaker):
+        return client_problem
     for node in sorted(live):
         status = snapshot.speakers[node]
         assert status is not None
@@ -167,14 +179,17 @@ def find_problem(
     return None
 
 
-def find_homeless(snapshot: Snapshot, homes: Mapping[str, str], fit: frozenset[str]) -> str | None:
+def find_misplaced_vip(
+    snapshot: Snapshot, first_owners: Mapping[str, str], healthy_nodes: frozenset[str]
+) -> str | None:
     """Return which VIP of MetalLB has yet to move, as a sentence, or None.
 
-    MetalLB's speakers have no status.  But each VIP is on its first node (`homes`) whenever that is `fit`.
+    MetalLB's speakers have no status.  But MetalLB puts each VIP on its first owner whenever that is healthy.
     """
-    for address, home in homes.items():
-        if (home in snapshot.vips[address].owners) != (home in fit):
-            return f"{address} has not moved {'to' if home in fit else 'from'} {home} yet"
+    for address, first_owner in first_owners.items():
+        if (first_owner in snapshot.vips[address].owners) != (first_owner in healthy_nodes):
+            direction = "to" if first_owner in healthy_nodes else "from"
+            return f"{address} has not moved {direction} {first_owner} yet"
     return None
 
 
@@ -193,20 +208,20 @@ class Observer:
 
     async def run(self) -> None:
         while True:
-            await self._look()
+            await self._take_snapshot()
             await trio.sleep(INTERVAL if len(self._cluster.lan.nodes) <= 5 else INTERVAL * 2)
 
-    async def _look(self) -> None:
+    async def _take_snapshot(self) -> None:
         begun_at = time.monotonic()
         speakers: dict[str, SpeakerStatus | None] = dict.fromkeys(self._cluster.lan.nodes)
 
-        async def ask(node: str) -> None:
+        async def read_status(node: str) -> None:
             document = await self._cluster.status(node)
             speakers[node] = None if document is None else decode_status(document)
 
         async with trio.open_nursery() as nursery:
             for node in self._cluster.lan.nodes if self._cluster.runs_crier else ():
-                nursery.start_soon(ask, node)
+                nursery.start_soon(read_status, node)
         states = await self._prober.state()
         segments = await self._prober.segments(max(self._started_at, begun_at - HISTORY))
         routed = self._cluster.router is not None

@@ -1,4 +1,8 @@
-"""Keeps connections from pods on all nodes to the server outside, and asks it which source it sees."""
+"""The traffic of the demo's `egress` scenario: pods on all nodes connect to a server outside the cluster.
+
+The server tells each connection which source address it sees.  That must be the address of the pods'
+LoadBalancer Service (SNAT), also after a fault.  The speaker, Crier's pod on each node, sets that up.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +21,14 @@ from lab.outside.calls import Call, ask
 from lab.outside.network import SERVER
 from lab.senders import start_senders, wait_for_senders
 
-ANSWER_PATIENCE: Final = 10.0
+REPLY_TIMEOUT: Final = 10.0
 
 
 class Outgoing:
+    """Keeps the pods' connections open, and tests them after each event."""
+
     def __init__(self, cluster: Cluster, service: str, address: str) -> None:
-        """`address`: that of the Service from which the pods must send."""
+        """Prepare the test for a Service, whose pods must send from `address`."""
         self._cluster, self._service, self._address = cluster, service, address
         self._server = SERVER[":" in address]
         self._pods: list[Pod] = []
@@ -42,11 +48,11 @@ class Outgoing:
 
     def _renew_calls(self, pods: Sequence[Pod]) -> OutgoingResult:
         old, new = self._calls, [Call(pod, self._server) for pod in islice(cycle(pods), COUNT)]
-        answers = ask([*(call for call in old if call.pod in pods), *new], ANSWER_PATIENCE)
+        replies = ask([*(call for call in old if call.pod in pods), *new], REPLY_TIMEOUT)
         self.close()
         self._calls = new
-        kept = sum(call in answers and not answers[call].error for call in old)
-        sources = Counter(answers[call].address or answers[call].error for call in new)
+        kept = sum(call in replies and not replies[call].error for call in old)
+        sources = Counter(replies[call].address or replies[call].error for call in new)
         return OutgoingResult(self._address, len(old), len(old) - kept, dict(sources))
 
     def close(self) -> None:

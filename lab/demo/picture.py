@@ -1,6 +1,9 @@
-"""Draws the demo's picture: which node answers, which nodes serve, and the open connections.  Does no I/O.
+"""Draws the live picture of `crier demo` as lines of text.  Does no I/O.
 
-Colours only repeat what the characters say.
+Each node has a row with a timeline: when it responded to ARP or NDP for a Service's address, and when its
+pods served new connections.  Below are the injected faults (events) with their outages, and the frames of the
+last failover (the wire).  With `--compare`, two LANs are side by side.  Colors only repeat what the
+characters say.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from lab.demo.report import OutgoingResult
 from lab.demo.scenarios import Event, Fault
 from lab.demo.wire import Frame
 
-ANSWERS, SERVES, FINE, LOST, CONNECTIONS = "█", "▄", "─", "X", "■"
+RESPONDS, SERVES, FINE, LOST, CONNECTIONS = "█", "▄", "─", "X", "■"
 COLOURS: Final = ("cyan", "yellow", "green", "magenta", "bright_blue")
 BAD: Final = "bold red"
 SPAN: Final = 30.0
@@ -78,19 +81,19 @@ def draw(
     each = (width - len(GUTTER) * (len(scenes) - 1)) // len(scenes)
     elapsed = scenes[0].snapshot.begun_at - scenes[0].since
     span = min(HISTORY, max(1.0, elapsed) if end else SPAN * len(scenes))
-    legend = f"{ANSWERS} answers ARP or NDP   {SERVES} serves new connections   {LOST} packets lost"
-    top = [*_beside([_draw_nodes(scene, each, span) for scene in scenes], each), Text(legend, "dim")]
+    legend = f"{RESPONDS} answers ARP or NDP   {SERVES} serves new connections   {LOST} packets lost"
+    top = [*_join_columns([_draw_nodes(scene, each, span) for scene in scenes], each), Text(legend, "dim")]
     bottom = [Text(), *footer] if footer else []
     room = height - len(top) - len(bottom)
     wire = [Text(), *_draw_wire(scenes[0].wire)] if len(scenes) == 1 and scenes[0].wire else []
     events_room = 0 if end and footer else 4
     wire = wire if room - len(wire) >= events_room else []
     room -= len(wire) + 1
-    events = _beside([_draw_events(scene, each, room) for scene in scenes], each)
+    events = _join_columns([_draw_events(scene, each, room) for scene in scenes], each)
     return [*top, *([Text(), *events] if events and events_room else []), *wire, *bottom][:height]
 
 
-def _beside(columns: Sequence[Sequence[Text]], width: int) -> list[Text]:
+def _join_columns(columns: Sequence[Sequence[Text]], width: int) -> list[Text]:
     return [
         Text(GUTTER).join(cell + " " * (width - len(cell)) for cell in cells)
         for cells in zip_longest(*columns, fillvalue=Text())
@@ -98,6 +101,7 @@ def _beside(columns: Sequence[Sequence[Text]], width: int) -> list[Text]:
 
 
 def _draw_nodes(scene: Scene, width: int, span: float) -> list[Text]:
+    """Return the title, the timeline of each node with its open connections, and the client's timeline."""
     snapshot, wide = scene.snapshot, width >= WIDE
     left, right = (19, 17) if wide else (8, 5)
     columns = max(1, width - left - right)
@@ -120,7 +124,7 @@ def _draw_nodes(scene: Scene, width: int, span: float) -> list[Text]:
         colour = COLOURS[index % len(COLOURS)]
         strip = axis.draw(
             (SERVES, colour, (period for period in serving if node in period.responders)),
-            (ANSWERS, colour, (period for period in owners if node in period.responders)),
+            (RESPONDS, colour, (period for period in owners if node in period.responders)),
         )
         count = snapshot.connections.get(node, 0)
         bar = " " + CONNECTIONS * -(-count * (right - 5) // total) if wide else ""
@@ -141,11 +145,12 @@ def _name_state(scene: Scene, node: str) -> Text:
         return Text(scene.faults[node], BAD)
     if scene.snapshot.speakers[node] is None:
         return Text("starting", "dim")
-    answers = any(node in vip.owners for vip in scene.snapshot.vips.values())
-    return Text(("routed" if scene.snapshot.routed else "answers") if answers else "", "bold")
+    responds = any(node in vip.owners for vip in scene.snapshot.vips.values())
+    return Text(("routed" if scene.snapshot.routed else "answers") if responds else "", "bold")
 
 
 def _draw_events(scene: Scene, width: int, height: int) -> list[Text]:
+    """Return the newest events that fit, each with its outage and its lost connections."""
     events, wide = scene.events, width >= WIDE
     left = 44 if wide else 8
     count = (height - 1) // (1 if wide else 2)
@@ -169,6 +174,7 @@ def _draw_events(scene: Scene, width: int, height: int) -> list[Text]:
 
 
 def _draw_wire(frames: Sequence[Frame]) -> list[Text]:
+    """Return a line for each frame of a failover."""
     return [
         Text(f"On the wire, from the last answer of {frames[0].source}:", "dim"),
         *(

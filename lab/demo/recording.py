@@ -1,4 +1,4 @@
-"""Turns the demo's pictures into an animated SVG.  Does no I/O.
+"""Turns the terminal pictures of `crier demo` into an animated SVG, for `--record`.  Does no I/O.
 
 Each piece of a line is in the file once for each period in which it is visible, so the file stays small.
 """
@@ -14,7 +14,7 @@ from rich.console import Console
 from rich.segment import Segment
 from rich.text import Text
 
-from lab.demo.picture import ANSWERS, CONNECTIONS, FINE, SERVES
+from lab.demo.picture import CONNECTIONS, FINE, RESPONDS, SERVES
 
 COLUMNS, LINES = 80, 24
 WIDTH, HEIGHT, MARGIN = 9, 19, 14
@@ -26,12 +26,14 @@ COLOURS: Final = {
     "red": "#ff6b6b", "green": "#56d364", "yellow": "#e3b341", "cyan": "#39c5cf", "magenta": "#d2a8ff",
     "bright_blue": "#79c0ff",
 }  # fmt: skip
-BLOCKS: Final = {ANSWERS: (2, 16), SERVES: (12, 6), FINE: (9, 1), CONNECTIONS: (6, 8)}
+BLOCKS: Final = {RESPONDS: (2, 16), SERVES: (12, 6), FINE: (9, 1), CONNECTIONS: (6, 8)}
 """Top and height of the characters that become rectangles, because fonts leave gaps between them."""
 _PIECE: Final = re.compile(rf"([{''.join(BLOCKS)}])\1*|[^ {''.join(BLOCKS)}]+(?: [^ {''.join(BLOCKS)}]+)*")
 
 
 class Recording:
+    """Collects the pictures as SVG shapes, with the period in which each shape is visible."""
+
     def __init__(self) -> None:
         self._console = Console()
         self._times: list[float] = []

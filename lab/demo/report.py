@@ -1,4 +1,8 @@
-"""Holds the results of a demo, and writes them as `report.json` (see docs/demo.md)."""
+"""Holds the results of `crier demo`, and writes them as `report.json` (see docs/demo.md).
+
+A scenario has up to two events: a fault, and its repair.  For each event, the test client measures each VIP
+(address of a LoadBalancer Service) with UDP probes, HTTP requests, ARP requests and long-lived connections.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ class VipResult:
     service: str
     address: str
     outage_ms: float
-    """The longest time without an answered probe; 0 if no probe was lost."""
+    """The longest time without a reply to a probe; 0 if no probe was lost."""
     probes_sent: int
     probes_lost: int
     requests_sent: int
@@ -37,19 +41,22 @@ class VipResult:
     connections_open: int
     """Number of long-lived TCP connections at the time of the event."""
     connections_reset: int
-    """Number of long-lived TCP connections that ended, or were not answered at the end of the measurement."""
+    """Number of long-lived TCP connections that ended, or were stalled at the end of the measurement."""
     arp_gap_ms: float | None
-    """The longest time without an answer to ARP or NDP queries for the VIP; None with a router."""
+    """The longest time without an ARP or NDP reply for the VIP; None with a router."""
     two_owners_ms: float | None
-    """The longest time for which several nodes answered ARP or NDP queries for the VIP; None with a
-    router."""
+    """The longest time for which several nodes sent ARP or NDP replies for the VIP; None with a router."""
     gratuitous_ms: float | None
-    """Time from the event to the first gratuitous announcement of the new owner; None if there was none."""
+    """Time from the event to the first gratuitous ARP or NDP of the VIP's new node; None if there
+    was none.
+    """
     before: tuple[str, ...]
-    """Nodes that answered for the VIP before the event, usually one.  With a router: the node that served."""
+    """The nodes that responded for the VIP before the event, usually one.  With a router: the node that
+    served.
+    """
     after: tuple[str, ...]
     recovered: bool
-    """True if the client's last probe was answered."""
+    """True if the client's last probe got a reply."""
 
     @property
     def healthy(self) -> bool:
@@ -95,8 +102,9 @@ def vip_result(
     after: tuple[str, ...],
     routed: bool = False,
 ) -> VipResult:
+    """Convert the client's measurements to the result for one VIP and one event."""
     changed = after if after != before else ()
-    gratuitous = [at for at, who in record.announcements if who in changed and at >= event_at]
+    gratuitous = [at for at, node in record.announcements if node in changed and at >= event_at]
     return VipResult(
         service=vip.service.key,
         address=vip.address,
@@ -123,7 +131,7 @@ def _ms(seconds: float) -> float:
 
 @dataclass(frozen=True, slots=True)
 class OutgoingResult:
-    """The connections of the pods after an event, as the server outside sees them."""
+    """The pods' egress connections after an event, as the server outside the cluster sees them."""
 
     address: str
     """The address of the pods' Service."""
@@ -151,7 +159,7 @@ class EventResult:
     at: float
     """Seconds since the start of the demo."""
     took: float
-    """Seconds until the lab was steady again."""
+    """Seconds until the cluster had recovered."""
     vips: tuple[VipResult, ...]
     client_late_ms: float
     """The longest delay of the client's event loop.  The error of the other times can be as large as this
@@ -189,6 +197,8 @@ class EventResult:
 
 @dataclass(frozen=True, slots=True)
 class ScenarioResult:
+    """One run of a scenario: the result of the fault (`phase`), and that of its repair."""
+
     name: str
     run: int
     node: str
@@ -222,6 +232,8 @@ class ScenarioResult:
 
 @dataclass(slots=True)
 class DemoReport:
+    """The results of all scenarios on one cluster."""
+
     nodes: int
     settings: Mapping[str, Any]
     machine: Mapping[str, str]

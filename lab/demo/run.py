@@ -1,4 +1,8 @@
-"""Runs the failover demo: starts a cluster on a LAN, runs the scenarios, and writes the report."""
+"""The main flow of `crier demo`: starts a lab cluster, runs the fault scenarios, and writes the report.
+
+A `Side` is one cluster on a LAN of its own, with a test client.  `--compare` adds a second side with MetalLB,
+which gets the same faults at the same moments.  The story is the default sequence of scenarios.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,8 @@ PROLOGUE: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
+    """What the command line has selected."""
+
     clusters: Mapping[str, ClusterSettings]
     """The LANs by the name of their load balancer.  The first is Crier's."""
     scenarios: tuple[str, ...]
@@ -48,8 +54,8 @@ class Options:
     has_bpf: bool = True
 
 
-class Cue:
-    """Lets the directors of all LANs cause their events at the same moment."""
+class Barrier:
+    """Makes all sides wait for each other, so that they inject each fault at the same moment."""
 
     def __init__(self, parties: int) -> None:
         self._parties = parties
@@ -63,6 +69,8 @@ class Cue:
 
 
 class Demo:
+    """One run of the demo, from the start of the clusters to their removal."""
+
     def __init__(self, options: Options) -> None:
         self._options = options
         self._started_at = time.monotonic()
@@ -140,7 +148,7 @@ class Demo:
         self._finish()
 
     async def _start(self, nursery: trio.Nursery) -> None:
-        cue = Cue(len(self._sides))
+        cue = Barrier(len(self._sides))
         for side in reversed(self._sides):  # MetalLB's API server needs all the CPU that it can get
             say = partial(self._view.say, side.name if len(self._sides) > 1 else "")
             await side.start(nursery, self._started_at, say, cue.wait)
@@ -156,7 +164,7 @@ class Demo:
         async def play(side: Side) -> None:
             for number in range(1, self._options.runs + 1):
                 for name in self._options.scenarios:
-                    side.report.scenarios.append(await side.director.play(name, number))
+                    side.report.scenarios.append(await side.runner.play(name, number))
 
         await trio.sleep(PROLOGUE)
         async with trio.open_nursery() as nursery:
@@ -166,6 +174,7 @@ class Demo:
     # -- the end
 
     def _finish(self) -> None:
+        """Write the reports, and print the summary or the table."""
         options, ours = self._options, self._sides[0]
         reports = {side.name: side.report for side in self._sides}
         for side in self._sides:
@@ -174,7 +183,7 @@ class Demo:
             print(json.dumps(ours.report.document()))
         story = options.scenarios == STORY and not options.interactive
         warning = ending.warn_if_busy(reports.values(), self._cpu, ending.read_cpu())
-        headlines = ending.tell(reports, has_bpf=options.has_bpf)
+        headlines = ending.summarize_story(reports, has_bpf=options.has_bpf)
         summary = [*headlines, ending.describe_settings(ours.cluster.settings)] if story else []
         self._view.end([*summary, *warning])
         if not story:
@@ -196,6 +205,7 @@ class Demo:
             self._keep(ours.cluster)
 
     def _keep(self, cluster: Cluster) -> None:
+        """Leave the cluster running (`--keep`), and print how to enter it."""
         run = cluster.run
         run.keep()
         self._say(f"The LAN is kept as {run.id}.  To enter it:")

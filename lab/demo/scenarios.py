@@ -1,7 +1,9 @@
-"""Runs the demo's scenarios: causes faults on nodes that own VIPs, and measures the effect on clients.
+"""Runs the scenarios of `crier demo`: injects a fault on a node, and measures the effect on a client.
 
-Before each event, the scenario waits until the lab is steady.  After the event, the lab has `PATIENCE`
-seconds to become steady again.  The result is what the client has lost in between.
+The fault hits the node with the most VIPs (addresses of LoadBalancer Services), or its speaker (Crier's pod
+on the node).  Before each fault or repair, the scenario waits until the lab is steady, which means fully
+recovered (see `observe.py`).  Afterwards, the lab has `STEADY_TIMEOUT` to become steady again.  The result is
+what the client has lost in between.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import trio
 
 from lab.client.prober import Prober, VipView
 from lab.cluster import Cluster
-from lab.demo.observe import Observer, Snapshot, find_client_problem, find_homeless, find_problem
+from lab.demo.observe import Observer, Snapshot, find_client_problem, find_misplaced_vip, find_problem
 from lab.demo.outgoing import Outgoing
 from lab.demo.report import (
     EGRESS,
@@ -34,36 +36,39 @@ from lab.demo.wire import Tap
 from lab.errors import LabError
 from lab.node.kubelet import GRACE
 
-PATIENCE: Final = 60.0
+STEADY_TIMEOUT: Final = 60.0
 """Longest time in seconds to wait until the lab is steady.  It is long enough for a slow machine."""
-HOLD: Final = 0.7
+STEADY_TIME: Final = 0.7
 """Seconds without a problem after which the lab counts as steady.  If a VIP moves again in this time, the lab
 is not steady."""
-SETTLE: Final = 0.2
-"""Seconds to wait before the results are read, so that the last answers arrive."""
-HICCUP: Final = 1.0
+LAST_REPLY_DELAY: Final = 0.2
+"""Seconds to wait before the results are read, so that the last replies arrive."""
+HICCUP_TIME: Final = 1.0
 """Seconds for which a cable is cut."""
-RETRANSMISSION: Final = 1.0
+RETRANSMISSION_TIME: Final = 1.0
 """Seconds to wait after a hiccup, so that TCP has sent its lost segments again."""
 
 
 class Fault(StrEnum):
+    """The state of a node with a fault.  The value is shown in the picture."""
+
     OFF = "no power"
     CUT = "cut off"
     NO_SPEAKER = "no speaker"
     DRAINED = "drained"
 
 
-ACCIDENTS: Final = {
+FAULT_SCENARIOS: Final = {
     "stop": ("SIGTERM to the speaker on {}", Fault.NO_SPEAKER),
     "kill": ("kill -9 of the speaker on {}", Fault.NO_SPEAKER),
     "drain": ("{} is drained", Fault.DRAINED),
     "partition": ("{} is cut off, its link stays up", Fault.CUT),
     "power-off": ("{} loses power", Fault.OFF),
-    "hiccup": (f"the cable of {{}} is cut for {HICCUP:g} s", Fault.CUT),
+    "hiccup": (f"the cable of {{}} is cut for {HICCUP_TIME:g} s", Fault.CUT),
     "update": ("rolling upgrade of all speakers", None),
 }
-ENDS: Final = {
+"""For each scenario: its description, and the state in which it puts the node."""
+REPAIR_TEXTS: Final = {
     Fault.OFF: "{} boots",
     Fault.CUT: "{} is back on the LAN",
     Fault.NO_SPEAKER: "the speaker on {} starts again",
@@ -95,14 +100,16 @@ def choose_victim(owners: Iterable[str], rng: random.Random) -> str:
 
 @dataclass(slots=True)
 class Event:
+    """A fault or a repair, as the picture lists it."""
+
     at: float
     text: str
     result: EventResult | None = None
     """None while the client measures."""
 
 
-class Director:
-    """Causes faults, one after another."""
+class ScenarioRunner:
+    """Injects and repairs faults, one after another, and measures each."""
 
     def __init__(
         self,
@@ -118,7 +125,10 @@ class Director:
         tap: Tap | None = None,
         outgoing: Outgoing | None = None,
     ) -> None:
-        """`cue`: waits for the moment of the next event.  `tap`: captures the frames of failovers."""
+        """Prepare the scenarios for a running cluster.
+
+        `cue` waits for the moment of the next event, and `tap` captures the frames of failovers.
+        """
         self._cluster = cluster
         self._prober = prober
         self._observer = observer
@@ -129,63 +139,66 @@ class Director:
         self._cue = cue
         self._tap = tap
         self._outgoing = outgoing
-        self._absences: dict[str, trio.CancelScope] = {}
+        self._unready_timers: dict[str, trio.CancelScope] = {}
         self._kubelet_busy = trio.Lock()
-        self._homes: dict[str, str] = {}
+        self._first_owners: dict[str, str] = {}
         self.faults: dict[str, Fault] = {}
         """The fault of each node that has one."""
         self.events: list[Event] = []
 
     async def play(self, name: str, number: int) -> ScenarioResult:
-        """Run one scenario.  Raises NotSteady if the lab does not become steady before it."""
-        off = next(iter(self.faults), None)  # the only fault that outlasts its scenario
-        if off is not None and name != "return":
-            self._say(f"first {off} boots again")
+        """Run one scenario.
+
+        `number` counts the runs.  Raises NotSteady if the lab is not steady before it.
+        """
+        powered_off = next(iter(self.faults), None)  # the only fault that outlasts its scenario
+        if powered_off is not None and name != "return":
+            self._say(f"first {powered_off} boots again")
             await self._cue()
-            await self._end_fault(off)
+            await self._end_fault(powered_off)
             await self.steady()
             await self._prober.renew_connections()
         snapshot = await self.steady(hold=0)
-        if name == "return" and off is not None:
-            return ScenarioResult(name, number, off, await self.mend(off), None)
-        node = choose_victim((self._holders(vip)[0] for vip in snapshot.vips.values()), self._rng)
+        if name == "return" and powered_off is not None:
+            return ScenarioResult(name, number, powered_off, await self.repair(powered_off), None)
+        node = choose_victim((self._list_responders(vip)[0] for vip in snapshot.vips.values()), self._rng)
         if name == "return":
             self._say("first a node is powered off, so that it can return")
-            await self.strike("power-off", node)
-            return ScenarioResult(name, number, node, await self.mend(node), None)
-        phase = await self.strike("power-off" if name == EGRESS else name, node)
-        lasts = node in self.faults and name != "power-off"
-        return ScenarioResult(name, number, node, phase, await self.mend(node) if lasts else None)
+            await self.inject_fault("power-off", node)
+            return ScenarioResult(name, number, node, await self.repair(node), None)
+        phase = await self.inject_fault("power-off" if name == EGRESS else name, node)
+        needs_repair = node in self.faults and name != "power-off"
+        return ScenarioResult(name, number, node, phase, await self.repair(node) if needs_repair else None)
 
-    async def strike(self, name: str, node: str) -> EventResult:
+    async def inject_fault(self, name: str, node: str) -> EventResult:
         """Cause the fault of a scenario on a node that has none, and measure its effect."""
         tap = self._tap if name in ("power-off", "partition") else None
         if tap is not None:
             await tap.start(node)
-        result = await self._measure(ACCIDENTS[name][0].format(node), partial(self._cause, name, node))
+        result = await self._measure(FAULT_SCENARIOS[name][0].format(node), partial(self._cause, name, node))
         if tap is not None:
             await tap.stop(node)
         return result
 
-    async def mend(self, node: str) -> EventResult:
+    async def repair(self, node: str) -> EventResult:
         """End the fault of a node, and measure the effect."""
         fault = self.faults[node]
-        result = await self._measure(ENDS[fault].format(node), partial(self._end_fault, node))
+        result = await self._measure(REPAIR_TEXTS[fault].format(node), partial(self._end_fault, node))
         if fault in (Fault.OFF, Fault.CUT):
             await self._prober.renew_connections()
-            await trio.sleep(SETTLE)
-            await self._look()  # the last picture must not show them half open
+            await trio.sleep(LAST_REPLY_DELAY)
+            await self._take_snapshot()  # the last picture must show all connections open
         return result
 
     # -- the faults
 
     async def _cause(self, name: str, node: str) -> None:
         cluster = self._cluster
-        if (fault := ACCIDENTS[name][1]) is not None:
+        if (fault := FAULT_SCENARIOS[name][1]) is not None:
             self.faults[node] = fault
         if fault in (Fault.OFF, Fault.CUT):
-            self._absences[node] = trio.CancelScope()
-            self._nursery.start_soon(self._mark_unready_later, node, self._absences[node])
+            self._unready_timers[node] = trio.CancelScope()
+            self._nursery.start_soon(self._mark_unready_later, node, self._unready_timers[node])
         match name:
             case "stop":
                 await cluster.stop_speaker(node)
@@ -199,9 +212,9 @@ class Director:
                 cluster.lan.cut(node, silent=True)
             case "hiccup":
                 cluster.lan.cut(node, silent=True)
-                await trio.sleep(HICCUP)
+                await trio.sleep(HICCUP_TIME)
                 await self._end_fault(node)
-                await trio.sleep(RETRANSMISSION)
+                await trio.sleep(RETRANSMISSION_TIME)
             case "update":
                 for each in cluster.lan.nodes:
                     await self._cue()
@@ -213,7 +226,7 @@ class Director:
         fault = self.faults.pop(node)
         match fault:
             case Fault.NO_SPEAKER:
-                await self._cluster.speaker(node).wait(PATIENCE)
+                await self._cluster.speaker(node).wait(STEADY_TIMEOUT)
                 self._cluster.start_speaker(node)
             case Fault.DRAINED:
                 await self._drain(node, False)
@@ -221,8 +234,8 @@ class Director:
                 await self._cluster.power_on(node)
             case Fault.CUT:
                 self._cluster.lan.heal(node)
-        if (absence := self._absences.pop(node, None)) is not None:
-            absence.cancel()
+        if (timer := self._unready_timers.pop(node, None)) is not None:
+            timer.cancel()
             await self._set_ready(node, True)
 
     async def _drain(self, node: str, drained: bool) -> None:
@@ -233,41 +246,52 @@ class Director:
 
     # -- the parts
 
-    async def steady(self, hold: float = HOLD) -> Snapshot:
-        """Wait until the lab has been steady for `hold` seconds.  Raises NotSteady after `PATIENCE`."""
+    async def steady(self, hold: float = STEADY_TIME) -> Snapshot:
+        """Wait until the lab has been steady for `hold` seconds.  Raises NotSteady after `STEADY_TIMEOUT`."""
         seen_at = time.monotonic()
         good_since: float | None = None
         why = "nothing was seen yet"
-        with trio.move_on_after(PATIENCE):
+        with trio.move_on_after(STEADY_TIMEOUT):
             while True:
                 snapshot = await self._observer.after(seen_at)
                 seen_at = snapshot.begun_at
-                if (wrong := self._find_problem(snapshot)) is not None:
-                    good_since, why = None, wrong
+                if (problem := self._find_problem(snapshot)) is not None:
+                    good_since, why = None, problem
                     continue
                 good_since = good_since or seen_at
                 if seen_at - good_since >= hold:
-                    self._homes = self._homes or {a: vip.owners[0] for a, vip in snapshot.vips.items()}
+                    self._first_owners = self._first_owners or {
+                        a: vip.owners[0] for a, vip in snapshot.vips.items()
+                    }
                     return snapshot
         raise NotSteady(why)
 
     def _find_problem(self, snapshot: Snapshot) -> str | None:
-        fit = frozenset(self._cluster.lan.nodes.keys() - self.faults.keys())
-        live = fit | {node for node, fault in self.faults.items() if fault is Fault.DRAINED}
+        healthy_nodes = frozenset(self._cluster.lan.nodes.keys() - self.faults.keys())
+        live = healthy_nodes | {node for node, fault in self.faults.items() if fault is Fault.DRAINED}
         if not self._cluster.runs_crier:
-            return find_client_problem(snapshot, live) or find_homeless(snapshot, self._homes, fit)
+            return find_client_problem(snapshot, live) or find_misplaced_vip(
+                snapshot, self._first_owners, healthy_nodes
+            )
         without_speaker = frozenset(node for node, fault in self.faults.items() if fault is Fault.NO_SPEAKER)
         return find_problem(snapshot, live, without_speaker)
 
-    def _holders(self, vip: VipView) -> tuple[str, ...]:
-        """Return the nodes that answer for a VIP.  With a router: the node that served the last probe."""
+    def _list_responders(self, vip: VipView) -> tuple[str, ...]:
+        """Return the nodes that respond to ARP or NDP for a VIP.
+
+        With a router: the node that served last.
+        """
         if self._cluster.router is None:
             return vip.owners
         return () if vip.served_by is None else (vip.served_by,)
 
     async def _measure(self, text: str, act: Callable[[], Awaitable[None]]) -> EventResult:
-        """Cause an event with `act`, and measure until the lab is steady, at most `PATIENCE` seconds."""
-        before = {address: self._holders(vip) for address, vip in (await self._look()).vips.items()}
+        """Cause an event with `act`, and measure until the lab is steady, at most `STEADY_TIMEOUT`
+        seconds.
+        """
+        before = {
+            address: self._list_responders(vip) for address, vip in (await self._take_snapshot()).vips.items()
+        }
         await self._cue()
         self._say(text)
         at = time.monotonic()
@@ -276,10 +300,10 @@ class Director:
         try:
             end = await self.steady()
         except NotSteady as problem:
-            self._say(f"not steady after {PATIENCE:g} s: {problem}")
-            end = await self._look()
+            self._say(f"not steady after {STEADY_TIMEOUT:g} s: {problem}")
+            end = await self._take_snapshot()
         took = time.monotonic() - at
-        await trio.sleep(SETTLE)
+        await trio.sleep(LAST_REPLY_DELAY)
         # The results end where the lab was steady, so a later pause of this machine is no outage.
         records, late = await self._prober.result(at, end.begun_at)
         results = tuple(
@@ -288,7 +312,7 @@ class Director:
                 records[vip.address],
                 event_at=at,
                 before=before[vip.address],
-                after=self._holders(end.vips[vip.address]),
+                after=self._list_responders(end.vips[vip.address]),
                 routed=self._cluster.router is not None,
             )
             for vip in self._prober.vips
@@ -296,11 +320,11 @@ class Director:
         for result in results:
             self._say(describe(result))
         client, backend = round(late.client * 1000, 1), round(late.backend * 1000, 1)
-        outgoing = await self._look_from_outside()
+        outgoing = await self._test_egress()
         event.result = EventResult(text, at - self._started_at, took, results, client, backend, outgoing)
         return event.result
 
-    async def _look_from_outside(self) -> OutgoingResult | None:
+    async def _test_egress(self) -> OutgoingResult | None:
         if self._outgoing is None:
             return None
         result = await self._outgoing.look(
@@ -310,13 +334,13 @@ class Director:
         self._say(f"  {result.describe()}")
         return result
 
-    async def _look(self) -> Snapshot:
+    async def _take_snapshot(self) -> Snapshot:
         """Wait for a snapshot of the lab that begins after this call, and return it."""
         return await self._observer.after(time.monotonic())
 
-    async def _mark_unready_later(self, node: str, absence: trio.CancelScope) -> None:
+    async def _mark_unready_later(self, node: str, timer: trio.CancelScope) -> None:
         """Mark a failed node and its pods as not ready after `GRACE` seconds, as Kubernetes does."""
-        with absence:
+        with timer:
             await trio.sleep(GRACE)
             await self._set_ready(node, False)
 

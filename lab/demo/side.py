@@ -1,4 +1,8 @@
-"""Runs one LAN of the demo: its cluster, its client and its report.  A comparison has two."""
+"""Runs one side of `crier demo`: a lab cluster on a LAN of its own, its test client and its report.
+
+Normally there is one side.  With `--compare` there are two: Crier and MetalLB.  A VIP is the address of a
+LoadBalancer Service.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from lab.demo.observe import Observer
 from lab.demo.outgoing import Outgoing
 from lab.demo.picture import Scene
 from lab.demo.report import DemoReport
-from lab.demo.scenarios import Director
+from lab.demo.scenarios import ScenarioRunner
 from lab.demo.timeline import Mark, Row
 from lab.demo.wire import Tap
 from lab.errors import LabError
@@ -39,6 +43,8 @@ FLOWS: Final = 8
 
 
 class Side:
+    """Starts the cluster and the client, and gives the demo their state to draw."""
+
     def __init__(
         self,
         name: str,
@@ -50,7 +56,7 @@ class Side:
         seed: int,
         has_bpf: bool = True,
     ) -> None:
-        """`name`: that of the load balancer.  `directory`: where the report goes."""
+        """Prepare a side.  `name` is that of the load balancer, and `directory` gets the report."""
         self.name = name
         self.cluster = cluster
         self.directory = directory
@@ -84,7 +90,7 @@ class Side:
         self.tap = Tap(cluster, directory / "failover.pcap")
         self._has_bpf = has_bpf
         self._rng = random.Random(seed)
-        self.director: Director
+        self.runner: ScenarioRunner
         self._prober: Prober
         self._observer: Observer
         self._outgoing: Outgoing | None = None
@@ -96,7 +102,10 @@ class Side:
         say: Callable[[str], None],
         cue: Callable[[], Awaitable[None]],
     ) -> None:
-        """Start cluster and client, and wait until they are steady.  They go on in `nursery`."""
+        """Start cluster and client, and wait until each VIP is served without loss.
+
+        They go on in `nursery`.
+        """
         cluster = self.cluster
         nursery.start_soon(self._watch_processes)
         await cluster.start(say)
@@ -119,11 +128,11 @@ class Side:
             await self.tap.prepare()
         if cluster.settings.egress:
             self._outgoing = Outgoing(cluster, vips[0].service.name, vips[0].address)
-        self.director = Director(
+        self.runner = ScenarioRunner(
             cluster, self._prober, self._observer, rng=self._rng, started_at=started_at, say=say,
             nursery=nursery, cue=cue, tap=self.tap if tapped else None, outgoing=self._outgoing,
         )  # fmt: skip
-        await self.director.steady()
+        await self.runner.steady()
         await self._prober.renew_connections()
         say("steady: one node answers for each address, and the client loses nothing")
         if self._outgoing is not None:
@@ -148,8 +157,8 @@ class Side:
             self.name + flags,
             self.since,
             snapshot,
-            self.director.faults,
-            self.director.events,
+            self.runner.faults,
+            self.runner.events,
             self.tap.shown,
             self._outgoing.latest if self._outgoing else None,
             has_bpf=self._has_bpf,
@@ -180,7 +189,7 @@ class Side:
                 {result.address: result.outage_ms for result in event.result.vips},
                 {result.address: result.connections_reset for result in event.result.vips},
             )
-            for event in self.director.events
+            for event in self.runner.events
             if event.result is not None
         ]
         nodes, thin = list(self.cluster.lan.nodes), self.cluster.router is None

@@ -1,6 +1,7 @@
-"""Draws `timeline.svg`, which shows which node served each VIP over time.  Each event is also shown enlarged.
+"""Draws `timeline.svg` for the report of `crier demo`: which node served each VIP over time.
 
-The picture is readable on light and dark pages.
+A VIP is the address of a LoadBalancer Service.  Below the overview, each event (a fault or its repair) is
+shown enlarged.  The picture is readable on light and dark pages.  Sizes are in pixels.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ LABEL: Final = 56
 EFFECTS: Final = 100
 """Width of the numbers on the right of an enlarged event."""
 ZOOM_BEFORE: Final = 0.2
+"""Seconds that an enlarged event shows before its start."""
 MIN_ZOOM: Final = 1.0
 MAX_ZOOM: Final = 10.0
 MAX_BARS: Final = 4000
@@ -65,7 +67,7 @@ def render(
     *,
     thin: bool = True,
 ) -> str:
-    """Return the picture as SVG text.  `thin`: also draw which node answered ARP or NDP, as a thin line."""
+    """Return the picture as SVG text.  `thin`: also draw which node replied to ARP or NDP, as a thin line."""
     colours = {node: COLOURS[index % len(COLOURS)] for index, node in enumerate(nodes)}
     end = max(end, start + 1.0)
     y = 18
@@ -187,7 +189,9 @@ def _bands(
     top: float,
     height: float,
 ) -> list[str]:
-    """Draw a thick line for the nodes that served, and a thin one for the nodes that answered ARP or NDP."""
+    """Draw a thick line for the nodes that served, and a thin one for the nodes that replied to ARP
+    or NDP.
+    """
     parts = []
     thin = max(3.0, height / 4)
     for segments, y, tall in ((row.served, top, height - thin - 1), (row.owners, top + height - thin, thin)):

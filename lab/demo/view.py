@@ -1,4 +1,7 @@
-"""Shows the progress of the demo: the picture on a terminal, otherwise plain lines."""
+"""Shows the progress of `crier demo`: a live picture on a terminal, otherwise plain lines.
+
+A side is one cluster of the demo; `--compare` has two.  `picture.py` draws the picture.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,12 @@ from lab.demo.side import Side
 
 REFRESH: Final = 0.25
 STARTING_LINES: Final = 8
+"""Number of progress lines that a terminal shows until there is a picture."""
 
 
 class View:
+    """Writes to the console, and adds each picture to the recording, if there is one."""
+
     def __init__(
         self,
         console: Console,
@@ -36,14 +42,14 @@ class View:
         self._started_at = started_at
         self._recording = recording
         self._live = live
-        self._said: deque[Text] = deque(maxlen=STARTING_LINES)
+        self._recent_lines: deque[Text] = deque(maxlen=STARTING_LINES)
         self.footer: Sequence[Text] = ()
         """Lines below the picture."""
 
     def say(self, side: str, text: str) -> None:
         """Print a line about a LAN.  A terminal shows it only until there is a picture."""
         line = Text(f"{time.monotonic() - self._started_at:6.1f} s  {side}{': ' * bool(side)}{text}")
-        self._said.append(line)
+        self._recent_lines.append(line)
         if not self._live:
             self._console.print(line, soft_wrap=True)
 
@@ -54,7 +60,7 @@ class View:
             while True:
                 self._record(self.footer)
                 if screen is not None:
-                    lines = self._draw(*self._console.size, self.footer) or self._said
+                    lines = self._draw(*self._console.size, self.footer) or self._recent_lines
                     screen.update(Text("\n").join(lines), refresh=True)
                 await trio.sleep(REFRESH)
 

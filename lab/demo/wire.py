@@ -1,7 +1,10 @@
-"""Captures the frames of a failover, decodes them with scapy, and picks the few that explain it.
+"""Captures the frames of a failover for `crier demo`, and picks the few that explain it.
 
-The kernel keeps the frames until the lab is steady again, so the capture takes no CPU from the failover.
-scapy is imported late, because that takes a second.
+These are the failed node's last reply, the pings and the gossip with which the speakers (Crier's pods on the
+nodes) detect the failure, the gratuitous ARP of the node that takes over, and its first reply.
+
+The kernel buffers the frames until the cluster has recovered, so the capture takes no CPU from the failover.
+scapy decodes them.  It is imported late, because that takes a second.
 """
 
 from __future__ import annotations
@@ -39,12 +42,14 @@ GOSSIP: Final = {
     "OwnershipReply": "these are my addresses",
     "Records": "who owns which address",
 }
-"""Words for the messages of memberlist and of the speakers."""
+"""The descriptions of the gossip messages of memberlist and of the speakers."""
 Kind: TypeAlias = Literal["answer", "check", "gossip", "gratuitous"]
 
 
 @dataclass(frozen=True, slots=True)
 class Frame:
+    """A decoded frame between two hosts.  A `check` is a ping, and an `answer` is any kind of reply."""
+
     at: float
     """Seconds since the epoch."""
     source: str
@@ -53,26 +58,28 @@ class Frame:
     text: str
 
 
-def pick(frames: Sequence[Frame], lost: str) -> list[Frame]:
-    """Return the frames from the last answer of the node `lost` to the first answer of its successor.
+def pick(frames: Sequence[Frame], failed_node: str) -> list[Frame]:
+    """Return the frames from the last reply of the failed node to the first reply of its successor.
 
     In between, only the first frame of each sort counts.  The list is empty if no address has moved.
     """
-    claim = next((f for f in frames if f.kind == "gratuitous" and f.source != lost), None)
-    if claim is None:
+    takeover = next((f for f in frames if f.kind == "gratuitous" and f.source != failed_node), None)
+    if takeover is None:
         return []
-    answers = [f for f in frames if f.kind == "answer"]
-    last = [f for f in answers if f.source == lost and f.at < claim.at][-1:]
+    replies = [f for f in frames if f.kind == "answer"]
+    last = [f for f in replies if f.source == failed_node and f.at < takeover.at][-1:]
     if not last:
         return []
     between: dict[str, Frame] = {}
     for frame in frames:
-        matters = frame.kind == "gossip" or (frame.kind == "check" and frame.target == lost)
-        if matters and last[0].at < frame.at < claim.at:
+        matters = frame.kind == "gossip" or (frame.kind == "check" and frame.target == failed_node)
+        if matters and last[0].at < frame.at < takeover.at:
             between.setdefault(frame.text, frame)
-    first = [f for f in answers if (f.source, f.target) == (claim.source, "client") and f.at > claim.at][:1]
+    first = [
+        f for f in replies if (f.source, f.target) == (takeover.source, "client") and f.at > takeover.at
+    ][:1]
     steps = sorted(between.values(), key=lambda frame: frame.kind != "gossip")[: MAX_SHOWN - 3]
-    return [*last, *sorted(steps, key=lambda frame: frame.at), claim, *first]
+    return [*last, *sorted(steps, key=lambda frame: frame.at), takeover, *first]
 
 
 def describe(packet: Any, names: Mapping[str, str], gossip: Wire, port: int) -> Frame | None:
@@ -105,8 +112,8 @@ def _describe_gossip(datagram: bytes, gossip: Wire) -> tuple[Kind, str]:
         type(messages.decode(bytes.fromhex(each["payload"]))).__name__ if "payload" in each else each["type"]
         for each in decode_packet(datagram, gossip).get("messages", ())
     ]
-    if news := [name for name in types if name not in ("ping", "ackResp")]:
-        return "gossip", f"gossip: {GOSSIP.get(news[0], news[0])}"
+    if other_messages := [name for name in types if name not in ("ping", "ackResp")]:
+        return "gossip", f"gossip: {GOSSIP.get(other_messages[0], other_messages[0])}"
     return ("check", "gossip: ping, no answer") if "ping" in types else ("answer", "gossip: ack")
 
 
@@ -124,31 +131,33 @@ class Tap:
         """Import scapy now, so that its import takes no CPU from a later event."""
         await trio.to_thread.run_sync(importlib.import_module, "scapy.layers.inet6")
 
-    async def start(self, lost: str) -> None:
-        """Begin to capture, before the node `lost` fails."""
-        await trio.to_thread.run_sync(netns.inside, self._cluster.lan.switch, partial(self._listen, lost))
+    async def start(self, failed_node: str) -> None:
+        """Begin to capture, before a node fails."""
+        await trio.to_thread.run_sync(
+            netns.inside, self._cluster.lan.switch, partial(self._listen, failed_node)
+        )
         await trio.sleep(LEAD)
 
-    def _listen(self, lost: str) -> None:
+    def _listen(self, failed_node: str) -> None:
         lan = self._cluster.lan
         self._sockets = [
-            capture.start(host.name, capture.build_filter(host.mac, lan.nodes[lost].mac))
+            capture.start(host.name, capture.build_filter(host.mac, lan.nodes[failed_node].mac))
             for host in (lan.client, *lan.nodes.values())
-            if host.name != lost and lan.is_on(host.name)
+            if host.name != failed_node and lan.is_on(host.name)
         ]
 
-    async def stop(self, lost: str) -> None:
+    async def stop(self, failed_node: str) -> None:
         """End the capture.  Keep it if an address has moved."""
-        await trio.to_thread.run_sync(self._save, lost)
+        await trio.to_thread.run_sync(self._save, failed_node)
 
-    def _save(self, lost: str) -> None:
+    def _save(self, failed_node: str) -> None:
         from scapy.layers.l2 import Ether
         from scapy.utils import wrpcap
 
         cluster = self._cluster
         names = {host.mac: host.name for host in (cluster.lan.client, *cluster.lan.nodes.values())}
         names[ARP_SOURCE_MAC] = "client"
-        secret = (cluster.kubelet.secret_directory(lost) / SECRET_FILE).read_bytes()
+        secret = (cluster.kubelet.secret_directory(failed_node) / SECRET_FILE).read_bytes()
         gossip, port = Wire(Keyring.metallb(secret)), cluster.settings.gossip_port or GOSSIP_PORT
         packets, frames, end = [], [], math.inf
         for at, data in sorted(frame for sock in self._sockets for frame in capture.finish(sock)):
@@ -158,7 +167,9 @@ class Tap:
             packet.time = at
             if (frame := describe(packet, names, gossip, port)) is not None:
                 frames.append(frame)
-                end = min(end, at + LEAD) if frame.kind == "gratuitous" and frame.source != lost else end
-        if shown := pick(frames, lost):
+                end = (
+                    min(end, at + LEAD) if frame.kind == "gratuitous" and frame.source != failed_node else end
+                )
+        if shown := pick(frames, failed_node):
             self.shown = shown
             wrpcap(str(self._file), packets)

@@ -1,1 +1,1 @@
-"""Network namespaces, processes and directories on this machine."""
+"""Manages the network namespaces, processes and directories that the lab creates on this machine."""

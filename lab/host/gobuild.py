@@ -1,4 +1,6 @@
-"""Builds programs from Go modules, once, and keeps them in the user's cache."""
+"""Builds Go programs that the lab runs, such as kube-apiserver and MetalLB, and keeps them in the user's
+cache.
+"""
 
 from __future__ import annotations
 

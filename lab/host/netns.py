@@ -95,9 +95,9 @@ def inside(name: str, work: Callable[[], T]) -> T:
         except BaseException as problem:  # noqa: BLE001  (handed to the caller below)
             problems.append(problem)
 
-    visitor = threading.Thread(target=visit, name=f"netns-{name}")
-    visitor.start()
-    visitor.join()
+    thread = threading.Thread(target=visit, name=f"netns-{name}")
+    thread.start()
+    thread.join()
     if problems:
         raise problems[0]
     return results[0]
@@ -155,8 +155,8 @@ def members(name: str) -> Iterator[int]:
 
 def signal_members(name: str, number: signal.Signals) -> int:
     """Send a signal to all processes in a network namespace.  Return their number."""
-    with pin_members(name) as pins:
-        return sum(send_signal(pin, number) for pin in pins)
+    with pin_members(name) as pidfds:
+        return sum(send_signal(pidfd, number) for pidfd in pidfds)
 
 
 @contextmanager
@@ -168,22 +168,22 @@ def pin_members(name: str) -> Iterator[list[int]]:
     """
     wanted = os.stat(path(name)).st_ino
     with ExitStack() as stack:
-        pins = []
+        pidfds = []
         for pid in members(name):
             if pid == os.getpid():
                 continue
             with suppress(OSError):  # the process has just ended
-                pin = pidfd_open(pid)
-                stack.callback(os.close, pin)
+                pidfd = pidfd_open(pid)
+                stack.callback(os.close, pidfd)
                 if os.stat(f"/proc/{pid}/ns/net").st_ino == wanted:
-                    pins.append(pin)
-        yield pins
+                    pidfds.append(pidfd)
+        yield pidfds
 
 
-def send_signal(pin: int, number: signal.Signals) -> bool:
+def send_signal(pidfd: int, number: signal.Signals) -> bool:
     """Send a signal through a pidfd.  Return False if the process has ended."""
     try:
-        pidfd_send_signal(pin, number)
+        pidfd_send_signal(pidfd, number)
     except ProcessLookupError:
         return False
     return True

@@ -1,4 +1,7 @@
-"""Finds out what this process may do, and restarts it in a user namespace if that permits more."""
+"""Finds out whether this process may create the lab's network namespaces.
+
+Without root, `crier demo` restarts itself in a user namespace, where it may.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,8 @@ _IN_USER_NAMESPACE: Final = ("unshare", "--map-root-user", "--net", "--mount", "
 
 
 class Privileges(IntEnum):
+    """What this process may do.  A higher value includes the lower ones."""
+
     NONE = 0
     NAMESPACES = 1
     """Root in a user namespace: it can build networks, but neither load BPF nor become another user."""

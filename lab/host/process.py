@@ -40,6 +40,8 @@ def entry_point(name: str) -> str:
 
 @dataclass(slots=True)
 class LabProcess:
+    """A program that the lab has started, with its log file."""
+
     name: str
     log: Path
     popen: subprocess.Popen[bytes]
@@ -70,27 +72,27 @@ class LabProcess:
 
     def kill_tree(self) -> None:
         """Kill the process and all its descendants with SIGKILL, as when a container ends."""
-        pins = []
+        pidfds = []
         try:
             for pid in [self.pid, *descendants(self.pid)] if self.running else []:
                 with suppress(OSError):
-                    pins.append(pidfd_open(pid))
-            for pin in pins:
+                    pidfds.append(pidfd_open(pid))
+            for pidfd in pidfds:
                 with suppress(ProcessLookupError):
-                    pidfd_send_signal(pin, signal.SIGKILL)
+                    pidfd_send_signal(pidfd, signal.SIGKILL)
         finally:
-            for pin in pins:
-                os.close(pin)
+            for pidfd in pidfds:
+                os.close(pidfd)
 
-    async def wait(self, patience: float) -> int:
+    async def wait(self, timeout: float) -> int:
         """Wait for the end of the process and return its exit status.
 
-        Raises LabError after `patience` seconds.
+        Raises LabError after `timeout` seconds.
         """
-        deadline = time.monotonic() + patience
+        deadline = time.monotonic() + timeout
         while (status := self.popen.poll()) is None:
             if time.monotonic() > deadline:
-                raise LabError(f"{self.name} (pid {self.pid}) did not end within {patience:g} s")
+                raise LabError(f"{self.name} (pid {self.pid}) did not end within {timeout:g} s")
             await trio.sleep(0.01)
         return status
 

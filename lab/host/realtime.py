@@ -1,4 +1,7 @@
-"""Gives client and backends real-time priority and the kernel's timestamps, for precise measurements."""
+"""Gives the lab's test client and backends real-time priority and the kernel's receive timestamps.
+
+Both make the measured outages precise, also on a busy machine.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,10 @@ from typing import Any, Final
 
 NICENESS: Final = -10
 PRIORITY: Final = 2
-"""Real-time priority (SCHED_FIFO) of the demo's client and backends.
+"""Real-time priority (SCHED_FIFO) of the test client and the backends.
 
-It is one higher than that of the data planes, so that the client never waits for them, as if it had its own
-machine.
+It is one higher than that of Crier's own processes, so that the client never waits for them, as if it had its
+own machine.
 """
 _TIMESTAMPS: Final = 35  # SO_TIMESTAMPNS and SCM_TIMESTAMPNS, socket(7); Python has no name for it
 _TIMESPEC: Final = struct.Struct("@ll")
@@ -45,9 +48,10 @@ class Arrivals:
         self._ahead = time.time() - time.monotonic()
 
     def calibrate(self) -> None:
-        before, day, after = time.monotonic(), time.time(), time.monotonic()
+        """Measure again how far the wall clock, which the timestamps use, is ahead of CLOCK_MONOTONIC."""
+        before, wall_time, after = time.monotonic(), time.time(), time.monotonic()
         if after - before < MAX_BRACKET:
-            self._ahead = day - (before + after) / 2
+            self._ahead = wall_time - (before + after) / 2
 
     @staticmethod
     def enable_timestamps(sock: socket.socket) -> None:

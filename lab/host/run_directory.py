@@ -27,10 +27,10 @@ from lab.errors import LabError
 from lab.host import netns
 
 BASE: Final = Path("/run/crier-lab")
-KILL_PATIENCE: Final = 20.0
+KILL_TIMEOUT: Final = 20.0
 """Seconds after which `remove` fails if killed processes still exist."""
 _NAME: Final = re.compile(r"[0-9a-f]{6}")
-_UNBORN_AGE: Final = 60.0
+_MAX_INCOMPLETE_AGE: Final = 60.0
 """Seconds after which a run directory without an owner file counts as abandoned."""
 
 
@@ -40,14 +40,15 @@ def start_time(pid: int) -> int | None:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except OSError:
         return None
-    fields = stat.rpartition(")")[
-        2
-    ].split()  # start after the command in parentheses, which may contain any character
+    # Start after the command in parentheses, which may contain any character.
+    fields = stat.rpartition(")")[2].split()
     return None if fields[0] in ("Z", "X") else int(fields[19])
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
+    """The process that has created a run: its id and its start time."""
+
     pid: int
     started: int
     kept: bool = False
@@ -96,9 +97,8 @@ class Run:
         running = {}
         with suppress(FileNotFoundError):
             for line in (self.directory / "processes").read_text(encoding="utf-8").splitlines():
-                with suppress(
-                    ValueError, KeyError, TypeError
-                ):  # if a process was killed while it wrote, the last line is incomplete
+                # If a process was killed while it wrote, the last line is incomplete.
+                with suppress(ValueError, KeyError, TypeError):
                     entry = json.loads(line)
                     if start_time(entry["pid"]) == entry["started"]:
                         running[int(entry["pid"])] = int(entry["started"])
@@ -122,7 +122,7 @@ class Run:
         Raises LabError if a process cannot be killed.
         """
         names = self.namespaces()
-        deadline = time.monotonic() + KILL_PATIENCE
+        deadline = time.monotonic() + KILL_TIMEOUT
         while True:
             left = set(self.processes())
             for name in names:
@@ -150,12 +150,12 @@ def create(base: Path = BASE) -> Run:
         run = Run(secrets.token_hex(3), base)
         while run.directory.exists():
             run = Run(secrets.token_hex(3), base)
-        unborn = base / f".new-{run.id}"  # renamed when it has an owner file
-        unborn.mkdir(mode=0o700)
+        incomplete = base / f".new-{run.id}"  # renamed when it has an owner file
+        incomplete.mkdir(mode=0o700)
         started = start_time(os.getpid())
         assert started is not None
-        _write_owner(unborn, Owner(os.getpid(), started))
-        unborn.rename(run.directory)
+        _write_owner(incomplete, Owner(os.getpid(), started))
+        incomplete.rename(run.directory)
     return run
 
 
@@ -167,14 +167,16 @@ def sweep(base: Path = BASE) -> list[str]:
         if owner is None or not (owner.alive or owner.kept):
             run.remove()
             swept.append(run.id)
-    for unborn in base.glob(".new-*"):
-        owner = _read_owner(unborn)
+    for incomplete in base.glob(".new-*"):
+        owner = _read_owner(incomplete)
         with suppress(FileNotFoundError):
             abandoned = (
-                time.time() - unborn.stat().st_mtime > _UNBORN_AGE if owner is None else not owner.alive
+                time.time() - incomplete.stat().st_mtime > _MAX_INCOMPLETE_AGE
+                if owner is None
+                else not owner.alive
             )
             if abandoned:
-                shutil.rmtree(unborn, ignore_errors=True)
+                shutil.rmtree(incomplete, ignore_errors=True)
     return swept
 
 
@@ -215,9 +217,9 @@ def _write_owner(directory: Path, owner: Owner) -> None:
 
 def _kill(pid: int, started: int) -> None:
     with suppress(OSError):
-        pin = pidfd_open(pid)  # from now on the process id cannot be reused
+        pidfd = pidfd_open(pid)  # from now on the process id cannot be reused
         try:
             if start_time(pid) == started:
-                pidfd_send_signal(pin, signal.SIGKILL)
+                pidfd_send_signal(pidfd, signal.SIGKILL)
         finally:
-            os.close(pin)
+            os.close(pidfd)

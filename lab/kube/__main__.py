@@ -51,7 +51,6 @@ def _say(line: str) -> None:
 
 
 if __name__ == "__main__":
-    signal.signal(
-        signal.SIGTERM, signal.default_int_handler
-    )  # so that etcd and kube-apiserver are ended, too
+    # Treat SIGTERM like Ctrl-C, so that etcd and kube-apiserver are ended, too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

@@ -1,4 +1,6 @@
-"""Reads the requests of each service account from the audit log, to compare them with the roles."""
+"""Reads each service account's requests from kube-apiserver's audit log, so that tests can check
+RBAC roles.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ class AuditedRequest:
 
 
 def requests(log: Path) -> Iterator[AuditedRequest]:
-    """Yield the requests for resources in an audit log, if the server has answered them."""
+    """Yield the requests for resources in an audit log, if the server has responded to them."""
     for line in log.read_text(encoding="utf-8").splitlines():
         try:
             event = json.loads(line)

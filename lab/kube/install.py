@@ -17,7 +17,7 @@ from lab.kube.server import Kube
 MANIFESTS: Final = Path(__file__).parents[2] / "manifests"
 SYSTEM: Final = "metallb-system"
 """The Kubernetes namespace in manifests/base."""
-ESTABLISHED_PATIENCE: Final = "30s"
+ESTABLISHED_TIMEOUT: Final = "30s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Accounts:
 def install_crds(kube: Kube) -> None:
     """Apply the CRDs, and wait until the server serves them.  Raises LabError if it refuses one."""
     _apply(kube, _manifests() / "crds")
-    kube.kubectl("wait", "--for=condition=Established", f"--timeout={ESTABLISHED_PATIENCE}", "crds", "--all")
+    kube.kubectl("wait", "--for=condition=Established", f"--timeout={ESTABLISHED_TIMEOUT}", "crds", "--all")
 
 
 def install(kube: Kube, *, components: Sequence[str] = (), url: str | None = None) -> Accounts:

@@ -1,4 +1,7 @@
-"""Runs an etcd member and a kube-apiserver on each node of a LAN, as in a highly available control plane."""
+"""Runs an etcd member and a kube-apiserver on each node of the lab's LAN: a highly available control plane.
+
+Tests use it to check Crier as the provider of the virtual IP address (VIP) of the Kubernetes API.
+"""
 
 from __future__ import annotations
 

@@ -34,6 +34,10 @@ Stream: TypeAlias = trio.SSLStream[trio.SocketStream]
 
 
 class Client:
+    """A minimal HTTPS client that reports how long each request to the API server takes, and whether it
+    fails.
+    """
+
     def __init__(self, url: str, authority: str, token: str) -> None:
         parts = urlsplit(url)
         assert parts.hostname is not None

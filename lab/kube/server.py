@@ -1,4 +1,6 @@
-"""Runs etcd and kube-apiserver as processes."""
+"""Runs a real etcd and kube-apiserver as processes, for tests that need more than the lab's own API
+server.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +24,11 @@ from lab.kube.pki import Keys, make_keys
 from lab.kubeconfig import write_kubeconfig
 from lab.rest import Rest, RestError
 
-START_PATIENCE: Final = 60.0
+START_TIMEOUT: Final = 60.0
 """Longest time in seconds until the server must be ready.  On an idle machine it needs three seconds."""
-STOP_PATIENCE: Final = 10.0
+STOP_TIMEOUT: Final = 10.0
 POLL: Final = 0.05
-KUBECTL_PATIENCE: Final = 60.0
+KUBECTL_TIMEOUT: Final = 60.0
 TOKEN_SECONDS: Final = 24 * 3600
 SERVICE_RANGES: Final = "10.96.0.0/16,fd00:c71e:96::/112"
 ATTEMPTS: Final = 3
@@ -151,11 +153,11 @@ class Kube:
         try:
             done = subprocess.run(
                 command, input=stdin, capture_output=True, text=True, check=False, env=environment,
-                timeout=KUBECTL_PATIENCE,
+                timeout=KUBECTL_TIMEOUT,
             )  # fmt: skip
         except subprocess.TimeoutExpired:
             raise LabError(
-                f"`kubectl {' '.join(arguments)}` took longer than {KUBECTL_PATIENCE:g} s"
+                f"`kubectl {' '.join(arguments)}` took longer than {KUBECTL_TIMEOUT:g} s"
             ) from None
         if check and done.returncode != 0:
             raise LabError(f"`kubectl {' '.join(arguments)}` failed: {done.stderr.strip()}")
@@ -190,9 +192,9 @@ class Kube:
         return self.write_kubeconfig(name, self.token(namespace, account, pod), url=url)
 
 
-def wait_until_ready(rest: Rest, alive: Callable[[], bool], patience: float = START_PATIENCE) -> None:
-    """Wait until the API server answers requests.  Raises LabError if it ends or needs too long."""
-    deadline = time.monotonic() + patience
+def wait_until_ready(rest: Rest, alive: Callable[[], bool], timeout: float = START_TIMEOUT) -> None:
+    """Wait until the API server responds to requests.  Raises LabError if it ends or needs too long."""
+    deadline = time.monotonic() + timeout
     while True:
         try:
             rest.request("GET", "/readyz")
@@ -201,7 +203,7 @@ def wait_until_ready(rest: Rest, alive: Callable[[], bool], patience: float = ST
             if not alive():
                 raise LabError("it ended before it was ready") from None
             if time.monotonic() > deadline:
-                raise LabError(f"it was not ready within {patience:g} s: {problem}") from None
+                raise LabError(f"it was not ready within {timeout:g} s: {problem}") from None
             time.sleep(POLL)
         else:
             return
@@ -260,7 +262,7 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
     # Kill it, because there is nothing to save, and on SIGTERM the API server would wait for all watches to
     # end.
     process.send_signal(signal.SIGKILL)
-    process.wait(STOP_PATIENCE)
+    process.wait(STOP_TIMEOUT)
 
 
 def _alive(process: subprocess.Popen[bytes]) -> bool:

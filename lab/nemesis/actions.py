@@ -15,7 +15,7 @@ from typing import Final, assert_never
 
 import trio
 
-from lab.cluster import STOP_PATIENCE
+from lab.cluster import STOP_TIMEOUT
 from lab.host import netns
 from lab.nemesis.cluster import NemesisCluster
 from lab.nemesis.events import PROFILES, Event, Kind
@@ -101,7 +101,7 @@ class Actions:
                 cluster.start_speaker(node)
             case Kind.CRASH:
                 cluster.kill_speaker(node)
-                await cluster.speaker(node).wait(STOP_PATIENCE)
+                await cluster.speaker(node).wait(STOP_TIMEOUT)
                 await trio.sleep(event.seconds)
                 cluster.start_speaker(node)
             case Kind.PROXY:
@@ -126,5 +126,5 @@ class Actions:
         proxy = self._cluster.processes.all[f"datapath-{node}"]
         proxy.expected = True
         proxy.send(signal.SIGTERM)
-        await proxy.wait(STOP_PATIENCE)
+        await proxy.wait(STOP_TIMEOUT)
         self._cluster.start_datapath(node)

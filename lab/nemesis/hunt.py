@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import trio
 
-from lab.cluster import STOP_PATIENCE
+from lab.cluster import STOP_TIMEOUT
 from lab.errors import LabError
 from lab.host import run_directory
 from lab.host.process import LabProcess
@@ -71,7 +71,7 @@ async def hunt(
                 shutil.copytree(cluster.processes.logs, logs, dirs_exist_ok=True)
             run.remove()
             for process in cluster.processes.all.values():
-                process.popen.wait(STOP_PATIENCE)
+                process.popen.wait(STOP_TIMEOUT)
     return history
 
 
@@ -98,7 +98,7 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
             await trio.sleep(UDP_TIMEOUT)
             history.end = time.monotonic()
         for program in programs:
-            if await program.wait(STOP_PATIENCE) != 0:
+            if await program.wait(STOP_TIMEOUT) != 0:
                 raise LabError(f"the {program.name} have failed:\n{program.tail()}")
     for program in programs:
         _read_records(program.log, history)

@@ -1,1 +1,1 @@
-"""Plays what Kubernetes runs on a node: kubelet, pods and kube-proxy."""
+"""Simulates for the lab what Kubernetes runs on a node: kubelet, pods and kube-proxy."""

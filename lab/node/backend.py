@@ -1,12 +1,13 @@
-"""Simulates the pods of Services on one node: answers HTTP and UDP requests with the name of the node.
+"""Simulates the pods of all Services on a lab node: replies to HTTP and UDP with the name of the node.
 
     python -m lab.node.backend --node node-1 --address 172.30.0.11 --tcp 8080=default/web
 
-The answer to a GET is `{"node": ..., "service": ...}`.  The body of a POST is read until the connection ends;
-`Expect: 100-continue` gets the node's name as the reason phrase.
-The answer to a datagram has three more fields: `echo`, the text of the datagram; `source`, its address and
+The response to a GET is `{"node": ..., "service": ...}`.  The body of a POST is read until the connection
+ends; `Expect: 100-continue` gets the node's name as the reason phrase.
+
+The reply to a datagram has three more fields: `echo`, the text of the datagram; `source`, its address and
 port; and `waited`, the seconds that it waited in the socket.  A long wait shows that this process is slow,
-not that the VIP had an outage.
+not that the load balancer had an outage.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ from lab.host.realtime import Arrivals, use_realtime_priority
 
 MAX_ECHO: Final = 64
 """Longest `echo` in bytes.  The rest of the datagram is left out."""
-REQUEST_PATIENCE: Final = 600.0
-"""Seconds without a request after which a connection is closed.  Between two requests, a test may wait for
-several things, and for each a minute.  It would blame Crier for a connection that this server has closed."""
+IDLE_TIMEOUT: Final = 600.0
+"""Seconds without a request after which a connection is closed.  It is long, because a test may wait for
+minutes between two requests, and would blame Crier for a connection that this server has closed.
+"""
 READ_SIZE: Final = 4096
 """Bytes of a POST that must arrive before a thread reads them.  A high number saves processor time."""
 KEEPALIVE: Final = 1
@@ -41,7 +43,7 @@ def http_server(node: str, service: str, address: str, port: int) -> ThreadingHT
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
-        timeout = REQUEST_PATIENCE
+        timeout = IDLE_TIMEOUT
 
         def do_GET(self) -> None:
             self.send_response(200)
@@ -85,10 +87,10 @@ def http_server(node: str, service: str, address: str, port: int) -> ThreadingHT
     return Server((address, port), Handler)
 
 
-def udp_answer(node: str, service: str, datagram: bytes, waited: float, source: str) -> bytes:
+def encode_udp_reply(node: str, service: str, datagram: bytes, waited: float, source: str) -> bytes:
     echo = datagram[:MAX_ECHO].decode("ascii", errors="replace")
-    answer = {"node": node, "service": service, "echo": echo, "source": source, "waited": round(waited, 4)}
-    return json.dumps(answer).encode()
+    reply = {"node": node, "service": service, "echo": echo, "source": source, "waited": round(waited, 4)}
+    return json.dumps(reply).encode()
 
 
 def serve_udp(node: str, sockets: list[tuple[socket.socket, str]]) -> None:
@@ -109,7 +111,7 @@ def serve_udp(node: str, sockets: list[tuple[socket.socket, str]]) -> None:
                         datagram, at, sender = arrivals.receive(receiver)
                         waited = time.monotonic() - at
                         source = f"{sender[0]} {sender[1]}"
-                        receiver.sendto(udp_answer(node, key.data, datagram, waited, source), sender)
+                        receiver.sendto(encode_udp_reply(node, key.data, datagram, waited, source), sender)
 
 
 def _port(text: str) -> tuple[int, str]:

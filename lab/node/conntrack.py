@@ -1,4 +1,7 @@
-"""Deletes conntrack entries of UDP flows to backends that a Service no longer has, as kube-proxy does."""
+"""Deletes the conntrack entries of UDP flows to backends that a Service no longer has, as kube-proxy does.
+
+The lab's imitation of kube-proxy (`datapath.py`) uses it.  A VIP is the address of a LoadBalancer Service.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,11 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TypeAlias
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
-Place: TypeAlias = tuple[IPAddress, int]
+Endpoint: TypeAlias = tuple[IPAddress, int]
 """An address and a UDP port."""
 
 
-def delete_udp_flows(allowed: Mapping[Place, AbstractSet[Place]]) -> int:
+def delete_udp_flows(allowed: Mapping[Endpoint, AbstractSet[Endpoint]]) -> int:
     """Delete the UDP flows of this network namespace whose backend is not allowed.
 
     `allowed`: the backends of each VIP and port.  Return the number of deleted flows.

@@ -1,12 +1,12 @@
-"""Forwards packets for VIPs to backends on a node of the lab, with nftables, as kube-proxy does.
+"""Imitates kube-proxy on a node of the lab: forwards packets for Services to their backends with nftables.
 
     python -m lab.node.datapath --node node-1 --server http://172.30.0.2:6443   (in the node's namespace)
 
-Destination NAT sends a packet for a port of a VIP to a ready endpoint.  With externalTrafficPolicy `Cluster`,
-it can be any endpoint.  An endpoint on another node sees this node as the source, so that its answer comes
-back through this node. With `Local`, only endpoints on this node are used, and the source stays.
-`trafficDistribution: PreferSameNode` prefers endpoints on this node.  Packets for a VIP without an endpoint
-are dropped.  Each change is one nftables transaction.
+Destination NAT sends a packet for a port of a VIP (the address of a LoadBalancer Service) to a ready
+endpoint.  With externalTrafficPolicy `Cluster`, it can be any endpoint.  An endpoint on another node sees
+this node as the source, so that its reply comes back through this node.  With `Local`, only endpoints on this
+node are used, and the source stays.  `trafficDistribution: PreferSameNode` prefers endpoints on this node.
+Packets for a VIP without an endpoint are dropped.  Each change is one nftables transaction.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from ipaddress import ip_address
 from typing import Any, Final, NoReturn
 
-from lab.node.conntrack import IPAddress, Place, delete_udp_flows
+from lab.node.conntrack import Endpoint, IPAddress, delete_udp_flows
 from lab.rest import Object, Rest, add_api_flags, api_of
 from lab.services import POD_NETWORKS
 
@@ -31,7 +31,7 @@ SERVICES: Final = "/api/v1/services"
 SLICES: Final = "/apis/discovery.k8s.io/v1/endpointslices"
 SERVICE_LABEL: Final = "kubernetes.io/service-name"
 TABLE: Final = "crier-lab-proxy"
-SETTLE: Final = 0.02
+BATCH_DELAY: Final = 0.02
 """Seconds to wait after a change in the API, so that one nftables transaction includes further changes."""
 RETRY: Final = 1.0
 HEALTH: Final = ("127.0.0.1", 10256)
@@ -45,7 +45,7 @@ class Backend:
 
 
 @dataclass(frozen=True, slots=True)
-class Front:
+class Frontend:
     """A port of a VIP and its backends.  Without backends, its packets are dropped."""
 
     address: IPAddress
@@ -55,69 +55,82 @@ class Front:
     backends: tuple[Backend, ...]
 
 
-def plan(services: Iterable[Object], slices: Iterable[Object], node: str) -> tuple[Front, ...]:
+def plan(services: Iterable[Object], slices: Iterable[Object], node: str) -> tuple[Frontend, ...]:
     """Return the ports of all VIPs, with the backends that `node` must use for each."""
     by_service: dict[tuple[str, str], list[Object]] = {}
-    for piece in slices:
-        metadata = piece["metadata"]
+    for endpoint_slice in slices:
+        metadata = endpoint_slice["metadata"]
         owner = (metadata.get("namespace", ""), metadata.get("labels", {}).get(SERVICE_LABEL, ""))
-        by_service.setdefault(owner, []).append(piece)
-    fronts = []
+        by_service.setdefault(owner, []).append(endpoint_slice)
+    frontends = []
     for service in services:
         spec, metadata = service["spec"], service["metadata"]
         if spec.get("type") != "LoadBalancer":
             continue
         ingress = service.get("status", {}).get("loadBalancer", {}).get("ingress") or []
-        pieces = by_service.get((metadata.get("namespace", ""), metadata["name"]), [])
+        endpoint_slices = by_service.get((metadata.get("namespace", ""), metadata["name"]), [])
         for address in (ip_address(entry["ip"]) for entry in ingress if entry.get("ip")):
             for port in spec.get("ports") or []:
                 protocol = port.get("protocol", "TCP").lower()
                 if protocol in ("tcp", "udp"):
-                    backends = _backends(spec, pieces, port, address.version, node)
-                    fronts.append(Front(address, protocol, port["port"], backends))
+                    backends = _backends(spec, endpoint_slices, port, address.version, node)
+                    frontends.append(Frontend(address, protocol, port["port"], backends))
     return tuple(
-        sorted(fronts, key=lambda front: (front.address.version, front.address, front.protocol, front.port))
+        sorted(
+            frontends,
+            key=lambda frontend: (
+                frontend.address.version,
+                frontend.address,
+                frontend.protocol,
+                frontend.port,
+            ),
+        )
     )
 
 
 def _backends(
-    spec: Mapping[str, Any], pieces: Iterable[Object], port: Mapping[str, Any], version: int, node: str
+    spec: Mapping[str, Any],
+    endpoint_slices: Iterable[Object],
+    port: Mapping[str, Any],
+    version: int,
+    node: str,
 ) -> tuple[Backend, ...]:
-    here: set[Backend] = set()
-    elsewhere: set[Backend] = set()
-    for piece in pieces:
-        if piece.get("addressType") != f"IPv{version}":
+    """Return the ready endpoints of one Service port that the traffic policy allows a node to use."""
+    local: set[Backend] = set()
+    remote: set[Backend] = set()
+    for endpoint_slice in endpoint_slices:
+        if endpoint_slice.get("addressType") != f"IPv{version}":
             continue
-        for slice_port in piece.get("ports") or []:
+        for slice_port in endpoint_slice.get("ports") or []:
             same = slice_port.get("name", "") == port.get("name", "")
             if not same or slice_port.get("protocol", "TCP") != port.get("protocol", "TCP"):
                 continue
-            for endpoint in piece.get("endpoints") or []:
+            for endpoint in endpoint_slice.get("endpoints") or []:
                 if endpoint.get("conditions", {}).get("ready", True):
-                    place = here if endpoint.get("nodeName") == node else elsewhere
+                    place = local if endpoint.get("nodeName") == node else remote
                     place.update(
                         Backend(ip_address(text), slice_port["port"]) for text in endpoint["addresses"]
                     )
     if spec.get("externalTrafficPolicy", "Cluster") == "Local":
-        return tuple(sorted(here))
-    if spec.get("trafficDistribution") == "PreferSameNode" and here:
-        return tuple(sorted(here))
-    return tuple(sorted(here | elsewhere))
+        return tuple(sorted(local))
+    if spec.get("trafficDistribution") == "PreferSameNode" and local:
+        return tuple(sorted(local))
+    return tuple(sorted(local | remote))
 
 
-def render(fronts: Iterable[Front]) -> str:
+def render(frontends: Iterable[Frontend]) -> str:
     """Return an nftables transaction that replaces all rules."""
-    fronts = list(fronts)
-    return "".join(_render_family(family, [f for f in fronts if f.address.version == version])
+    frontends = list(frontends)
+    return "".join(_render_family(family, [f for f in frontends if f.address.version == version])
                    for family, version in (("ip", 4), ("ip6", 6)))  # fmt: skip
 
 
-def _render_family(family: str, fronts: list[Front]) -> str:
-    rules = "".join(f"    {_dnat(family, front)}\n" for front in fronts if front.backends)
-    vips = ", ".join(sorted({str(front.address) for front in fronts}))
+def _render_family(family: str, frontends: list[Frontend]) -> str:
+    rules = "".join(f"    {_dnat(family, frontend)}\n" for frontend in frontends if frontend.backends)
+    vips = ", ".join(sorted({str(frontend.address) for frontend in frontends}))
     # After destination NAT, only packets without a backend still have a VIP as their destination.
     stray = f"    {family} daddr {{ {vips} }} drop\n" if vips else ""
-    pods = POD_NETWORKS[family == "ip6"]  # their answers come back without help, as with --cluster-cidr
+    pods = POD_NETWORKS[family == "ip6"]  # pods need no masquerading, as with --cluster-cidr
     return f"""table {family} {TABLE}
 delete table {family} {TABLE}
 table {family} {TABLE} {{
@@ -145,17 +158,19 @@ table {family} {TABLE} {{
 """
 
 
-def _dnat(family: str, front: Front) -> str:
-    match = f"{family} daddr {front.address} {front.protocol} dport {front.port} dnat to"
-    if len(front.backends) == 1:
-        (backend,) = front.backends
+def _dnat(family: str, frontend: Frontend) -> str:
+    match = f"{family} daddr {frontend.address} {frontend.protocol} dport {frontend.port} dnat to"
+    if len(frontend.backends) == 1:
+        (backend,) = frontend.backends
         host = f"[{backend.address}]" if family == "ip6" else str(backend.address)
         return f"{match} {host}:{backend.port}"
-    choices = ", ".join(f"{n} : {b.address} . {b.port}" for n, b in enumerate(front.backends))
-    return f"{match} numgen random mod {len(front.backends)} map {{ {choices} }}"
+    choices = ", ".join(f"{n} : {b.address} . {b.port}" for n, b in enumerate(frontend.backends))
+    return f"{match} numgen random mod {len(frontend.backends)} map {{ {choices} }}"
 
 
-def lost_backends(before: Iterable[Front], after: Iterable[Front]) -> dict[Place, frozenset[Place]]:
+def lost_backends(
+    before: Iterable[Frontend], after: Iterable[Frontend]
+) -> dict[Endpoint, frozenset[Endpoint]]:
     """Return the UDP ports of VIPs that are new or have lost a backend, with their current backends."""
     now = {
         (f.address, f.port): frozenset((b.address, b.port) for b in f.backends)
@@ -164,10 +179,10 @@ def lost_backends(before: Iterable[Front], after: Iterable[Front]) -> dict[Place
     }
     known = {(f.address, f.port) for f in before if f.protocol == "udp"}
     lost = {place: backends for place, backends in now.items() if place not in known}
-    for front in before:
-        place = (front.address, front.port)
+    for frontend in before:
+        place = (frontend.address, frontend.port)
         left = now.get(place, frozenset())
-        if front.protocol == "udp" and any((b.address, b.port) not in left for b in front.backends):
+        if frontend.protocol == "udp" and any((b.address, b.port) not in left for b in frontend.backends):
             lost[place] = left
     return lost
 
@@ -175,7 +190,7 @@ def lost_backends(before: Iterable[Front], after: Iterable[Front]) -> dict[Place
 # ------------------------------------------------------------------------------------ the process
 
 
-class FrontWatch:
+class FrontendWatch:
     """Watches the API for the ports of all VIPs."""
 
     def __init__(self, node: str, api: Rest) -> None:
@@ -183,21 +198,21 @@ class FrontWatch:
         self._api = api
         self._changed = threading.Event()
         self._seen: dict[str, dict[str, Object]] = {}
-        self._last: tuple[Front, ...] | None = None
+        self._last: tuple[Frontend, ...] | None = None
         for collection in (SERVICES, SLICES):
             threading.Thread(target=self._follow, args=(collection,), daemon=True).start()
 
-    def wait(self) -> tuple[Front, ...]:
+    def wait(self) -> tuple[Frontend, ...]:
         """Return the ports as soon as they differ from the last result."""
         while True:
             self._changed.wait()
-            time.sleep(SETTLE)
+            time.sleep(BATCH_DELAY)
             self._changed.clear()
             if len(self._seen) == 2:
-                fronts = plan(self._seen[SERVICES].values(), self._seen[SLICES].values(), self._node)
-                if fronts != self._last:
-                    self._last = fronts
-                    return fronts
+                frontends = plan(self._seen[SERVICES].values(), self._seen[SLICES].values(), self._node)
+                if frontends != self._last:
+                    self._last = frontends
+                    return frontends
 
     def repeat(self) -> None:
         """Let `wait` return after `RETRY` seconds even if nothing changes."""
@@ -210,9 +225,9 @@ class FrontWatch:
             self._changed.set()
 
 
-def _write_rules(fronts: Iterable[Front]) -> bool:
+def _write_rules(frontends: Iterable[Frontend]) -> bool:
     """Replace the nftables rules of this network namespace.  Return False if nft refuses them."""
-    command, rules = ["nft", "-f", "-"], render(fronts)
+    command, rules = ["nft", "-f", "-"], render(frontends)
     done = subprocess.run(
         command, input=rules, text=True, capture_output=True, check=False, timeout=RETRY * 10
     )
@@ -221,22 +236,22 @@ def _write_rules(fronts: Iterable[Front]) -> bool:
     return done.returncode == 0
 
 
-def _serve(watch: FrontWatch) -> NoReturn:
-    before: tuple[Front, ...] = ()
+def _serve(watch: FrontendWatch) -> NoReturn:
+    before: tuple[Frontend, ...] = ()
     while True:
-        fronts = watch.wait()
-        if not _write_rules(fronts):
+        frontends = watch.wait()
+        if not _write_rules(frontends):
             watch.repeat()
             continue
         # The kernel keeps the backend of a UDP flow as long as the client sends.  So delete flows whose
         # backend is gone, and flows that began before there was a rule for their port.
-        forgotten = delete_udp_flows(stale) if (stale := lost_backends(before, fronts)) else 0
-        print(f"{len(fronts)} ports programmed, {forgotten} flows forgotten", flush=True)
-        before = fronts
+        forgotten = delete_udp_flows(stale) if (stale := lost_backends(before, frontends)) else 0
+        print(f"{len(frontends)} ports programmed, {forgotten} flows forgotten", flush=True)
+        before = frontends
 
 
 class _Health(BaseHTTPRequestHandler):
-    """Answers as kube-proxy does on its health port: 200 while it works."""
+    """Responds as kube-proxy does on its health port: 200 while it works."""
 
     def do_GET(self) -> None:
         self.send_response(200)
@@ -257,7 +272,7 @@ def main(argv: list[str] | None = None) -> NoReturn:
     options = parser.parse_args(argv)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     start_health_server()
-    _serve(FrontWatch(options.node, api_of(options)))
+    _serve(FrontendWatch(options.node, api_of(options)))
 
 
 if __name__ == "__main__":

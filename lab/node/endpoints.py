@@ -1,6 +1,6 @@
-"""Takes pods that are not ready out of the EndpointSlices, as Kubernetes' EndpointSlice controller does.
+"""Imitates Kubernetes' EndpointSlice controller in the lab: copies each pod's readiness to its endpoints.
 
-python -m lab.node.endpoints --server http://172.30.0.2:6443     (in the control plane's network namespace)
+python -m lab.node.endpoints --server http://172.30.0.2:6443     (in the control plane's namespace)
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ def with_readiness(endpoint: Object, ready: Mapping[str, bool]) -> Object:
 
 def update_slices(api: Rest, ready: Mapping[str, bool]) -> None:
     """Write all slices whose endpoints have changed.  Raises RestError."""
-    for piece in api.request("GET", SLICES)["items"]:
-        before = piece.get("endpoints") or []
+    for endpoint_slice in api.request("GET", SLICES)["items"]:
+        before = endpoint_slice.get("endpoints") or []
         after = [with_readiness(endpoint, ready) for endpoint in before]
         if after != before:
-            namespace, name = key_of(piece).split("/")
+            namespace, name = key_of(endpoint_slice).split("/")
             path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices/{name}"
             api.merge(path, {"endpoints": after})
             print(f"{name}: {sum(each['conditions']['ready'] for each in after)} ready", flush=True)

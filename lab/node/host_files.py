@@ -1,8 +1,9 @@
-"""The files that a node has only in its memory: /run/crier, and the BPF file system.
+"""Simulates the files that a node loses at a reboot: /run/crier, and the BPF file system (bpffs).
 
-All nodes of the lab share this machine's file system, so each gets a directory that stands for its `/`.  A
-node's bpffs is mounted in a mount namespace of its own, which a sleeping process of the node holds.  So it
-outlives the speaker, ends with the node or the run, and never appears among this machine's mounts.
+Crier's pod on the node, the speaker, keeps state there across its own restarts.  All nodes of the lab share
+this machine's file system, so each gets a directory that stands for its `/`.  A node's bpffs is mounted in a
+mount namespace of its own, which a sleeping process of the node holds.  So the bpffs outlives the speaker,
+ends with the node or the lab, and never appears among this machine's mounts.
 """
 
 from __future__ import annotations
@@ -18,6 +19,8 @@ MOUNTED: Final = "mounted"
 
 @dataclass(frozen=True, slots=True)
 class HostFiles:
+    """The directory that stands for the `/` of one node."""
+
     root: Path
 
     @property

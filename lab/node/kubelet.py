@@ -1,8 +1,9 @@
-"""Simulates kubelets and Kubernetes' own controllers.
+"""Simulates kubelets and Kubernetes' own controllers for the lab, whose cluster has only an API server.
 
-It creates the objects that they would create: Nodes, Pods, EndpointSlices, and the file of the Secret that is
-mounted into the speakers' pods.  One Pod on each node stands for the pods of all Services
-(`lab.node.backend`). `lab.node.endpoints` updates the EndpointSlices.
+It creates the objects that they would create: Nodes, Pods and EndpointSlices.  It also writes the file of the
+Secret with the gossip key, which is mounted into the speakers (Crier's pods on the nodes).  One Pod on each
+node stands for the pods of all Services (`lab.node.backend`).  `lab.node.endpoints` updates the
+EndpointSlices.
 """
 
 from __future__ import annotations
@@ -184,8 +185,7 @@ class Kubelet:
             self._ensure(
                 "/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
             )
-        # `crier` uses this service account for requests to speakers; with a real server, the manifests create
-        # it
+        # `crier` uses this account for requests to speakers.  With a real server, the manifests create it.
         self._ensure(
             f"/api/v1/namespaces/{SYSTEM}/serviceaccounts",
             {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": VIEWER}},

@@ -1,8 +1,8 @@
-"""Gives pods network namespaces of their own, as a network plugin does, and keeps their Pod objects.
+"""Gives pods of the lab network namespaces of their own, as a CNI plugin does, for tests of egress traffic.
 
 Node N has the ranges 10.244.N.0/24 and fd00:244:N::/64, and routes to those of the other nodes.  It
-masquerades what its pods send to other hosts than pods and nodes.  No program runs in a pod: the lab opens
-sockets in it.  The pods are in no EndpointSlice.
+masquerades what its pods send to other hosts than pods and nodes.  No program runs in a pod: the tests open
+sockets in it.  The pods have Pod objects, but are in no EndpointSlice.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ _LINK_LOCAL_GATEWAY: Final = "fe80::1"
 
 @dataclass(frozen=True, slots=True)
 class Pod:
+    """A pod with a network namespace.  `number` is the last part of its addresses."""
+
     name: str
     node: str
     app: str
@@ -83,7 +85,7 @@ def render_masquerading(nodes: Iterable[Host]) -> str:
 
 
 class PodNetwork:
-    """All methods block for a short time."""
+    """Creates and removes the pods of one cluster.  All methods block for a short time."""
 
     def __init__(self, run: Run, lan: Lan, api: Rest) -> None:
         self._run, self._lan, self._api = run, lan, api

@@ -1,8 +1,9 @@
-"""Runs containers as in a pod, but without a kubelet and a container runtime.
+"""Runs Crier's controller and speaker in the lab as in a pod, but without a kubelet and a container runtime.
 
-Command, flags, environment, volumes, user and capabilities come from a rendered manifest.  The root file
-system is that of an unpacked image, and only the volumes are writable.  There are no cgroups (requests and
-limits) and no seccomp profile.  tests/e2e/image tests those with a real container runtime.
+That tests the manifests.  Command, flags, environment, volumes, user and capabilities come from a rendered
+manifest.  The root file system is that of an unpacked image, and only the volumes are writable.  There are no
+cgroups (requests and limits) and no seccomp profile.  tests/e2e/image tests those with a real container
+runtime.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any, Final
 from lab.errors import LabError
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
-ROOT_ONLY: Final = 0
+ROOT_UID: Final = 0
 CAPSH: Final = "/usr/sbin/capsh"
 KINDS: Final = {"controller": "Deployment", "speaker": "DaemonSet"}
 
@@ -126,8 +127,8 @@ class Workloads:
         if container is None:
             raise LabError(f"{component}: there is no container of that name")
         security = {**spec.get("securityContext", {}), **container.get("securityContext", {})}
-        user = int(security.get("runAsUser", ROOT_ONLY))
-        if security.get("runAsNonRoot") and user == ROOT_ONLY:
+        user = int(security.get("runAsUser", ROOT_UID))
+        if security.get("runAsNonRoot") and user == ROOT_UID:
             raise LabError(f"{component}: runAsNonRoot, and the user is root")
         mounts = self._mounts(spec, container, place, scratch)
         overlay = scratch / "overlay"
@@ -186,9 +187,8 @@ class Workloads:
         wanted.sort()
         for path, _, _ in wanted:
             for outer, outside, _ in wanted:
-                if path.startswith(
-                    outer + "/"
-                ):  # like a kubelet, create the mount point of a volume inside another volume
+                # Like a kubelet, create the mount point of a volume inside another volume.
+                if path.startswith(outer + "/"):
                     (outside / path.removeprefix(outer + "/")).mkdir(parents=True, exist_ok=True)
         return wanted
 

@@ -1,6 +1,8 @@
-"""Opens flows from pods to a `server.py`, and asks it which source it sees.
+"""Opens flows (calls) from the lab's pods to a `server.py`, which replies with the source address that it
+sees.
 
-The sockets are in the pods' network namespaces, so their packets cannot leave the lab.
+Tests of egress use this to check SNAT.  The sockets are in the pods' network namespaces, so their packets
+cannot leave the lab.
 """
 
 from __future__ import annotations
@@ -13,15 +15,15 @@ from typing import Final, NamedTuple, Self
 
 from lab.host import netns
 from lab.node.pod_network import Pod
-from lab.outside.server import MAX_QUESTION, PORT, family_of
+from lab.outside.server import MAX_REQUEST, PORT, family_of
 
 REPEAT_INTERVAL: Final = 0.5
-"""Seconds after which a question over UDP is sent again."""
-SILENCE: Final = "no answer"
+"""Seconds after which a request over UDP is sent again."""
+NO_REPLY: Final = "no answer"
 
 
-class Answer(NamedTuple):
-    """The source that the server sees, or why it has not answered."""
+class Reply(NamedTuple):
+    """The source that the server sees, or why it has not replied."""
 
     address: str = ""
     port: int = 0
@@ -29,7 +31,7 @@ class Answer(NamedTuple):
 
 
 class Call:
-    """A TCP connection or a UDP flow.  A connection sends its SYN at once."""
+    """A TCP connection or a UDP flow from a pod.  A connection sends its SYN at once."""
 
     def __init__(self, pod: Pod, server: str, protocol: str = "TCP", *, source_port: int = 0) -> None:
         self.pod, self.server, self.protocol = pod, server, protocol
@@ -53,59 +55,62 @@ class Call:
         return int(self.sock.getsockname()[1])
 
     def send(self, size: int = 1) -> None:
-        """Send a question of so many bytes.  Raises OSError."""
+        """Send a request of `size` bytes.  Raises OSError."""
         self.sock.send(b"\n".rjust(size))
 
-    def read(self) -> Answer | None:
-        """Return None if the answer is not complete yet.  Raises OSError."""
-        data = self.sock.recv(MAX_QUESTION)
+    def read(self) -> Reply | None:
+        """Read the reply, or return None if it is not complete yet.  Raises OSError."""
+        data = self.sock.recv(MAX_REQUEST)
         if not data:
-            return Answer(error="closed by the server")
+            return Reply(error="closed by the server")
         self._received += data
         if not self._received.endswith(b"\n"):
             return None
         address, port = self._received.split()[-2:]
         self._received = b""
-        return Answer(address.decode(), int(port))
+        return Reply(address.decode(), int(port))
 
-    def drop_old_answers(self) -> None:
-        """Read the answers to earlier questions, so that they do not count for the next one."""
+    def drop_old_replies(self) -> None:
+        """Read the replies to earlier requests, so that they do not count for the next one."""
         try:
-            while self.sock.recv(MAX_QUESTION, socket.MSG_PEEK):
+            while self.sock.recv(MAX_REQUEST, socket.MSG_PEEK):
                 self.read()
         except BlockingIOError:
             return
 
 
-def ask(calls: Iterable[Call], patience: float, *, size: int = 1) -> dict[Call, Answer]:
-    """Send a question of `size` bytes on each flow, and wait at most `patience` seconds for the answers."""
-    answers = dict.fromkeys(calls, Answer(error=SILENCE))
-    deadline = time.monotonic() + patience
+def ask(calls: Iterable[Call], timeout: float, *, size: int = 1) -> dict[Call, Reply]:
+    """Send a request of `size` bytes on each flow, and wait at most `timeout` seconds for the replies."""
+    replies = dict.fromkeys(calls, Reply(error=NO_REPLY))
+    deadline = time.monotonic() + timeout
     with selectors.DefaultSelector() as selector:
-        for call in answers:
+        for call in replies:
             selector.register(call.sock, selectors.EVENT_WRITE, call)
         while selector.get_map() and time.monotonic() < deadline:
             ready = selector.select(min(REPEAT_INTERVAL, deadline - time.monotonic()))
             for key, _ in ready:
-                if (answer := _step(key.data, key.events, size)) is None:
+                if (reply := _step(key.data, key.events, size)) is None:
                     selector.modify(key.fileobj, selectors.EVENT_READ, key.data)
                 else:
-                    answers[key.data] = answer
+                    replies[key.data] = reply
                     selector.unregister(key.fileobj)
             for key in () if ready else tuple(selector.get_map().values()):
                 if key.data.protocol == "UDP":
                     selector.modify(key.fileobj, selectors.EVENT_WRITE, key.data)
-    return answers
+    return replies
 
 
-def _step(call: Call, events: int, size: int) -> Answer | None:
+def _step(call: Call, events: int, size: int) -> Reply | None:
+    """Send the request or read the reply, whichever the socket is ready for.  Return None until there is a
+    result.
+    """
     try:
         if events == selectors.EVENT_READ:
             return call.read()
-        call.drop_old_answers()
+        call.drop_old_replies()
         call.send(size)
     except BlockingIOError:
         pass
     except OSError as problem:
-        return Answer(error=problem.strerror or "error")
+        return Reply(error=problem.strerror or "error")
     return None

@@ -1,9 +1,11 @@
-"""Puts a host behind a router of the LAN, and makes this router the nodes' default gateway.
+"""Puts a host behind a router of the lab's LAN, and makes this router the nodes' default gateway.
 
-gateway   eth0 172.30.0.1   fd00:c71e:7::1    on the LAN; with BGP, the BGP router does its job
-          eth1 192.0.2.1    2001:db8::1
-outside   eth0 192.0.2.2    2001:db8::2       the server
-               192.0.2.3    2001:db8::3       the same server, on a path with a small MTU
+Pods connect to that host in tests of egress.
+
+  gateway   eth0 172.30.0.1   fd00:c71e:7::1    on the LAN; with BGP, the BGP router does its job
+            eth1 192.0.2.1    2001:db8::1
+  outside   eth0 192.0.2.2    2001:db8::2       the server
+                 192.0.2.3    2001:db8::3       the same server, on a path with a small MTU
 """
 
 from __future__ import annotations

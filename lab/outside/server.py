@@ -1,9 +1,9 @@
-"""Tells each caller the address and the port from which its packets come.
+"""Tells each client the address and the port from which its packets come, so that tests can check SNAT.
 
     python -m lab.outside.server 192.0.2.2 2001:db8::2
 
-Each line over TCP, and each datagram, gets the answer `ADDRESS PORT` and a line feed.  Spaces make the answer
-as long as the question.  After the line `download`, the server sends bytes until the connection ends.
+Each line over TCP, and each datagram, gets the reply `ADDRESS PORT` and a line feed.  Spaces make the reply
+as long as the request.  After the line `download`, the server sends bytes until the connection ends.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any, Final
 PORT: Final = 1070
 SERVING: Final = "serving"
 DOWNLOAD: Final = b"download\n"
-MAX_QUESTION: Final = 65000
+MAX_REQUEST: Final = 65000
 _BLOCK: Final = bytes(1 << 16)
 
 
@@ -25,16 +25,16 @@ def family_of(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def _answer(question: bytes, source: tuple[Any, ...]) -> bytes:
-    return f"{source[0]} {source[1]}".encode().ljust(len(question) - 1) + b"\n"
+def _encode_reply(request: bytes, source: tuple[Any, ...]) -> bytes:
+    return f"{source[0]} {source[1]}".encode().ljust(len(request) - 1) + b"\n"
 
 
 def _serve_connection(connection: socket.socket, source: tuple[Any, ...]) -> None:
     with connection, connection.makefile("rb") as lines, suppress(OSError):
-        while question := lines.readline(MAX_QUESTION):
-            while question == DOWNLOAD:
+        while request := lines.readline(MAX_REQUEST):
+            while request == DOWNLOAD:
                 connection.sendall(_BLOCK)
-            connection.sendall(_answer(question, source))
+            connection.sendall(_encode_reply(request, source))
 
 
 def _serve_tcp(listener: socket.socket) -> None:
@@ -45,8 +45,8 @@ def _serve_tcp(listener: socket.socket) -> None:
 def _serve_udp(sock: socket.socket) -> None:
     while True:
         with suppress(OSError):
-            question, source = sock.recvfrom(MAX_QUESTION)
-            sock.sendto(_answer(question, source), source)
+            request, source = sock.recvfrom(MAX_REQUEST)
+            sock.sendto(_encode_reply(request, source), source)
 
 
 def main() -> None:

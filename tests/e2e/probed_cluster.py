@@ -17,7 +17,7 @@ from lab.client.prober import MeasuringDelays, ProbedVip, Prober, VipRecord
 from lab.client.queries import PROBE_DEADLINE
 from lab.cluster import Cluster, ClusterSettings
 from lab.demo.observe import Observer
-from lab.demo.scenarios import Director
+from lab.demo.scenarios import ScenarioRunner
 from lab.host import run_directory
 from lab.host.process import LabProcess
 from lab.lan import Host
@@ -30,7 +30,7 @@ from tests.tools.waiting import PATIENCE, eventually, until
 class Lab:
     cluster: Cluster
     prober: Prober
-    director: Director
+    runner: ScenarioRunner
 
     def address(self, service: str) -> str:
         return next(vip.address for vip in self.prober.vips if vip.service.name == service)
@@ -84,7 +84,7 @@ async def _steady(cluster: Cluster, prober: Prober) -> AsyncIterator[Lab]:
     async with trio.open_nursery() as nursery:
         observer = Observer(cluster, prober, prober.vips, time.monotonic())
         nursery.start_soon(observer.run)
-        director = Director(
+        director = ScenarioRunner(
             cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
             say=lambda _: None, nursery=nursery,
         )  # fmt: skip

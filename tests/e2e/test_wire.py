@@ -87,7 +87,7 @@ async def test_the_new_owner_announces_itself_to_all_hosts(shared: Shared) -> No
             # tcpdump writes a packet a moment after it was sent, and speakers repeat announcements
             await until(lambda: (address, macs[successor]) in _announced(capture.packets()))  # noqa: B023
             await lab.cluster.power_on(killed)
-            await lab.director.steady()
+            await lab.runner.steady()
 
 
 def _announced(packets: Iterable[Packet]) -> set[tuple[str, str]]:
@@ -131,7 +131,7 @@ async def _planners(lab: Lab) -> dict[str, int]:
 
 async def test_without_planners_nothing_moves_and_a_failover_still_happens(shared: Shared) -> None:
     async with shared() as lab:
-        snapshot: Snapshot = await lab.director.steady()
+        snapshot: Snapshot = await lab.runner.steady()
         owners = {address: vip.owners for address, vip in snapshot.vips.items()}
         at = time.monotonic()
         for pid in (first := await _planners(lab)).values():
@@ -147,7 +147,7 @@ async def test_without_planners_nothing_moves_and_a_failover_still_happens(share
                 assert lost_nothing(record, late), f"{address} was not touched"
                 assert record.arp_requests.responders == owners[address]
         lab.cluster.lan.heal(victim)
-        await lab.director.steady()
+        await lab.runner.steady()
         for node, pid in (await _planners(lab)).items():
             assert pid != first[node], "each has a new control plane"
         restored, _ = await lab.prober.result(at, time.monotonic())
@@ -156,12 +156,12 @@ async def test_without_planners_nothing_moves_and_a_failover_still_happens(share
 
 async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(shared: Shared) -> None:
     async with shared() as lab:
-        before = (await lab.director.steady()).vips
+        before = (await lab.runner.steady()).vips
         first = await _planners(lab)
         at = time.monotonic()
         for pid in first.values():
             os.kill(pid, signal.SIGKILL)
-        after = (await lab.director.steady()).vips
+        after = (await lab.runner.steady()).vips
         records, late = await lab.prober.result(at, time.monotonic())
         assert {a: v.owners for a, v in after.items()} == {a: v.owners for a, v in before.items()}
         assert all(pid != first[node] for node, pid in (await _planners(lab)).items())
@@ -207,7 +207,7 @@ async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_liv
         assert not records[address].announcements
         assert await trio.to_thread.run_sync(nodes) == [victim]
         lab.cluster.start_speaker(victim)
-        await lab.director.steady()
+        await lab.runner.steady()
         assert await _owner(lab, address) == victim
 
 
@@ -236,4 +236,4 @@ async def test_a_vip_that_a_node_has_itself_is_not_announced(shared: Shared) -> 
         assert f"{address} is an address of node {node} (interface eth0)" in message
         await configure("delete")
         await until_announced(True)
-        await lab.director.steady()
+        await lab.runner.steady()

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import NoReturn
 
-from lab.node.datapath import FrontWatch, start_health_server
+from lab.node.datapath import FrontendWatch, start_health_server
 from lab.node.plugin.kernel import HOOKS, Plugin
 from lab.node.plugin.settings import ATTACHED
 from lab.rest import add_api_flags, api_of
@@ -43,7 +43,7 @@ def main(argv: list[str] | None = None) -> NoReturn:
     options = parse(argv)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     plugin = Plugin(options.bpffs / "plugin", options.hook, options.interface, options.address)
-    watch = FrontWatch(options.node, api_of(options))
+    watch = FrontendWatch(options.node, api_of(options))
     write = partial(plugin.write, drops_other_ports=options.drop_other_ports)
     write(watch.wait())  # first, because the programs of the last process still serve
     plugin.attach()
@@ -51,9 +51,9 @@ def main(argv: list[str] | None = None) -> NoReturn:
         start_health_server()
     print(ATTACHED, flush=True)
     while True:
-        fronts = watch.wait()
-        write(fronts)
-        print(f"{len(fronts)} ports programmed", flush=True)
+        frontends = watch.wait()
+        write(frontends)
+        print(f"{len(frontends)} ports programmed", flush=True)
 
 
 if __name__ == "__main__":

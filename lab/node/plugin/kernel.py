@@ -1,4 +1,8 @@
-"""Loads the plugin's programs, attaches them, and writes the Services into their map."""
+"""Loads and attaches the BPF programs of the lab's imitation of Cilium, and writes the Services into their
+map.
+
+A frontend is one port of a VIP, the address of a LoadBalancer Service, together with its backends.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +19,12 @@ from crier.net.ebpf.calls import Map, Program, open_pinned, pin
 from crier.net.ebpf.hooks import ClassicTc, Direction, Hook, Tcx, has_tcx
 from lab.errors import LabError
 from lab.node.conntrack import IPAddress
-from lab.node.datapath import Backend, Front
+from lab.node.datapath import Backend, Frontend
 
 OBJECT: Final = Path(__file__).with_name("plugin.bpf.o")
 HOOKS: Final[dict[str, type[Tcx | ClassicTc]]] = {"tcx": Tcx, "tc": ClassicTc}
 PROGRAMS: Final = {Direction.EGRESS: "to_netdev", Direction.INGRESS: "from_netdev"}
-"""Egress comes first, so that the answer to each translated packet is translated back."""
+"""Egress is attached first, so that the reply to each translated packet is translated back."""
 
 # The structures of plugin.bpf.c.  Ports are in network byte order.
 _MAX_BACKENDS: Final = 16
@@ -54,11 +58,13 @@ class Plugin:
             pin(self._loaded.maps["flows"], flows)
         self._services = Map(self._loaded.maps["services"])
 
-    def write(self, fronts: Collection[Front], *, drops_other_ports: bool = False) -> None:
+    def write(self, frontends: Collection[Frontend], *, drops_other_ports: bool = False) -> None:
         """Replace the ports of all VIPs.  Raises LabError if one has too many backends."""
-        wanted = {_encode_key(front): self._encode_service(front) for front in fronts}
+        wanted = {_encode_key(frontend): self._encode_service(frontend) for frontend in frontends}
         if drops_other_ports:
-            wildcards = (_SERVICE_KEY.pack(_encode_address(front.address), b"", 0) for front in fronts)
+            wildcards = (
+                _SERVICE_KEY.pack(_encode_address(frontend.address), b"", 0) for frontend in frontends
+            )
             wanted |= dict.fromkeys(wildcards, bytes(_SERVICE.size))
         for key, service in wanted.items():
             self._services.put(key, service)
@@ -79,12 +85,12 @@ class Plugin:
             pinned.unlink(missing_ok=True)
             pin(program.fd, pinned)
 
-    def _encode_service(self, front: Front) -> bytes:
-        if len(front.backends) > _MAX_BACKENDS:
-            raise LabError(f"{front.address} has more than {_MAX_BACKENDS} backends")
-        node = self._own[front.address.version]
-        backends = b"".join(_encode_backend(backend, node) for backend in front.backends)
-        return _SERVICE.pack(_encode_address(node), self._interfaces[-1], len(front.backends), backends)
+    def _encode_service(self, frontend: Frontend) -> bytes:
+        if len(frontend.backends) > _MAX_BACKENDS:
+            raise LabError(f"{frontend.address} has more than {_MAX_BACKENDS} backends")
+        node = self._own[frontend.address.version]
+        backends = b"".join(_encode_backend(backend, node) for backend in frontend.backends)
+        return _SERVICE.pack(_encode_address(node), self._interfaces[-1], len(frontend.backends), backends)
 
 
 def list_programs(interface: str) -> list[int]:
@@ -105,9 +111,9 @@ def _read_program_id(pinned: Path) -> int | None:
         os.close(fd)
 
 
-def _encode_key(front: Front) -> bytes:
+def _encode_key(frontend: Frontend) -> bytes:
     return _SERVICE_KEY.pack(
-        _encode_address(front.address), front.port.to_bytes(2), _PROTOCOLS[front.protocol]
+        _encode_address(frontend.address), frontend.port.to_bytes(2), _PROTOCOLS[frontend.protocol]
     )
 
 

@@ -1,4 +1,8 @@
-"""How a cluster of the lab runs the plugin, and the flags with which a benchmark chooses that."""
+"""The settings of the lab's imitation of an eBPF network plugin such as Cilium, and the flags for them.
+
+Tests and benchmarks use the plugin to check that the BPF program of the speaker, Crier's pod on a node, works
+next to another one.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +16,14 @@ ATTACHED: Final = "attached"
 
 @dataclass(frozen=True, slots=True)
 class PluginSettings:
+    """How the plugin attaches its programs, and which habits of Cilium it imitates."""
+
     hook: Literal["tcx", "tc"] = "tcx"
     """With `tc`, the speakers use classic tc, too, as on a kernel without tcx."""
     starts: Literal["before", "after"] = "before"
     """The plugin attaches its programs before or after the speaker of its node does."""
     health: bool = False
-    """If True, the plugin answers on kube-proxy's health port, as Cilium can."""
+    """If True, the plugin responds on kube-proxy's health port, as Cilium can."""
     drops_other_ports: bool = False
     """If True, it drops TCP and UDP for a VIP's ports that no Service has, and so the replies of egress.
     Cilium does that unless it has `defaultLBServiceIPAM=none`."""

@@ -30,7 +30,7 @@ from lab.client.prober import ProbedVip, Prober
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.demo.observe import Observer
 from lab.demo.report import SCENARIOS
-from lab.demo.scenarios import Director, NotSteady
+from lab.demo.scenarios import NotSteady, ScenarioRunner
 from lab.errors import LabError
 from lab.host import run_directory
 from lab.host.process import LabProcess, descendants
@@ -79,7 +79,7 @@ class Soak:
         observer = Observer(cluster, prober, vips, started_at)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(observer.run)
-            director = Director(
+            director = ScenarioRunner(
                 cluster, prober, observer,
                 rng=self._scenarios, started_at=started_at, say=self._say, nursery=nursery,
             )  # fmt: skip
@@ -95,7 +95,7 @@ class Soak:
             await director.steady()
             nursery.cancel_scope.cancel()
 
-    async def _play_scenarios(self, director: Director, stop: trio.CancelScope) -> None:
+    async def _play_scenarios(self, director: ScenarioRunner, stop: trio.CancelScope) -> None:
         """Play scenarios until `stop` expires.  A scenario that has begun is finished."""
         number = 0
         while trio.current_time() < stop.deadline:

@@ -24,7 +24,7 @@ from lab.client.probes import Attempt, AttemptLog, Segment, Summary, count_moves
 from lab.client.queries import ProbeTarget, decode_reply
 from lab.host import netns
 from lab.lan import Host
-from lab.node.datapath import Backend, Front, render
+from lab.node.datapath import Backend, Frontend, render
 from lab.services import CATALOGUE
 from tests.lab.lans import inside, open_lan, start_backend
 from tests.tools.waiting import PATIENCE, eventually
@@ -232,14 +232,14 @@ def test_any_datagram_is_an_answer_or_a_value_error(data: bytes) -> None:
 
 
 def test_a_backends_answer_is_read() -> None:
-    from lab.node.backend import udp_answer
+    from lab.node.backend import encode_udp_reply
 
-    assert decode_reply(udp_answer("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (
+    assert decode_reply(encode_udp_reply("node-1", "default/web", b"123", 0.25, "10.0.0.1 9")) == (
         123,
         "node-1",
         0.25,
     )
-    assert len(udp_answer("node-1", "default/web", b"1" * 5000, 1e9, "10.0.0.1 9")) < 200
+    assert len(encode_udp_reply("node-1", "default/web", b"1" * 5000, 1e9, "10.0.0.1 9")) < 200
 
 
 def test_a_target_has_a_family() -> None:
@@ -259,7 +259,7 @@ def _own(host: Host, vip: object) -> None:
 def _serve_locally(hosts: Iterable[Host]) -> None:
     for host in hosts:
         fronts = [
-            Front(vip, protocol, port, (Backend(host.ipv4 if vip.version == 4 else host.ipv6, target),))
+            Frontend(vip, protocol, port, (Backend(host.ipv4 if vip.version == 4 else host.ipv6, target),))
             for vip, base in ((VIP4, 8080), (VIP6, 8086))
             for protocol, port, target in (("tcp", 80, base), ("udp", 8000, base + 1000))
         ]

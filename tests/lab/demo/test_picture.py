@@ -16,11 +16,11 @@ from lab.client.probes import Segment, join_by_node
 from lab.cluster import ClusterSettings
 from lab.demo import ending
 from lab.demo.ending import CpuTime
-from lab.demo.observe import Snapshot, SpeakerStatus, find_homeless
+from lab.demo.observe import Snapshot, SpeakerStatus, find_misplaced_vip
 from lab.demo.picture import Scene, draw
 from lab.demo.recording import Recording
 from lab.demo.report import STORY, DemoReport, EventResult, ScenarioResult, VipResult
-from lab.demo.scenarios import ACCIDENTS, Event, Fault
+from lab.demo.scenarios import FAULT_SCENARIOS, Event, Fault
 from lab.demo.wire import Frame, describe, pick
 from memberlist.wire.packet import Wire
 
@@ -42,7 +42,7 @@ def _scene(nodes: int = 3) -> Scene:
         {VIP: VipSegments(owners, owners, pods)},
         connections={"node-2": 75, "node-3": 25},
     )
-    events = [Event(10, text.format(f"node-{nodes}"), PHASE) for text, _ in ACCIDENTS.values()]
+    events = [Event(10, text.format(f"node-{nodes}"), PHASE) for text, _ in FAULT_SCENARIOS.values()]
     wire = [Frame(1, "node-1", "client", "answer", "UDP answer"), CLAIM]
     return Scene("Crier --balance", 0, snapshot, {"node-1": Fault.OFF}, events, wire)
 
@@ -71,7 +71,7 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
     scenes = [_scene(nodes)] * len(systems)
     settings = ending.describe_settings(ClusterSettings(nodes, (), balance=True))
     footer = [
-        *ending.tell(reports),
+        *ending.summarize_story(reports),
         settings,
         *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9)),
     ]
@@ -82,27 +82,29 @@ def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[s
 
 
 def test_the_ending_numbers_all_events():
-    assert [line.plain[0] for line in ending.tell({"Crier": _report()})] == list("123456")
+    assert [line.plain[0] for line in ending.summarize_story({"Crier": _report()})] == list("123456")
 
 
 def test_without_bpf_a_move_shows_the_new_owner_instead_of_reset_connections():
-    (moved, *_) = ending.tell({"Crier": _report()}, has_bpf=False)
+    (moved, *_) = ending.summarize_story({"Crier": _report()}, has_bpf=False)
     assert moved.plain.split(":")[1].strip() == "62 ms outage, the address moved to node-10"
     assert any("33 (no BPF)" in line for line in draw([replace(_scene(), has_bpf=False)], 80, 24))
 
 
 def test_without_bpf_a_reset_without_a_move_is_still_shown():
     stayed = replace(PHASE, vips=(replace(RESULT, after=RESULT.before),))
-    assert "67 of 100 connections kept" in ending.tell({"Crier": _report(stayed)}, has_bpf=False)[0]
+    assert (
+        "67 of 100 connections kept" in ending.summarize_story({"Crier": _report(stayed)}, has_bpf=False)[0]
+    )
 
 
 def test_the_ending_has_the_measured_figures() -> None:
     fine = replace(PHASE, vips=(replace(RESULT, outage_ms=0, connections_reset=0),))
     assert (
-        ending.tell({"Crier": _report()})[0].plain.split(":")[1].strip()
+        ending.summarize_story({"Crier": _report()})[0].plain.split(":")[1].strip()
         == "62 ms outage, 67 of 100 connections kept"
     )
-    assert "no outage, all 100 connections kept" in ending.tell({"Crier": _report(fine)})[0]
+    assert "no outage, all 100 connections kept" in ending.summarize_story({"Crier": _report(fine)})[0]
     table = "\n".join(line.plain for line in ending.tabulate({"Crier": _report()}))
     assert f"{VIP} node-1 node-10 62 358 33/100 61" in " ".join(table.split())
     assert "the lost node's pods" in table, "why connections fail for longer than the outage"
@@ -129,8 +131,8 @@ def test_a_pod_serves_until_its_answers_pause() -> None:
 
 def test_metallb_is_not_steady_before_a_vip_is_back() -> None:
     snapshot, homes = _scene().snapshot, {VIP: "node-1"}
-    assert find_homeless(snapshot, homes, frozenset({"node-2"})) is None
-    assert find_homeless(snapshot, homes, frozenset({"node-1"})) == f"{VIP} has not moved to node-1 yet"
+    assert find_misplaced_vip(snapshot, homes, frozenset({"node-2"})) is None
+    assert find_misplaced_vip(snapshot, homes, frozenset({"node-1"})) == f"{VIP} has not moved to node-1 yet"
 
 
 def test_the_recording_has_each_piece_once_with_its_times() -> None:

@@ -17,7 +17,15 @@ from hypothesis import strategies as st
 from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
 from lab.client.probes import Segment, Summary
 from lab.demo import timeline
-from lab.demo.observe import GREEN, Member, Snapshot, SpeakerStatus, SpeakerVip, decode_status, find_problem
+from lab.demo.observe import (
+    MIN_LOSSLESS_TIME,
+    Member,
+    Snapshot,
+    SpeakerStatus,
+    SpeakerVip,
+    decode_status,
+    find_problem,
+)
 from lab.demo.report import SCENARIOS, DemoReport, EventResult, ScenarioResult, VipResult, vip_result
 from lab.demo.scenarios import choose_victim, describe, parse_scenarios
 from lab.demo.timeline import Mark, Row
@@ -223,7 +231,7 @@ def test_a_steady_lab_has_no_trouble() -> None:
         (_snapshot(owners=()), NODES, "no node answers"),
         (_snapshot(owners=("node-1", "node-2")), NODES, "node-1 and node-2 answer"),
         (_snapshot(good_since=None), NODES, "are lost"),
-        (_snapshot(good_since=100.0 - GREEN / 2), NODES, "are lost"),
+        (_snapshot(good_since=100.0 - MIN_LOSSLESS_TIME / 2), NODES, "are lost"),
         (_second(owner="node-2"), NODES, "node-2 reports node-2 as the owner"),
         (_second(vips={}), NODES, "does not know"),
         (_second(vips={VIP.address: SpeakerVip(VIP.address, "node-1", True)}), NODES, "node-2 still answer"),

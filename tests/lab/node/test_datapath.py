@@ -17,7 +17,7 @@ from lab.host import netns
 from lab.host.process import Processes
 from lab.lan import Lan
 from lab.node.conntrack import delete_udp_flows
-from lab.node.datapath import Backend, Front, lost_backends, plan, render
+from lab.node.datapath import Backend, Frontend, lost_backends, plan, render
 from tests.lab.lans import ask_tcp, ask_udp, open_lan, start_backend
 from tests.tools.waiting import PATIENCE
 
@@ -101,16 +101,18 @@ def test_nothing_planned_is_still_a_whole_ruleset() -> None:
 
 
 def test_a_front_without_backends_is_dropped_not_forwarded() -> None:
-    ruleset = render([Front(VIP4, "tcp", 80, ())])
+    ruleset = render([Frontend(VIP4, "tcp", 80, ())])
     assert "dnat to" not in ruleset
     assert ruleset.count(f"ip daddr {{ {VIP4} }} drop") == 2
 
 
 def test_only_a_new_udp_port_or_a_lost_backend_is_worth_forgetting() -> None:
     one, two = Backend(IPv4Address("172.30.0.11"), 9080), Backend(IPv4Address("172.30.0.12"), 9080)
-    before = [Front(VIP4, "udp", 8000, (one, two)), Front(VIP4, "tcp", 80, (one,))]
+    before = [Frontend(VIP4, "udp", 8000, (one, two)), Frontend(VIP4, "tcp", 80, (one,))]
     assert lost_backends(before, before) == {}
-    assert lost_backends(before, [Front(VIP4, "udp", 8000, (one,))]) == {(VIP4, 8000): {(one.address, 9080)}}
+    assert lost_backends(before, [Frontend(VIP4, "udp", 8000, (one,))]) == {
+        (VIP4, 8000): {(one.address, 9080)}
+    }
     assert lost_backends(before, []) == {(VIP4, 8000): frozenset()}
     assert lost_backends([], before) == {(VIP4, 8000): {(one.address, 9080), (two.address, 9080)}}
 
@@ -136,8 +138,8 @@ def _program(lan: Lan, *nodes: str, on: str = "node-1") -> None:
     for vip in (VIP4, VIP6):
         hosts = [lan.nodes[node] for node in nodes]
         addresses = [h.ipv4 if vip.version == 4 else h.ipv6 for h in hosts]
-        fronts.append(Front(vip, "tcp", 80, tuple(Backend(a, 8080) for a in addresses)))
-        fronts.append(Front(vip, "udp", 8000, tuple(Backend(a, 9080) for a in addresses)))
+        fronts.append(Frontend(vip, "tcp", 80, tuple(Backend(a, 8080) for a in addresses)))
+        fronts.append(Frontend(vip, "udp", 8000, tuple(Backend(a, 9080) for a in addresses)))
     netns.nft(lan.nodes[on].netns, render(fronts))
 
 
@@ -179,7 +181,7 @@ def test_the_source_is_kept_here_and_masked_for_elsewhere(
     """
     lan, _ = network
     here, there, client = lan.nodes["node-1"], lan.nodes[node], lan.client
-    fronts = [Front(VIP4, "udp", 8000, (Backend(there.ipv4, 9999),))]
+    fronts = [Frontend(VIP4, "udp", 8000, (Backend(there.ipv4, 9999),))]
     netns.nft(here.netns, render(fronts))
     with netns.open_socket(there.netns, socket.AF_INET, socket.SOCK_DGRAM) as listener:
         listener.bind((str(there.ipv4), 9999))
@@ -203,7 +205,7 @@ def test_a_vip_with_nowhere_to_go_is_silent(
     netns.ip(lan.nodes["node-1"].netns, f"addr del {vip}/{vip.max_prefixlen} dev eth0")
     with_route = f"neigh add {vip} lladdr {lan.nodes['node-1'].mac} dev eth0"
     netns.ip(lan.client.netns, with_route)
-    netns.nft(lan.nodes["node-1"].netns, render([Front(vip, "udp", 8000, ())]))
+    netns.nft(lan.nodes["node-1"].netns, render([Frontend(vip, "udp", 8000, ())]))
     assert ask_udp(lan.client, vip, 8000, patience=0.2) is None
     counted = netns.inside(
         lan.client.netns, lambda: Path("/proc/thread-self/net/snmp").read_text(encoding="ascii")

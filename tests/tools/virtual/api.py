@@ -172,7 +172,7 @@ class _Server(AnonymousAccess):
     async def _exchange(self, request: ApiRequest, timeout: float) -> _Response | _Events:
         await self._travel()
         plan = self._handler.plan(request)
-        verdict = plan.verdict
+        verdict = plan.outcome
         await trio.sleep(min(verdict.latency, timeout))
         answer = plan.run(unix_time()) if verdict.applied else None
         if verdict.latency >= timeout:
