@@ -34,14 +34,14 @@ START = """
 import sys
 from ipaddress import ip_address
 from pathlib import Path
-from lab.node.datapath import Backend, Front
+from lab.node.datapath import Backend, Frontend
 from lab.node.plugin.kernel import Plugin
 
 pins, hook, *lists = sys.argv[1:]
 vips, own, backends = ([ip_address(text) for text in each.split()] for each in lists)
 plugin = Plugin(Path(pins), hook, ["eth0"], own)
 plugin.write(
-    Front(vip, protocol, 80, tuple(Backend(each, 8080) for each in backends if each.version == vip.version))
+    Frontend(vip, protocol, 80, tuple(Backend(ip, 8080) for ip in backends if ip.version == vip.version))
     for vip in vips
     for protocol in ("tcp", "udp")
 )
