@@ -34,6 +34,7 @@ from speaker.features.persistence.probes import ProbeSocket
 from speaker.ipc import messages
 from speaker.ipc.messages import (
     DesiredState,
+    DesiredStateChanges,
     Hello,
     InterfaceAddress,
     InterfaceSubnet,
@@ -44,6 +45,7 @@ from speaker.ipc.messages import (
     VipStatus,
     VipStatuses,
 )
+from speaker.ipc.sorted_vips import replace_entries
 
 FOR_DATAPLANE: Final = 200
 """MiB of the pod's limit that the control plane must leave."""
@@ -90,9 +92,12 @@ class _DataPlane:
     def _receive(self) -> None:
         with suppress(OSError), self._link.makefile("rb") as stream:
             while header := stream.read(messages.HEADER):
-                if isinstance(
-                    message := messages.decode(stream.read(messages.frame_length(header))), DesiredState
-                ):
+                message = messages.decode(stream.read(messages.frame_length(header)))
+                if isinstance(message, DesiredStateChanges):
+                    grouped = self._desired.grouped
+                    vips = replace_entries(grouped.vips, message.vips, message.addresses)
+                    message = DesiredState(message.generation, (), grouped=replace(grouped, vips=vips))
+                if isinstance(message, DesiredState):
                     self._desired = message
                     self._report_vips()
                     self.has_plan.set()

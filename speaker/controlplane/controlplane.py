@@ -238,12 +238,12 @@ class ControlPlane:
                 self._publish_node_facts()
                 for feature in self.features:
                     feature.handle_interfaces()
-            case VipStatuses():
+            case VipChanges(generation=None):
+                self.reporter.node_lease.wake()  # a self-check may confirm that another node has a VIP
+            case VipStatuses() | VipChanges():
                 self.reporter.handle_owners()
                 for feature in self.features:
                     feature.handle_vip_statuses()
-            case VipChanges():
-                self.reporter.node_lease.wake()  # it may confirm that another node has a VIP's address
 
     def _store_state(
         self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth

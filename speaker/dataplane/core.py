@@ -199,8 +199,8 @@ class DataPlaneCore:
     def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
         """Apply a new desired state.  Yields checkpoints."""
         before, self.desired, self.peer_protocol.texts = self.desired.blocks, state, state.texts
-        if state.blocks != before:
-            yield SetPacketFilter(state.blocks, self._pinged_nodes)
+        if (blocks := state.blocks) != before:
+            yield SetPacketFilter(blocks, self._pinged_nodes)
         # Meanwhile the metadata must hold for old and new VIPs.  If it described only the new ones, a node
         # that has lost its interface would seem to work again, and take an old VIP beside its new owner.
         self.own.network_ids.append(state.network_ids)
@@ -214,9 +214,12 @@ class DataPlaneCore:
             yield from self._refresh_peers(clock())
 
     def _apply_vips(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
-        removed = [address for address in self.ownership.addresses() if address not in state.entries]
+        addresses = state.changed
+        if addresses is None:
+            removed = [address for address in self.ownership.addresses() if address not in state.entries]
+            addresses = (*removed, *state.entries)
         changes: dict[str, tuple[Vip, ...]] = {}
-        for number, address in enumerate((*removed, *state.entries), 1):
+        for number, address in enumerate(addresses, 1):
             wanted = state.entries.get(address, ())
             if self.ownership.entries(address) != wanted:
                 changes[address] = wanted

@@ -6,8 +6,9 @@ import contextlib
 import gc
 import random
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from functools import partial
 from typing import Final
 
 import trio
@@ -37,6 +38,7 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import (
     AskLan,
     ConnectionRules,
+    DesiredStateChanges,
     KubeProxyState,
     LazyControlPlaneMessage,
     LazyDesiredState,
@@ -45,7 +47,7 @@ from speaker.ipc.messages import (
 
 log = logs.get(__name__)
 
-_MANY: Final = 1000
+_FREEZE_THRESHOLD: Final = 1000
 """If at least this many VIPs have changed, garbage collections ignore all objects that exist then."""
 
 
@@ -59,14 +61,14 @@ class DataPlane:
         excluded: Excluded,
         *,
         features: Sequence[DataPlaneFeature] = (),
-        on_answering: Callable[[str, bool], None] | None = None,
+        on_responding: Callable[[str, bool], None] | None = None,
     ) -> None:
         """`config` None disables gossip.
 
-        `on_answering`: called with a VIP and True before this node responds for it, and False afterwards.
+        `on_responding`: called with a VIP and True before this node responds for it, and False afterwards.
         It must let the kernel accept the VIP on the interface `lo`.  None if kube-proxy does this.
         """
-        self._has_vips_on_loopback = on_answering is not None
+        self._has_vips_on_loopback = on_responding is not None
         self.gossip = self._make_gossip(config) if config is not None else None
         look_up = self.gossip.node if self.gossip is not None else None
         self.core = core = DataPlaneCore(settings, look_up, trio.current_time(), random.SystemRandom())
@@ -101,7 +103,7 @@ class DataPlane:
             self.reports,
             self._macs,
             features,
-            on_answering or (lambda *_: None),
+            on_responding or (lambda *_: None),
         )
         self._decoder = DesiredStateDecoder(settings.node_name)
         self._wakeup = PreciseWakeup()
@@ -125,7 +127,13 @@ class DataPlane:
         """Handle a message of the control plane.  Raises MessageError if it is invalid."""
         match message:
             case LazyDesiredState():
-                await self._apply_desired_state(message)
+                bfd.check(message.bfd)
+                state = await _decode(partial(self._decoder.decode, message))
+                self.bfd.set_peers(message.bfd)
+                await self._apply_desired_state(state)
+            case DesiredStateChanges():
+                state = await _decode(partial(self._decoder.decode_changes, message, self.core.desired))
+                await self._apply_desired_state(state)
             case Seeds(addresses) if self.gossip is not None:
                 self.gossip.set_seeds(addresses)
             case AskLan(addresses):
@@ -136,17 +144,12 @@ class DataPlane:
             case ConnectionRules():
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
-    async def _apply_desired_state(self, message: LazyDesiredState) -> None:
-        bfd.check(message.bfd)
-        state = DecodedState()
-        for _ in self._decoder.decode(message, state):  # check all of it before any of it is applied
-            await trio.lowlevel.checkpoint()
-        self.bfd.set_peers(message.bfd)
+    async def _apply_desired_state(self, state: DecodedState) -> None:
         self.l2.lans = state.lans
         self.l2.set_vips(state.texts)
         decided = self.ownership.decided
-        await self._perform_in_slices(self.core.apply_desired_state(state, trio.current_time))
-        if self.ownership.decided - decided >= _MANY:
+        await self._perform_in_batches(self.core.apply_desired_state(state, trio.current_time))
+        if self.ownership.decided - decided >= _FREEZE_THRESHOLD:
             gc.freeze()  # a collection of 10,000 VIPs would stop the event loop for 50 ms
         if self.gossip is not None:
             self.gossip.open()
@@ -180,7 +183,7 @@ class DataPlane:
 
     async def merge_state(self, state: bytes) -> None:
         try:
-            await self._perform_in_slices(self.core.merge_state(state, trio.current_time, time.time()))
+            await self._perform_in_batches(self.core.merge_state(state, trio.current_time, time.time()))
         except BadPeerMessage as problem:
             log.debug("handover_message_unreadable", why=str(problem))
 
@@ -213,7 +216,7 @@ class DataPlane:
 
     def _on_link_event(self, what: str, link: Link) -> None:
         self._report(what, link.name, f"MAC address {render_mac(link.mac)}")
-        self.reports.outbox.mark("vips")
+        self.reports.report_all_vips()
 
     def _report(self, what: str, subject: str, why: str, mac: str = "") -> None:
         self.reports.events.report(what, subject, why, mac)
@@ -225,7 +228,7 @@ class DataPlane:
         for effect in effects:
             self._performer.perform(effect)
 
-    async def _perform_in_slices(self, effects: Effects) -> None:
+    async def _perform_in_batches(self, effects: Effects) -> None:
         self._wake_tasks()
         for effect in effects:
             if effect is Command.CHECKPOINT:
@@ -254,7 +257,7 @@ class DataPlane:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""
         while True:
             await trio.sleep(interval * rng.uniform(0.9, 1.1))
-            await self._perform_in_slices(self.core.send_all_gratuitous())
+            await self._perform_in_batches(self.core.send_all_gratuitous())
 
     async def leave(self) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
@@ -264,3 +267,11 @@ class DataPlane:
                 nursery.start_soon(self.gossip.leave)
             while self.ownership.is_responding:
                 await self._performed.wait()
+
+
+async def _decode(fill: Callable[[DecodedState], Iterator[None]]) -> DecodedState:
+    """Decode and check a whole desired state before any of it is applied.  Other tasks run meanwhile."""
+    state = DecodedState()
+    for _ in fill(state):
+        await trio.lowlevel.checkpoint()
+    return state

@@ -23,12 +23,14 @@ from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import parse_subnets
 from speaker.ipc.candidates import add_candidates
 from speaker.ipc.messages import (
+    DesiredStateChanges,
     LazyDesiredState,
     LazyGroupedVips,
     MessageError,
     Vip,
     decode_grouped_vip,
     decode_vip,
+    encode_grouped_vip,
 )
 
 BATCH_SIZE: Final = 32
@@ -51,6 +53,21 @@ class _Entry(NamedTuple):
     """All nodes in MetalLB's order for this VIP.  Empty if the control plane has sent the candidates."""
 
 
+class _VipKind(NamedTuple):
+    """All that the indexes of `DecodedState` need to know of a VIP.  Thousands of VIPs are of one kind."""
+
+    address_length: int
+    block: int
+    network_id: int
+    subnets: tuple[str, ...]
+    is_candidate: bool
+    """True if this node is one of the VIP's candidates."""
+
+    @classmethod
+    def of(cls, vip: Vip, address: bytes, node: str) -> _VipKind:
+        return cls(len(address), block(address), vip.network_id, vip.subnets, node in vip.candidates)
+
+
 @dataclass(slots=True)
 class DecodedState:
     """The desired state after decoding, with the indexes that the data plane needs."""
@@ -60,32 +77,57 @@ class DecodedState:
     differ in candidates."""
     texts: dict[bytes, str] = field(default_factory=dict)
     """The text of each address, by its bytes."""
-    blocks: dict[int, set[int]] = field(default_factory=dict)
-    """The address blocks that contain VIPs, for the packet filter, by the address length in bytes."""
-    network_ids: VipsByNetwork = field(default_factory=dict)
-    """Contains only VIPs for which this node is a candidate."""
-    lans: set[Subnet] = field(default_factory=set)
-    """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
-    known: dict[bytes, _Entry] = field(default_factory=dict)
-    """Each encoded entry and the result.  The next desired state uses them again."""
+    kinds: dict[_VipKind, tuple[int, Vip]] = field(default_factory=dict)
+    """For each kind of VIP, the number of entries and an example."""
     generation: int = 0
     """The serial number of the desired state."""
     leaving: frozenset[str] = frozenset()
     """The nodes that are leaving the cluster."""
     claimed: tuple[str, ...] = ()
     """The VIPs that are listed as addresses of other hosts, and must be verified by ARP."""
+    changed: tuple[str, ...] | None = None
+    """The addresses in which this state differs from the previous one; None if any may differ."""
 
     def add(self, vip: Vip, address: bytes, node: str) -> None:
         """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
         if self.texts.setdefault(address, vip.address) != vip.address:
             raise MessageError(f"vips: {vip.address!r} and {self.texts[address]!r} are the same address")
-        self.blocks.setdefault(len(address), set()).add(block(address))
-        self.lans.update(parse_subnets(vip.subnets))
-        before = self.entries.get(vip.address)
-        self.entries[vip.address] = (vip,) if before is None else (*before, vip)
-        examples = self.network_ids.get(vip.network_id, {})
-        if len(address) not in examples and node in vip.candidates:
-            self.network_ids.setdefault(vip.network_id, examples)[len(address)] = vip
+        self.entries[vip.address] = (*self.entries.get(vip.address, ()), vip)
+        kind = _VipKind.of(vip, address, node)
+        count, example = self.kinds.get(kind, (0, vip))
+        self.kinds[kind] = count + 1, example
+
+    def remove(self, address: str, node: str) -> None:
+        """Remove all entries of an address, if it has any."""
+        for vip in self.entries.pop(address, ()):
+            self.texts.pop(packed := pack(address), None)
+            count, example = self.kinds[kind := _VipKind.of(vip, packed, node)]
+            if count > 1:
+                self.kinds[kind] = count - 1, example
+            else:
+                del self.kinds[kind]
+
+    @property
+    def blocks(self) -> dict[int, set[int]]:
+        """The address blocks that contain VIPs, for the packet filter, by the address length in bytes."""
+        blocks: dict[int, set[int]] = {}
+        for kind in self.kinds:
+            blocks.setdefault(kind.address_length, set()).add(kind.block)
+        return blocks
+
+    @property
+    def network_ids(self) -> VipsByNetwork:
+        """Contains only VIPs for which this node is a candidate."""
+        examples: VipsByNetwork = {}
+        for kind, (_, example) in self.kinds.items():
+            if kind.is_candidate:
+                examples.setdefault(kind.network_id, {}).setdefault(kind.address_length, example)
+        return examples
+
+    @property
+    def lans(self) -> set[Subnet]:
+        """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
+        return {lan for subnets in {kind.subnets for kind in self.kinds} for lan in parse_subnets(subnets)}
 
 
 class DesiredStateDecoder:
@@ -94,6 +136,7 @@ class DesiredStateDecoder:
     def __init__(self, node: str) -> None:
         self._node = node
         self._known: dict[bytes, _Entry] = {}
+        """Each encoded entry and the result.  The next desired state uses them again."""
         self._cluster = LazyGroupedVips()
         """The previous `LazyDesiredState.grouped`, without the VIPs."""
         self._ranked_nodes: frozenset[str] = frozenset()
@@ -115,6 +158,7 @@ class DesiredStateDecoder:
         if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
             nodes, self._known = cluster.nodes, {}
         new_nodes = nodes - self._ranked_nodes
+        known: dict[bytes, _Entry] = {}
         ranked_count = 0  # since the last `yield`
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
@@ -124,13 +168,47 @@ class DesiredStateDecoder:
             elif entry is None or not has_same_nodes:
                 entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)
                 ranked_count += len(nodes)
-            state.known[key] = entry
+            known[key] = entry
             if entry.vip is not None:
                 state.add(entry.vip, entry.address, self._node)
             if number % BATCH_SIZE == 0 or ranked_count >= MAX_RANKED_PER_BATCH:
                 ranked_count = 0
                 yield
-        self._known, self._cluster, self._ranked_nodes = state.known, cluster, nodes
+        self._known, self._cluster, self._ranked_nodes = known, cluster, nodes
+
+    def decode_changes(
+        self, message: DesiredStateChanges, previous: DecodedState, state: DecodedState
+    ) -> Iterator[None]:
+        """Fill `state` with the `previous` one and the changes.  Yields and raises as `decode` does."""
+        if message.previous_generation != previous.generation:
+            raise MessageError(f"changes of generation {message.previous_generation}, which is not in use")
+        if not {vip.address for vip in message.vips}.issubset(message.addresses):
+            raise MessageError("a changed VIP is missing in the list of addresses")
+        state.generation, state.changed = message.generation, message.addresses
+        state.leaving, state.claimed = previous.leaving, previous.claimed
+        state.entries, state.texts = previous.entries.copy(), previous.texts.copy()
+        state.kinds = previous.kinds.copy()
+        for address in message.addresses:
+            state.remove(address, self._node)
+        batch_size = max(1, min(BATCH_SIZE, MAX_RANKED_PER_BATCH // max(1, len(self._ranked_nodes))))
+        for number, encoded in enumerate(map(encode_grouped_vip, message.vips), 1):
+            if (entry := self._known.get(key := bytes(encoded))) is None:
+                entry = _decode_grouped(encoded, self._cluster, None, self._ranked_nodes, frozenset())
+                self._known[key] = entry
+            if entry.vip is not None:
+                state.add(entry.vip, entry.address, self._node)
+            if number % batch_size == 0:
+                yield
+        self._forget_replaced(state)
+
+    def _forget_replaced(self, state: DecodedState) -> None:
+        """Drop the decoded entries that changes have replaced, once they are half of all."""
+        if len(self._known) > 2 * len(state.entries):
+            self._known = {
+                key: entry
+                for key, entry in self._known.items()
+                if entry.vip is not None and entry.vip in state.entries.get(entry.vip.address, ())
+            }
 
 
 def _decode_grouped(

@@ -48,7 +48,7 @@ class Performer(msgspec.Struct, frozen=True):
     reports: StatusReports
     macs: MacTable
     features: Sequence[DataPlaneFeature]
-    on_answering: Callable[[str, bool], None]
+    on_responding: Callable[[str, bool], None]
     """See `DataPlane`."""
 
     def perform(self, effect: Effect) -> None:
@@ -76,7 +76,7 @@ class Performer(msgspec.Struct, frozen=True):
     def _start_responding(self, effect: StartResponding) -> None:
         owner_macs = None
         if effect.stand_in_for is None:
-            self.on_answering(effect.address, True)
+            self.on_responding(effect.address, True)
         else:
             owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
         self.l2.start_responding(pack(effect.address), effect.interfaces, owner_macs)
@@ -100,7 +100,7 @@ class Performer(msgspec.Struct, frozen=True):
                 self.l2.stop_gratuitous(pack(address))
             case StopResponding(address):
                 self.l2.stop_responding(pack(address))
-                self.on_answering(address, False)
+                self.on_responding(address, False)
             case SendGratuitous(address, rounds):
                 self.l2.schedule_gratuitous(pack(address), rounds)
             case SendProbe(address, interfaces):

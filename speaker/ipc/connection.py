@@ -12,10 +12,12 @@ from speaker.ipc.frames import FrameReader
 from speaker.ipc.messages import (
     ControlPlaneMessage,
     DataPlaneMessage,
+    DesiredState,
     Hello,
     MessageError,
     PingMember,
 )
+from speaker.ipc.state_changes import shorten
 
 log = logs.get(__name__)
 
@@ -35,6 +37,7 @@ class DataPlaneConnection:
         self._frames = FrameReader(stream)
         self._waiting: dict[type[ControlPlaneMessage] | PingMember, ControlPlaneMessage] = {}
         self._news = trio.Event()
+        self._sent_state: DesiredState | None = None
 
     @classmethod
     def inherit(cls, fd: int) -> DataPlaneConnection:
@@ -89,9 +92,17 @@ class DataPlaneConnection:
                 kind = next(iter(self._waiting))
                 message = self._waiting.pop(kind)
                 try:
-                    await self._stream.send_all(messages.encode(message))
+                    await self._stream.send_all(self._encode(message))
                 except MessageError as problem:
                     log.error("message_not_sent", message=type(message).__name__, why=str(problem))
                     continue
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     raise DataPlaneGone from None
+
+    def _encode(self, message: ControlPlaneMessage) -> bytes:
+        """Encode the next message.  Of a long desired state, encode only what the data plane lacks."""
+        if not isinstance(message, DesiredState):
+            return messages.encode(message)
+        frame = messages.encode(shorten(self._sent_state, message))
+        self._sent_state = message
+        return frame

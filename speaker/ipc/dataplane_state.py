@@ -23,6 +23,7 @@ from speaker.ipc.messages import (
     VipStatus,
     VipStatuses,
 )
+from speaker.ipc.sorted_vips import find_entries, replace_entries
 
 
 @dataclass(slots=True)
@@ -57,14 +58,20 @@ class DataPlaneState:
             case VipStatuses():
                 self.vips = message
             case VipChanges():
-                if self.vips is not None:
-                    changed = {status.address: status for status in message.vips}
-                    merged = tuple(changed.get(status.address, status) for status in self.vips.vips)
-                    self.vips = VipStatuses(self.vips.generation, merged)
+                self._record_vip_changes(message)
             case BfdStatuses():
                 self.bfd = message
             case DataPlaneHealth():
                 self.health = message
+
+    def _record_vip_changes(self, changes: VipChanges) -> None:
+        if self.vips is None:
+            return
+        known, changed, generation = self.vips.vips, changes.vips, changes.generation
+        if generation is None:  # new counters must not add a VIP before its generation is reported
+            changed = tuple(each for each in changed if find_entries(known, each.address))
+            generation = self.vips.generation
+        self.vips = VipStatuses(generation, replace_entries(known, changed, changes.removed))
 
     @property
     def joined(self) -> bool:
@@ -143,7 +150,7 @@ class DataPlaneState:
         All speakers see the problem, but only two report it: the owner of the VIP, and the candidate that
         would take over, because the owner may be the cause.
         """
-        owners = {state.owner for state in self.vip_statuses if state.address == vip.address}
+        owners = {state.owner for state in find_entries(self.vip_statuses, vip.address)}
         others = [name for name in vip.candidates if name not in owners]
         return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
 

@@ -4,8 +4,8 @@ A socketpair carries frames: a 4-byte big-endian length, then a msgpack map whos
 message.  Both sides treat their input as hostile.  `MessageError` is the only exception of the decoders.
 
 The control plane sends the *desired state*: the VIPs, and which nodes may own them.  With it, the data plane
-can fail VIPs over even while no control plane runs.  The message is always complete, so repeating it has no
-effect.  The data plane sends events, and snapshots of which only the newest matters.
+can fail VIPs over even while no control plane runs.  The data plane sends events, and snapshots of which only
+the newest matters.  Both are complete, except that a long list of VIPs is followed by its changes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 from bgp_lite.errors import Explanation
 from speaker.ipc.connectivity import Connectivity
 
-PROTOCOL: Final = 18
+PROTOCOL: Final = 19
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -176,6 +176,16 @@ class DesiredState(_Message, frozen=True):
     """Sorted VIPs that another node claims to have itself.  The data plane soon checks that with ARP
     requests.
     """
+
+
+class DesiredStateChanges(_Message, frozen=True):
+    """A `DesiredState` that differs from the previous one only in a few entries of `grouped.vips`."""
+
+    generation: int
+    previous_generation: int
+    addresses: tuple[str, ...]
+    """The addresses whose entries are replaced.  One that has no entry in `vips` is removed."""
+    vips: tuple[GroupedVip, ...]
 
 
 class LazyGroupedVips(msgspec.Struct, frozen=True):
@@ -354,12 +364,13 @@ class EncodedVipStatuses(_Message, frozen=True, tag="vipstatuses"):
 
 
 class VipChanges(_Message, frozen=True):
-    """The VIPs whose counters or self-check results have changed since the last report of the VIPs.
-
-    Every other change causes a new `VipStatuses`.
-    """
+    """The VIPs whose state has changed since the last report of the VIPs, sorted by address."""
 
     vips: tuple[VipStatus, ...]
+    removed: tuple[str, ...] = ()
+    """The addresses that are no VIPs any more."""
+    generation: int | None = None
+    """As in `VipStatuses`; None if only counters or results of self-checks have changed."""
 
 
 REMOTE_ADMIN_DOWN: Final = "Neighbor Administratively Down"
@@ -520,9 +531,11 @@ class MemberPinged(_Message, frozen=True):
     has_other_key: bool = False
 
 
-ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+ControlPlaneMessage: TypeAlias = (
+    DesiredState | DesiredStateChanges | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+)
 LazyControlPlaneMessage: TypeAlias = (
-    LazyDesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+    LazyDesiredState | DesiredStateChanges | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
 )
 DataPlaneMessage: TypeAlias = (
     Hello
@@ -589,6 +602,11 @@ def decode_from_controlplane(body: bytes | bytearray | memoryview) -> LazyContro
 def encode_vip_status(state: VipStatus) -> msgspec.Raw:
     """Encode one entry of `EncodedVipStatuses`."""
     return msgspec.Raw(_encoder.encode(state))
+
+
+def encode_grouped_vip(vip: GroupedVip) -> msgspec.Raw:
+    """Encode a VIP as `LazyGroupedVips` has it."""
+    return msgspec.Raw(_encoder.encode(vip))
 
 
 def decode_vip(vip: msgspec.Raw) -> Vip:

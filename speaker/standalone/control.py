@@ -96,7 +96,7 @@ class Standalone:
             ),
             config,
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
-            on_answering=self._on_responding_changed,
+            on_responding=self._on_responding_changed,
         )
         self._state = DataPlaneState(Hello(messages.PROTOCOL, self._node, 0, True, 0))
         peers = frozenset(map(name_machine, settings.peers))

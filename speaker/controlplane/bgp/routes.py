@@ -184,6 +184,9 @@ class RoutePlanner:
                 continue  # unchanged
             decision, grouped_routes = self._decide(service, view)
             self._decisions[key] = _PlannedService(service, slices, grouped_routes)
+            is_same = known is not None and (known.service, known.grouped_routes) == (service, grouped_routes)
+            if is_same and decision == self._last.decisions.get(key):
+                continue  # only its endpoints have changed, without any effect
             self._update_services_of_prefix(
                 key, known.grouped_routes if known else (), grouped_routes, touched
             )

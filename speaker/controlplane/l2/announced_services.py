@@ -5,16 +5,18 @@ It compares the plan with the VIPs that the data plane reports, and does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
-from collections.abc import Set as AbstractSet
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from crier.election.candidates import ServiceDecision
 from crier.election.reasons import Limit, UsedByNode
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
+from speaker.ipc.sorted_vips import find_changed_addresses, find_entries
+
+Value = TypeVar("Value")
 
 _NOT_OWNER = "notOwner", "another node owns its addresses"
 _NO_INTERFACE = "noInterface", "this node has none of the interfaces that the L2Advertisements name"
@@ -78,6 +80,24 @@ class LeftOut:
 
 
 Change: TypeAlias = Assigned | Withdrawn | NoInterface | AddressUsedByNode | LeftOut
+_REPORT_ORDER: Final = (Withdrawn, Assigned, NoInterface, AddressUsedByNode, LeftOut)
+
+
+class _LocalState(NamedTuple):
+    """What this node does for one Service."""
+
+    announced: Announced | None = None
+    without_interface: tuple[str, ...] = ()
+    """The addresses that this node owns although it has none of their interfaces."""
+    stand_in_for: str = ""
+    """The node for whose speaker this speaker stands in (proxy ARP), if it does not announce the Service."""
+    interfaces: tuple[str, ...] | None = None
+    """The interfaces for ServiceL2Status; None if this speaker writes none."""
+    refusal: UsedByNode | Limit | None = None
+    """Why no speaker announces the Service, if a user should get an Event for that."""
+
+
+_UNINVOLVED: Final = _LocalState()
 
 
 class AnnouncedServices:
@@ -85,19 +105,19 @@ class AnnouncedServices:
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._without_interface: set[tuple[str, str]] = set()
-        """Pairs of Service and address for which this node is the owner, but has no suitable interface."""
-        self._used_by_node: Mapping[str, UsedByNode] = {}
-        self._left_out: AbstractSet[str] = frozenset()
-        self.services: Mapping[str, Announced] = {}
+        self._plan = L2Plan()
+        self._statuses: tuple[VipStatus, ...] = ()
+        """The inputs of the last update."""
+        self._states: dict[str, _LocalState] = {}
+        self.services: dict[str, Announced] = {}
         """The Services that this node announces, by `namespace/name`."""
         self.is_current = False
         """True if the data plane has applied the newest plan.  Then `services` is complete."""
         self.interfaces: Mapping[str, tuple[str, ...]] = {}
         """The interfaces of each Service, for ServiceL2Status.  After a change, this is a new mapping."""
         self.stand_ins: Mapping[str, str] = {}
-        """Those Services in `interfaces` that belong to another node, and this node.  This speaker only
-        stands in for the one there."""
+        """Those Services in `interfaces` that belong to another node, each with that node.  After a change,
+        this is a new mapping."""
 
     def update(self, plan: L2Plan, generation: int, dataplane: DataPlaneState) -> list[Change]:
         """Return what has changed since the last call, by the plan and the VIPs that the data plane reports.
@@ -109,58 +129,66 @@ class AnnouncedServices:
         self.is_current = has_newest_plan and dataplane.joined
         if not has_newest_plan:
             return []
-        announced = _find_announced(plan, dataplane.vip_statuses)
-        without_interface = _find_without_interface(dataplane.vip_statuses)
-        changes: list[Change] = [
-            *self._find_withdrawn(plan, announced, {key for key, _ in without_interface}),
-            *self._find_assigned(announced),
-            *(NoInterface(*missing) for missing in sorted(without_interface - self._without_interface)),
-            *self._update_refused(plan),
-        ]
-        self.services = announced
-        self.stand_ins = _find_stand_ins(plan, dataplane.vip_statuses, announced)
-        interfaces = {key: service.interfaces for key, service in announced.items()}
-        for key in self.stand_ins:
-            interfaces[key] = _interfaces(plan.selections[plan.services[key].ads].interfaces, ())
+        statuses = dataplane.vip_statuses
+        changes: list[Change] = []
+        changed: dict[str, _LocalState] = {}
+        for key in sorted(self._find_affected(plan, statuses)):
+            before, after = self._states.get(key, _UNINVOLVED), _read_state(plan, statuses, key)
+            if after != before:
+                changed[key] = after
+                changes += self._compare(plan, key, before, after)
+        self._plan, self._statuses = plan, statuses
+        self._store(changed)
+        return sorted(changes, key=lambda change: _REPORT_ORDER.index(type(change)))
+
+    def _find_affected(self, plan: L2Plan, statuses: tuple[VipStatus, ...]) -> set[str]:
+        """Return the Services whose part of the plan, or whose VIPs, have changed since the last update."""
+        if plan.selections != self._plan.selections:  # the nodes or the L2Advertisements have changed
+            return plan.services.keys() | self._states.keys()
+        affected = {change.key for change in plan.list_changes(self._plan)}
+        for address in find_changed_addresses(self._statuses, statuses):
+            affected.update(key for vip in find_entries(plan.grouped.vips, address) for key in vip.services)
+        return affected
+
+    def _store(self, changed: Mapping[str, _LocalState]) -> None:
+        if not changed:
+            return
+        interfaces, stand_ins = dict(self.interfaces), dict(self.stand_ins)
+        for key, state in changed.items():
+            _put(self._states, key, None if state == _UNINVOLVED else state)
+            _put(self.services, key, state.announced)
+            _put(interfaces, key, state.interfaces)
+            _put(stand_ins, key, state.stand_in_for or None)
         if interfaces != self.interfaces:
             self.interfaces = interfaces
-        self._without_interface = without_interface
-        return changes
+        self.stand_ins = stand_ins
 
-    def _update_refused(self, plan: L2Plan) -> list[Change]:
-        """Return the Services that no speaker announces, if that is new."""
-        used_by_node = {
-            key: planned.objection
-            for key, planned in plan.services.items()
-            if isinstance(planned.objection, UsedByNode)
-        }
-        left_out = {key for key, planned in plan.services.items() if planned.objection is Limit.TOO_MANY_VIPS}
-        changes: list[Change] = [
-            *(
-                AddressUsedByNode(key, reason)
-                for key, reason in sorted(used_by_node.items())
-                if self._used_by_node.get(key) != reason
-            ),
-            *map(LeftOut, sorted(left_out - self._left_out)),
-        ]
-        self._used_by_node, self._left_out = used_by_node, left_out
-        return changes
+    def _compare(self, plan: L2Plan, key: str, before: _LocalState, after: _LocalState) -> Iterator[Change]:
+        old, new = before.announced, after.announced
+        if old is not None and new is None:
+            yield self._withdraw(plan, key, old, lacks_interface=bool(after.without_interface))
+        elif old is not None and new is not None and old.addresses != new.addresses:
+            yield Withdrawn(key, old.addresses, "loadBalancerIPChanged", "its addresses changed")
+        if new is not None and (old is None or old.addresses != new.addresses):
+            yield Assigned(key, new.addresses, new.why)
+        for address in after.without_interface:
+            if address not in before.without_interface:
+                yield NoInterface(key, address)
+        if after.refusal is not None and after.refusal != before.refusal:
+            yield (
+                AddressUsedByNode(key, after.refusal)
+                if isinstance(after.refusal, UsedByNode)
+                else LeftOut(key)
+            )
 
-    def _find_withdrawn(
-        self, plan: L2Plan, announced: Mapping[str, Announced], without_interface: Container[str]
-    ) -> Iterable[Withdrawn]:
-        for key, before in sorted(self.services.items()):
-            now = announced.get(key)
-            if now is None and key in without_interface:
-                yield Withdrawn(key, before.addresses, *_NO_INTERFACE)
-            elif now is None and self._is_candidate(plan, key):  # a decision would hash all nodes
-                yield Withdrawn(key, before.addresses, *_NOT_OWNER, False)
-            elif now is None:
-                decision = plan.decisions.get(key)
-                is_last = decision is not None and decision.objection is not None
-                yield Withdrawn(key, before.addresses, *self._explain(decision), is_last)
-            elif now.addresses != before.addresses:
-                yield Withdrawn(key, before.addresses, "loadBalancerIPChanged", "its addresses changed")
+    def _withdraw(self, plan: L2Plan, key: str, before: Announced, *, lacks_interface: bool) -> Withdrawn:
+        if lacks_interface:
+            return Withdrawn(key, before.addresses, *_NO_INTERFACE)
+        if self._is_candidate(plan, key):  # a decision would hash all nodes
+            return Withdrawn(key, before.addresses, *_NOT_OWNER)
+        decision = plan.decisions.get(key)
+        is_last = decision is not None and decision.objection is not None
+        return Withdrawn(key, before.addresses, *self._explain(decision), is_last)
 
     def _is_candidate(self, plan: L2Plan, key: str) -> bool:
         planned = plan.services.get(key)
@@ -175,43 +203,34 @@ class AnnouncedServices:
             return _NOT_OWNER
         return objection.reason, objection.text
 
-    def _find_assigned(self, announced: Mapping[str, Announced]) -> Iterable[Assigned]:
-        for key, now in sorted(announced.items()):
-            before = self.services.get(key)
-            if before is None or before.addresses != now.addresses:
-                yield Assigned(key, now.addresses, now.why)
+
+def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _LocalState:
+    """Return what this node does for a Service, by the states of the Service's VIPs."""
+    planned = plan.services.get(key)
+    if planned is None:
+        return _UNINVOLVED
+    if isinstance(planned.objection, UsedByNode) or planned.objection is Limit.TOO_MANY_VIPS:
+        return _LocalState(refusal=planned.objection)
+    if planned.objection is not None:
+        return _UNINVOLVED
+    of_service = [each for address in sorted(planned.addresses) for each in find_entries(statuses, address)]
+    owned = [each for each in of_service if key in each.announces]
+    responding = [each for each in owned if not each.missing_interfaces]
+    without_interface = tuple(each.address for each in owned if each.missing_interfaces)
+    interfaces = _interfaces(plan.selections[planned.ads].interfaces, responding)
+    if responding:
+        announced = Announced(planned.addresses, interfaces, responding[0].why)
+        return _LocalState(announced, without_interface, interfaces=interfaces)
+    if away_node := next((each.stand_in_for for each in of_service if each.stand_in_for), ""):
+        return _LocalState(None, without_interface, away_node, interfaces)
+    return _LocalState(None, without_interface)
 
 
-def _find_announced(plan: L2Plan, statuses: Iterable[VipStatus]) -> dict[str, Announced]:
-    """Return the Services for which this node responds on at least one interface."""
-    here: dict[str, list[VipStatus]] = {}
-    for status in statuses:
-        if not status.missing_interfaces:
-            for key in status.announces:
-                here.setdefault(key, []).append(status)
-    return {
-        key: Announced(
-            planned.addresses, _interfaces(plan.selections[planned.ads].interfaces, own), own[0].why
-        )
-        for key, own in here.items()
-        if (planned := plan.services.get(key)) is not None and planned.objection is None
-    }
-
-
-def _find_without_interface(statuses: Iterable[VipStatus]) -> set[tuple[str, str]]:
-    return {(key, each.address) for each in statuses if each.missing_interfaces for key in each.announces}
-
-
-def _find_stand_ins(plan: L2Plan, statuses: Iterable[VipStatus], announced: Container[str]) -> dict[str, str]:
-    """Return the Services for which this speaker is the stand-in, and the node of each."""
-    nodes = {status.address: status.stand_in_for for status in statuses if status.stand_in_for}
-    return {
-        key: nodes[address]
-        for key, planned in (plan.services.items() if nodes else ())
-        if planned.objection is None and key not in announced
-        for address in planned.addresses
-        if address in nodes
-    }
+def _put(values: dict[str, Value], key: str, value: Value | None) -> None:
+    if value is None:
+        values.pop(key, None)
+    else:
+        values[key] = value
 
 
 def _interfaces(selected: tuple[str, ...] | None, statuses: Iterable[VipStatus]) -> tuple[str, ...]:

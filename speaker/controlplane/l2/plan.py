@@ -6,12 +6,10 @@ a node changes only `GroupedVips.nodes` and `GroupedVips.groups`.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from itertools import islice, takewhile
-from operator import attrgetter
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -43,6 +41,10 @@ from speaker.controlplane.l2.vip_room import MessageBudget
 from speaker.controlplane.l2.vip_table import VipTable
 from speaker.ipc.candidates import add_candidates, list_vips
 from speaker.ipc.messages import GroupedVip, GroupedVips, NodeGroup, Vip
+from speaker.ipc.sorted_vips import find_entries
+
+HISTORY_LENGTH: Final = 16
+"""Number of earlier plans with which a plan can be compared cheaply."""
 
 
 class PlannedService(msgspec.Struct, frozen=True, gc=False):
@@ -63,6 +65,22 @@ class PlannedService(msgspec.Struct, frozen=True, gc=False):
     vips: tuple[GroupedVip, ...] = ()
 
 
+class ServiceChange(NamedTuple):
+    """One Service in two plans.  None means that a plan lacks the Service."""
+
+    key: str
+    before: PlannedService | None
+    after: PlannedService | None
+
+
+class _Step(NamedTuple):
+    """The difference between a plan and the next one."""
+
+    start: object
+    """`L2Plan.identity` of the earlier plan."""
+    services: AbstractSet[str]
+
+
 @dataclass(frozen=True, eq=False)
 class L2Plan:
     """The VIPs for the data plane, and the decisions behind them."""
@@ -73,6 +91,24 @@ class L2Plan:
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
+    identity: object = field(default_factory=object)
+    """Stands for this plan in the history of later plans, without keeping it in memory."""
+    history: tuple[_Step, ...] = ()
+    """The latest steps that have led to this plan, the newest first."""
+
+    def list_changes(self, earlier: L2Plan) -> list[ServiceChange]:
+        """Return the Services that differ from an earlier plan.  For a recent one, only they are visited."""
+        if self.services is earlier.services:
+            return []
+        keys: set[str] = set()
+        for step in self.history:
+            keys |= step.services
+            if step.start is earlier.identity:
+                break
+        else:
+            keys = self.services.keys() | earlier.services.keys()
+        pairs = ((key, earlier.services.get(key), self.services.get(key)) for key in sorted(keys))
+        return [ServiceChange(key, before, after) for key, before, after in pairs if before is not after]
 
     @property
     def vips(self) -> tuple[Vip, ...]:
@@ -87,9 +123,7 @@ class L2Plan:
 
     def find_vips(self, address: str) -> Iterator[Vip]:
         """Yield the entries of one address that have candidates."""
-        vips = self.grouped.vips  # sorted by address
-        start = bisect_left(vips, address, key=attrgetter("address"))
-        for vip in takewhile(lambda vip: vip.address == address, islice(vips, start, None)):
+        for vip in find_entries(self.grouped.vips, address):
             found = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
             if found is not None:
                 yield found
@@ -208,15 +242,23 @@ class L2Planner:
         self._leave_out_excess(updates)
         services = dict(self._plan.services)
         for key, planned in updates.items():
-            before = services.pop(key, None)
+            before = services.get(key)
             self._vips.replace(key, before.vips if before else (), planned.vips if planned else ())
             if planned is not None:
                 services[key] = planned
+            elif before is not None:
+                del services[key]
         self._vips.finish(lambda key: services[key].service.created)
         selected = (self._selections[ads].within(zones) for ads, zones in self._groups)
         groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
-        return L2Plan(grouped, services if updates else self._plan.services, tuple(self._selections))
+        step = _Step(self._plan.identity, frozenset(updates))
+        return L2Plan(
+            grouped,
+            services if updates else self._plan.services,
+            tuple(self._selections),
+            history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
+        )
 
     def _take_configuration(self, view: ClusterView) -> bool:
         """Forget all Services if the configuration or the nodes' addresses changed.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from itertools import chain
 
 import msgspec
 
 from speaker.ipc.messages import GroupedVip
+from speaker.ipc.sorted_vips import replace_entries
 
 
 class VipTable:
@@ -18,8 +18,6 @@ class VipTable:
         """The VIPs, sorted by address.  Services that share an address and its rules share one entry."""
         self._by_service: dict[str, dict[str, GroupedVip]] = {}
         """For each address, the VIP of each Service that has it."""
-        self._merged: dict[str, tuple[GroupedVip, ...]] = {}
-        """The entries of `vips` by address, sorted."""
         self._changed: set[str] = set()
         """The addresses whose entries must be merged again."""
 
@@ -38,17 +36,14 @@ class VipTable:
         """Update `vips` after some calls of `replace`.  `find_created` returns a Service's `created`."""
         if not self._changed:
             return
-        is_sorted = self._merged.keys() >= self._changed
-        for address in self._changed:
+        merged: list[GroupedVip] = []
+        for address in sorted(self._changed):
             if by_service := self._by_service[address]:
-                self._merged[address] = _prefer_common_nodes(_merge(by_service), find_created)
+                merged += _prefer_common_nodes(_merge(by_service), find_created)
             else:
                 del self._by_service[address]
-                self._merged.pop(address, None)
+        self.vips = replace_entries(self.vips, merged, self._changed.difference(self._by_service))
         self._changed.clear()
-        if not is_sorted:
-            self._merged = dict(sorted(self._merged.items()))
-        self.vips = tuple(chain.from_iterable(self._merged.values()))
 
 
 def _merge(by_service: Mapping[str, GroupedVip]) -> tuple[GroupedVip, ...]:

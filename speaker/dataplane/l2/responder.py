@@ -129,10 +129,9 @@ class Layer2:
         wanted = set(addresses)
         self._vips.clear()  # `ReplyTables.vips` is this object
         self._vips.update(wanted)
-        for address in [
-            known for known in self.counters if known not in wanted and known not in self._responding
-        ]:
-            del self.counters[address]
+        for address in self.counters.keys() - wanted:
+            if address not in self._responding:
+                del self.counters[address]
 
     def set_pinged_nodes(self, addresses: Iterable[bytes]) -> None:
         """Set the addresses of the nodes that get ARP pings.  The driver reports their replies."""

@@ -88,6 +88,8 @@ class Ownership:
         self._unknown_vip_records = UnknownVipRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
+        self.unreported: set[str] = set()
+        """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
     # ------------------------------------------------------------------------------------------ inputs
 
@@ -464,7 +466,7 @@ class Ownership:
         left = BATCH_SIZE
         for address, cause in self._undecided.take(left):
             left -= 1
-            machine.advance(self._context, self._vips[address], cause, now, effects)
+            self._advance(self._vips[address], cause, now, effects)
         for address, entries in self._changes.take(left):
             self._apply_entries(address, entries, now, effects)
         return effects
@@ -472,14 +474,19 @@ class Ownership:
     def _decide_if_pending(self, address: str, now: float, effects: list[Effect]) -> VipState | None:
         """Decide about a VIP at once if it is still queued.  Return its state."""
         if (cause := self._undecided.pop(address)) is not None:
-            machine.advance(self._context, self._vips[address], cause, now, effects)
+            self._advance(self._vips[address], cause, now, effects)
         if (entries := self._changes.pop(address)) is not None:
             self._apply_entries(address, entries, now, effects)
         return self._vips.get(address)
 
+    def _advance(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
+        self.unreported.add(vip.address)
+        machine.advance(self._context, vip, cause, now, effects)
+
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
+        self.unreported.add(vip.address)
         if (cause := Inputs(self._context, now, effects).handle(vip, event)) is not None:
-            machine.advance(self._context, vip, cause, now, effects)
+            self._advance(vip, cause, now, effects)
 
     def _apply_entries(
         self, address: str, entries: tuple[Vip, ...], now: float, effects: list[Effect]
@@ -496,9 +503,10 @@ class Ownership:
                 vip.replace(record)
         vip.entries = entries
         trigger = Trigger.NEW_ADDRESS if is_new else Trigger.CHANGE
-        machine.advance(self._context, vip, Cause("the eligible nodes changed", trigger), now, effects)
+        self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:
+        self.unreported.add(vip.address)
         machine.remove(self._context, vip, now, effects)
         self._undecided.pop(vip.address)
         del self._vips[vip.address]

@@ -53,6 +53,7 @@ from speaker.ipc.messages import (
     VipStatus,
     encode_vip_status,
 )
+from speaker.ipc.sorted_vips import is_worth_sending_changes
 
 log = logs.get(__name__)
 
@@ -99,10 +100,15 @@ class VipReport:
         self._encoded = encoded
         return EncodedVipStatuses(generation=generation, vips=tuple(raw for _, raw in encoded.values()))
 
-    def make_changes(self, addresses: Iterable[str]) -> VipChanges:
-        """Return the state of these VIPs."""
-        vips = map(self._ownership.vip, sorted(addresses))
-        return VipChanges(tuple(self._status(vip) for vip in vips if vip is not None))
+    def make_changes(self, addresses: Iterable[str], generation: int | None = None) -> VipChanges:
+        """Return the state of these VIPs.  See `VipChanges.generation`."""
+        vips = {address: self._ownership.vip(address) for address in sorted(addresses)}
+        statuses = tuple(self._status(vip) for vip in vips.values() if vip is not None)
+        if generation is None:
+            return VipChanges(statuses)
+        return VipChanges(
+            statuses, tuple(address for address, vip in vips.items() if vip is None), generation
+        )
 
     def _status(self, vip: VipState) -> VipStatus:
         address = pack(vip.address)
@@ -172,6 +178,8 @@ class StatusReports:
         """The subnets of this node's interfaces that can announce VIPs."""
         self.links: tuple[LanLink, ...] = ()
         self._gateways: frozenset[Gateway] = frozenset()
+        self._needs_all_vips = True
+        """True if the next report of the VIPs must be complete, and not only list the changed ones."""
         self.latency = LoopLatency()
         self.outbox = Outbox(
             {
@@ -193,9 +201,14 @@ class StatusReports:
             if self._bfd:
                 self.outbox.mark("bfd")
             if number % VIPS_EVERY == 0:
-                self.outbox.mark("vips")
+                self.report_all_vips()
             elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._query_results):
                 self.outbox.mark("vip_changes")
+
+    def report_all_vips(self) -> None:
+        """Report every VIP again, because something has changed that no decision about a VIP shows."""
+        self._needs_all_vips = True
+        self.outbox.mark("vips")
 
     def update_links(self) -> None:
         """Report the interfaces, their subnets and the gateways if they have changed."""
@@ -210,6 +223,7 @@ class StatusReports:
         )
         if (self.subnets, self.links) != (state := (self._l2.subnets.pairs(), links)):
             self.subnets, self.links = state
+            self._needs_all_vips = True
             self.outbox.mark("addresses")
         if self._gateways != self._l2.gateways:
             self._gateways = self._l2.gateways
@@ -217,6 +231,7 @@ class StatusReports:
 
     def hello(self, starts: int) -> Hello:
         """Return the first message to a new control plane.  `starts`: number of control planes until now."""
+        self._needs_all_vips = True
         return Hello(
             protocol=PROTOCOL,
             node=self._node,
@@ -242,7 +257,19 @@ class StatusReports:
             tuple(sorted(each.address for each in self._gateways if not each.is_default)[:MAX_NODE_SUBNETS]),
         )
 
-    async def _vips(self) -> EncodedVipStatuses:
+    async def _vips(self) -> VipChanges | EncodedVipStatuses:
+        """Return the VIPs about which `Ownership` has decided since the last report, or all VIPs."""
+        decided = self._ownership.unreported
+        total = len(self._ownership.addresses())
+        if self._needs_all_vips or not is_worth_sending_changes(len(decided), total):
+            return await self._all_vips()
+        changes = self._vip_report.make_changes(decided, self._own.generation)
+        decided.clear()
+        return changes
+
+    async def _all_vips(self) -> EncodedVipStatuses:
+        self._needs_all_vips = False
+        self._ownership.unreported.clear()
         self._l2.counted.clear()
         self._query_results.clear()
         return await self._vip_report.make(self._own.generation)
@@ -250,7 +277,7 @@ class StatusReports:
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
         if len(self._l2.counted) + len(self._query_results) > _BATCH_SIZE:
-            return await self._vips()
+            return await self._all_vips()
         changed = self._query_results | {str(ip_address(address)) for address in self._l2.counted}
         self._l2.counted.clear()
         self._query_results.clear()

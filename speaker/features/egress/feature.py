@@ -29,6 +29,7 @@ from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node
+from crier.kube.model.pool import PoolIndex
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import watch
 from crier.net import conntrack
@@ -38,7 +39,7 @@ from crier.ops import logs
 from crier.ops.metrics import Family
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context, Feature
-from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan, ServiceChange
 from speaker.features.egress import flows, report, rules
 from speaker.features.egress.exhaustion import ExhaustedPorts
 from speaker.features.egress.gateway_marks import add_gateway_marks
@@ -114,7 +115,9 @@ class Egress(Feature):
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
-        self._source_inputs: tuple[object, ...] = (None, None)
+        self._l2_plan = L2Plan()
+        self._pools: PoolIndex | None = None
+        """The inputs from which `_sources` was found."""
         self._nodes: Mapping[str, Node] = {}
         self._boundary_tracker = BoundaryTracker()
         self._restarting = RestartingSpeakers()
@@ -139,8 +142,9 @@ class Egress(Feature):
         if view.configuration is None:
             return
         self._nodes, pools = view.nodes, view.configuration.pools
-        if plan.services is not self._source_inputs[0] or pools is not self._source_inputs[1]:
-            self._source_inputs = plan.services, pools
+        changes, self._l2_plan = plan.list_changes(self._l2_plan), plan
+        if pools is not self._pools or not all(map(_is_only_about_endpoints, changes)):
+            self._pools = pools
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
             self._sources = self._sources if sources == self._sources else sources
         self._due.set()
@@ -332,3 +336,11 @@ class Egress(Feature):
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)
+
+
+def _is_only_about_endpoints(change: ServiceChange) -> bool:
+    """Return whether a change leaves all that `find_sources` reads of a Service as it was."""
+    _, before, after = change
+    if before is None or after is None:
+        return False
+    return (before.service, before.objection) == (after.service, after.objection)

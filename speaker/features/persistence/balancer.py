@@ -36,6 +36,8 @@ class Balancer:
         self._dataplane, self._paths, self._changed = dataplane, paths, changed
         self._planner = SharePlanner(dataplane.hello.node)
         self._new_endpoints = NewEndpoints()
+        self._deciding_plan: L2Plan | None = None
+        """The newest plan that has changed anything that the shares depend on."""
         self._plan_inputs: tuple[object, ...] = ()
         self._test_inputs: tuple[object, ...] = ()
         self._statuses: VipStatuses | None = None
@@ -49,15 +51,17 @@ class Balancer:
         if self._statuses is not self._dataplane.vips:
             self._statuses = self._dataplane.vips
             self._owners = {status.address: status.owner for status in self._dataplane.vip_statuses}
+        if self._planner.read_plan(plan) or self._deciding_plan is None:
+            self._deciding_plan = plan
         # A plan can name new ports to test and new endpoints to wait for, and these can change the plan.
         while True:
             if self._test_inputs != (test_inputs := (self._plan_inputs, versions, self._owners)):
                 self._test_inputs = test_inputs
                 self._paths.set_ports(self._planner.find_test_ports(versions, self._owners))
             serving = self._paths.find_serving() | me
-            if self._plan_inputs == (plan, serving, self._new_endpoints.waiting):
+            if self._plan_inputs == (self._deciding_plan, serving, self._new_endpoints.waiting):
                 return self._planner.shares
-            self._plan_inputs = plan, serving, self._new_endpoints.waiting
+            self._plan_inputs = self._deciding_plan, serving, self._new_endpoints.waiting
             self._planner.plan(plan, serving, self._new_endpoints.waiting)
             self._new_endpoints.update(self._planner.find_health_check_ports().keys(), trio.current_time())
             self._checks_due.set()

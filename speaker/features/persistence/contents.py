@@ -25,7 +25,7 @@ from speaker.features.persistence.paths import Paths
 from speaker.features.persistence.scope import TrafficScope
 from speaker.features.persistence.vips import ServiceFacts, SettledVips
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import LanLink, VipStatuses
+from speaker.ipc.messages import LanLink
 
 SMALL_CLUSTER_SIZE: Final = 8
 """With more nodes than this, a search begins at the VIP's former owner."""
@@ -91,6 +91,34 @@ def list_vips(
     return entries
 
 
+class _VipInputs(NamedTuple):
+    """The arguments of `list_vips`."""
+
+    flags: dict[str, VipFlag]
+    former_owners: Mapping[str, bytes]
+    settled: AbstractSet[str]
+    announced: AbstractSet[str]
+    scope: TrafficScope | None
+
+
+def _update_vips(entries: Entries, before: _VipInputs | None, after: _VipInputs) -> Entries:
+    """Return the entries of the map `vips` for new inputs.  Compute only those that differ, if possible."""
+    if before is None or before.scope != after.scope or max(len(before.flags), len(after.flags)) >= MAX_VIPS:
+        return list_vips(ServiceFacts(after.flags), *after[1:])
+    changed = {
+        *(address for address, _ in before.flags.items() ^ after.flags.items()),
+        *(address for address, _ in before.former_owners.items() ^ after.former_owners.items()),
+        *(before.settled ^ after.settled),
+        *(before.announced ^ after.announced),
+    }
+    updated = dict(entries)
+    for address in changed:
+        updated.pop(address_key(address), None)
+    flags = {address: after.flags[address] for address in changed if address in after.flags}
+    updated.update(list_vips(ServiceFacts(flags), *after[1:]))
+    return updated
+
+
 def list_ports(
     services: ServiceFacts,
     wanted: shares.Shares,
@@ -122,20 +150,16 @@ class WantedContents:
         self.maps: Contents = {}
         self._paths = paths
         self._dataplane = dataplane
-        self._read_services = partial(
-            vips.read_services, me=dataplane.hello.node, replies_to_pings=replies_to_pings
-        )
+        self._service_reader = vips.ServiceReader(dataplane.hello.node, replies_to_pings=replies_to_pings)
         self._service_facts = ServiceFacts()
         self._tables = shares.Tables()
         self._settled = SettledVips()
-        self._former_owners: dict[str, bytes] = {}
-        self._owned: frozenset[str] = frozenset()
+        self._owners = vips.Owners(dataplane.hello.node)
         # the inputs from which the entries were computed
         self._paths_version: int | None = None
         self._services: object = None
-        self._statuses: VipStatuses | None = None
         self._shares: shares.Shares | None = None
-        self._vip_inputs: tuple[object, ...] = ()
+        self._vip_inputs: _VipInputs | None = None
         self._port_inputs: tuple[object, ...] = ()
 
     @property
@@ -155,39 +179,34 @@ class WantedContents:
     async def update_services(self, plan: L2Plan) -> None:
         if plan.services is not self._services:
             self._services = plan.services
-            self._service_facts = await trio.to_thread.run_sync(self._read_services, plan)
-            self.maps["ping_ranges"] = self._service_facts.ping_ranges
+            before = self._service_facts
+            self._service_facts = facts = await trio.to_thread.run_sync(self._service_reader.read, plan)
+            if facts.ping_ranges is not before.ping_ranges or "ping_ranges" not in self.maps:
+                self.maps["ping_ranges"] = dict(islice(facts.ping_ranges.items(), vips.MAX_PING_RANGES))
 
     async def update_vips(
         self, routed: AbstractSet[str], balanced: Iterable[str], scope: TrafficScope | None, now: float
     ) -> None:
         """Update the map `vips`.  This node announces `routed` by BGP; `balanced` VIPs have shares."""
-        self._update_owners(now)
-        if exclusive := self._owned & self._service_facts.udp_vips:
+        members, owners = self._dataplane.member_statuses, self._owners
+        losers = owners.update(self._dataplane.vip_statuses)
+        is_large = len(members) > SMALL_CLUSTER_SIZE
+        if is_large and losers:
+            self._paths.prefer(losers, now)  # a search begins at the nodes that have just lost a VIP
+        if exclusive := owners.owned & self._service_facts.udp_vips:
             exclusive = exclusive.difference(routed, balanced)
-        working = {each.name for each in self._dataplane.member_statuses if each.reachable or each.away}
-        settled = self._settled.update(exclusive, working, now)
-        if self._vip_inputs != (
-            inputs := (self._service_facts, self._former_owners, settled, self._owned | routed, scope)
-        ):
-            self._vip_inputs = inputs
-            self.maps["vips"] = await trio.to_thread.run_sync(list_vips, *inputs)
-
-    def _update_owners(self, now: float) -> None:
-        """Note which VIPs this node owns, and make searches begin at nodes that have just lost one."""
-        state, me = self._dataplane, self._dataplane.hello.node
-        if state.vips is self._statuses:
-            return
-        self._statuses = state.vips
-        self._owned = frozenset(status.address for status in state.vip_statuses if status.owner == me)
-        if len(state.member_statuses) > SMALL_CLUSTER_SIZE:
-            before, self._former_owners = (
-                self._former_owners,
-                vips.find_former_owners(self._former_owners, state.vip_statuses, me),
-            )
-            self._paths.prefer(
-                {node for vip, node in before.items() if self._former_owners.get(vip, node) != node}, now
-            )
+        working = {each.name for each in members if each.reachable or each.away}
+        inputs = _VipInputs(
+            self._service_facts.vips,
+            owners.former if is_large else {},
+            self._settled.update(exclusive, working, now),
+            owners.owned | routed if routed else owners.owned,
+            scope,
+        )
+        if inputs != self._vip_inputs:
+            update = partial(_update_vips, self.maps.get("vips", {}), self._vip_inputs, inputs)
+            self.maps["vips"] = await trio.to_thread.run_sync(update)
+        self._vip_inputs = inputs
 
     async def update_ports(self, wanted: shares.Shares, now: float, steering: Steering | None = None) -> None:
         """Update the maps of ports, shares and egress."""
@@ -196,9 +215,8 @@ class WantedContents:
             self.maps |= await trio.to_thread.run_sync(self._tables.list_entries, wanted)
             self._paths.prefer(self._tables.nodes_losing_rows, now)
         self._shares = wanted
-        if self._port_inputs != (
-            inputs := (self._service_facts, wanted, self._tables.of_ports, steering.ports)
-        ):
-            self.maps["ports"] = await trio.to_thread.run_sync(list_ports, *inputs)
+        inputs = self._service_facts.ports, wanted, self._tables.of_ports, steering.ports
+        if inputs != self._port_inputs:
+            self.maps["ports"] = await trio.to_thread.run_sync(list_ports, self._service_facts, *inputs[1:])
         self._port_inputs = inputs
         self.maps |= {"senders": steering.senders, "untranslated": steering.untranslated}

@@ -101,5 +101,5 @@ class ConnectionPersistence(Feature):
                 self.manager.works,
                 balancer.find_weights if balancer else None,
             )
-            for service, why in sharing.review(self._plan.services, node):
+            for service, why in sharing.review(self._plan, node):
                 context.record_event(events.sharing_fails(service, why))

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.service import Service
 from crier.ops.text import some
-from speaker.controlplane.l2.plan import PlannedService
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.shares import Weights
 
 REVIEW_INTERVAL: Final = 5.0
@@ -38,18 +38,20 @@ class LocalSharing:
     """Reviews the Services with `crier.dev/share-local`, and reports those that this node cannot serve."""
 
     def __init__(self) -> None:
-        self._services: Mapping[str, PlannedService] = {}
+        self._plan = L2Plan()
         self._groups: list[list[PlannedService]] = []
         self._reviews: Counter[tuple[str, str]] = Counter()
 
-    def review(self, services: Mapping[str, PlannedService], node: NodeState) -> list[tuple[Service, str]]:
+    def review(self, plan: L2Plan, node: NodeState) -> list[tuple[Service, str]]:
         """Return the problems that are new and have lasted."""
-        if services is not self._services:
-            self._services, self._groups = services, _group_by_address(services)
+        changed = (each for _, *versions in plan.list_changes(self._plan) for each in versions if each)
+        if any(each.service.shares_local for each in changed):
+            self._groups = _group_by_address(plan.services)
+        self._plan = plan
         found = (problem for group in self._groups for problem in _find_problems(group, node))
         self._reviews = Counter({problem: self._reviews[problem] + 1 for problem in found})
         return [
-            (services[key].service, why)
+            (plan.services[key].service, why)
             for (key, why), count in self._reviews.items()
             if count == REVIEWS_BEFORE_REPORT
         ]

@@ -68,7 +68,7 @@ class SharePlanner:
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._services: Mapping[str, PlannedService] = {}
+        self._plan = L2Plan()
         self._known: dict[str, _ServicePorts] = {}
         self._eligible: dict[_VipClass, frozenset[str]] = {}
         """The eligible nodes of each class."""
@@ -76,18 +76,27 @@ class SharePlanner:
         """Interns equal weights, so that they can be compared by identity and not node by node."""
         self.shares: Shares = {}
 
+    def read_plan(self, plan: L2Plan) -> bool:
+        """Read the Services that have changed.  Return whether that can change the shares."""
+        has_changed = plan.grouped.groups != self._plan.grouped.groups
+        for key, before, after in plan.list_changes(self._plan):
+            known = self._known.get(key)
+            if after is None:
+                del self._known[key]
+            else:
+                self._known[key] = self._read(after)
+            is_same_service = before is not None and after is not None and before.service == after.service
+            has_changed |= not is_same_service or known is None or known.ports != self._known[key].ports
+        self._plan = plan
+        return has_changed
+
     def plan(self, plan: L2Plan, serving: AbstractSet[str], waiting: AbstractSet[ServiceOnNode]) -> None:
         """Compute `shares` again.
 
         `serving`: the nodes that accept forwarded flows.  `waiting`: new endpoints that must get no flows
         yet.
         """
-        if plan.services is not self._services:
-            self._services, before = plan.services, self._known
-            self._known = {
-                key: before[key] if key in before and before[key].service is each else self._read(each)
-                for key, each in plan.services.items()
-            }
+        self.read_plan(plan)
         vip_classes = {vip_class for each in self._known.values() for _, vip_class in each.ports}
         self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}

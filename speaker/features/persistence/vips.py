@@ -11,7 +11,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_network
-from typing import Final
+from typing import Final, TypeVar
 
 from crier.election.candidates import L2Objection
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -20,12 +20,17 @@ from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipF
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port
 from speaker.ipc.messages import VipStatus
+from speaker.ipc.sorted_vips import find_changed_addresses, find_entries
 
 SETTLE_TIME: Final = 150.0
 """Seconds after which each UDP flow of a VIP's former owner has been found, or has expired there (120 s)."""
 MAX_PORTS: Final = 65536
 MAX_PING_RANGES: Final = 65536
 """The sizes of the maps `ports` and `ping_ranges`."""
+_NO_PINGS: Final = VipFlag(0)
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
 
 
 @dataclass(slots=True)
@@ -40,30 +45,95 @@ class ServiceFacts:
     ping_ranges: dict[bytes, bytes] = field(default_factory=dict)
     """The map with the `loadBalancerSourceRanges` from which each VIP may be pinged."""
 
+    def replace(self, outdated: ServiceFacts, current: ServiceFacts) -> ServiceFacts:
+        """Return these facts with a part replaced.  A field without a change stays the same object."""
+        return ServiceFacts(
+            _replace_items(self.vips, outdated.vips, current.vips),
+            _replace_items(self.ports, outdated.ports, current.ports),
+            (self.udp_vips - outdated.udp_vips) | current.udp_vips,
+            _replace_items(self.ping_ranges, outdated.ping_ranges, current.ping_ranges),
+        )
+
+
+def _replace_items(
+    items: dict[Key, Value], outdated: Mapping[Key, Value], current: dict[Key, Value]
+) -> dict[Key, Value]:
+    if outdated == current:
+        return items
+    replaced = items | current
+    for key in outdated.keys() - current.keys():
+        del replaced[key]
+    return replaced
+
 
 def read_services(plan: L2Plan, me: str, *, replies_to_pings: bool) -> ServiceFacts:
-    """Read all Services of a plan.
+    """Read all Services of a plan."""
+    return ServiceReader(me, replies_to_pings=replies_to_pings).read(plan)
+
+
+class ServiceReader:
+    """Turns each new plan into `ServiceFacts`, and reads only the addresses of Services that have changed."""
+
+    def __init__(self, me: str, *, replies_to_pings: bool) -> None:
+        self._me, self._replies_to_pings = me, replies_to_pings
+        self._plan = L2Plan()
+        self._facts = ServiceFacts()
+        self._services_of: dict[str, tuple[str, ...]] = {}
+        """The Services that have each address."""
+
+    def read(self, plan: L2Plan) -> ServiceFacts:
+        """Return the facts for a plan.  They are the same object as before if none has changed."""
+        changes = plan.list_changes(self._plan)
+        addresses = {address for _, old, new in changes for address in (*_list_vips(old), *_list_vips(new))}
+        outdated = self._read_addresses(addresses)
+        for key, before, after in changes:
+            for address in _list_vips(before):
+                if others := tuple(each for each in self._services_of.pop(address) if each != key):
+                    self._services_of[address] = others
+            for address in _list_vips(after):
+                self._services_of[address] = (*self._services_of.get(address, ()), key)
+        self._plan = plan
+        if (current := self._read_addresses(addresses)) != outdated:
+            self._facts = self._facts.replace(outdated, current)
+        return self._facts
+
+    def _read_addresses(self, addresses: Iterable[str]) -> ServiceFacts:
+        facts = ServiceFacts()
+        for address in addresses:
+            for key in self._services_of.get(address, ()):
+                self._add_service(facts, address, self._plan.services[key])
+        return facts
+
+    def _add_service(self, facts: ServiceFacts, address: str, planned: PlannedService) -> None:
+        pings = _find_pings(planned) if self._replies_to_pings else _NO_PINGS
+        facts.vips[address] = facts.vips[address] | pings if address in facts.vips else pings
+        if pings is VipFlag.PINGS_OF_SOME:
+            facts.ping_ranges |= dict.fromkeys(_list_ranges(address, planned.service.source_ranges), b"")
+        gone = _find_gone_protocols(planned, self._me)
+        for each in planned.service.ports:
+            if each.protocol == "UDP":
+                facts.udp_vips.add(address)
+            if each.protocol == "UDP" or each.protocol in gone:
+                port = Port(address, each.protocol, each.port)
+                flags = PortFlag.GONE if each.protocol in gone else PortFlag(0)
+                facts.ports[port] = facts.ports.get(port, flags) & flags
+
+
+def _list_vips(planned: PlannedService | None) -> Iterable[str]:
+    """Return the addresses of a Service that are Crier's.
 
     Open connections need neither a ready endpoint nor an L2Advertisement.  But an address outside the pools
     may belong to another program.
     """
-    facts = ServiceFacts()
-    for planned in plan.services.values():
-        if planned.objection is not None and not isinstance(planned.objection, L2Objection):
-            continue
-        pings = _find_pings(planned) if replies_to_pings else VipFlag(0)
-        for address in planned.addresses:
-            facts.vips[address] = facts.vips.get(address, VipFlag(0)) | pings
-            if pings is VipFlag.PINGS_OF_SOME and len(facts.ping_ranges) < MAX_PING_RANGES - 64:
-                facts.ping_ranges |= dict.fromkeys(_list_ranges(address, planned.service.source_ranges), b"")
-        _add_ports(facts, planned, me)
-    return facts
+    if planned is None or not (planned.objection is None or isinstance(planned.objection, L2Objection)):
+        return ()
+    return dict.fromkeys(planned.addresses)
 
 
 def _find_pings(planned: PlannedService) -> VipFlag:
     """Return to whose pings a Service's VIPs reply: nobody's without a ready endpoint."""
     if not any(endpoint.ready for each in planned.slices for endpoint in each.endpoints):
-        return VipFlag(0)
+        return _NO_PINGS
     return VipFlag.PINGS_OF_SOME if planned.service.has_source_ranges else VipFlag.PINGS
 
 
@@ -74,19 +144,6 @@ def _list_ranges(vip: str, ranges: Iterable[str]) -> Iterator[bytes]:
             if (network.version == 6) == (":" in vip):
                 bits = 256 - (network.max_prefixlen - network.prefixlen)
                 yield PingRange(bits, address_key(vip), widen(network.network_address.packed)).pack()
-
-
-def _add_ports(facts: ServiceFacts, planned: PlannedService, me: str) -> None:
-    gone = _find_gone_protocols(planned, me)
-    for port in planned.service.ports:
-        is_gone, is_udp = port.protocol in gone, port.protocol == "UDP"
-        if is_udp:
-            facts.udp_vips.update(planned.addresses)
-        if (is_gone or is_udp) and len(facts.ports) < MAX_PORTS:
-            for address in planned.addresses:
-                facts.ports[Port(address, port.protocol, port.port)] = (
-                    PortFlag.GONE if is_gone else PortFlag(0)
-                )
 
 
 def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:
@@ -100,20 +157,33 @@ def _find_gone_protocols(planned: PlannedService, me: str) -> AbstractSet[str]:
     return frozenset() if any(each.serving for each in here) else {"UDP"}
 
 
-def find_former_owners(
-    before: Mapping[str, bytes], statuses: Iterable[VipStatus], me: str
-) -> dict[str, bytes]:
-    """Return the owner of each VIP, or the one before if it is this node.
+class Owners:
+    """Follows the owners of the VIPs, and reads only the statuses that have changed."""
 
-    So the kernel knows where to search first before this node takes a VIP over.
-    """
-    former = {}
-    for status in statuses:
-        if status.owner is not None and status.owner != me:
-            former[status.address] = node_id(status.owner)
-        elif status.address in before:
-            former[status.address] = before[status.address]
-    return former
+    def __init__(self, me: str) -> None:
+        self._me = me
+        self._statuses: tuple[VipStatus, ...] = ()
+        self.owned: frozenset[str] = frozenset()
+        """The VIPs of this node."""
+        self.former: dict[str, bytes] = {}
+        """The owner of each VIP, or the one before if it is this node.  So the kernel knows where to search
+        first before this node takes a VIP over."""
+
+    def update(self, statuses: tuple[VipStatus, ...]) -> set[bytes]:
+        """Read the data plane's newest report.  Return the peers that have lost a VIP to another peer."""
+        changed = find_changed_addresses(self._statuses, statuses)
+        self._statuses = statuses
+        owners = {each.address: each.owner for address in changed for each in find_entries(statuses, address)}
+        owned = {address for address, owner in owners.items() if owner == self._me}
+        if owned != self.owned & changed:
+            self.owned = (self.owned - changed) | owned
+        outdated = {address: self.former[address] for address in changed if address in self.former}
+        current = {address: node for address, node in outdated.items() if address in owners}
+        current |= {
+            address: node_id(owner) for address, owner in owners.items() if owner and owner != self._me
+        }
+        self.former = _replace_items(self.former, outdated, current)
+        return {node for address, node in outdated.items() if current.get(address, node) != node}
 
 
 class SettledVips:

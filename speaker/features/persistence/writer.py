@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from itertools import chain
 
 import trio
 
@@ -175,9 +176,9 @@ class MapWriter:
     async def _list_services(self, plan: L2Plan, steering: Steering) -> None:
         version = self.paths.version
         await self._wanted.update_services(plan)
-        balanced = {port.address for port in steering.ports}
+        balanced: Iterable[str] = (port.address for port in steering.ports)
         if self.balancer is not None:
-            balanced.update(each.address for each in plan.grouped.vips)
+            balanced = chain(balanced, (each.address for each in plan.grouped.vips))
         routed = frozenset(self._find_routed())
         scope = self._scope
         if scope is not None and not self._sees_replies():

@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
 import pytest
 import trio
+from msgspec.structs import replace
 
 from crier.kube import resources
 from crier.kube.client import Api
@@ -31,6 +31,7 @@ from speaker.ipc.messages import (
     DataPlaneEvent,
     DataPlaneMessage,
     DesiredState,
+    DesiredStateChanges,
     Hello,
     KubeProxyState,
     Members,
@@ -39,6 +40,7 @@ from speaker.ipc.messages import (
     VipStatus,
     VipStatuses,
 )
+from speaker.ipc.sorted_vips import replace_entries
 from speaker.settings import Settings
 from tests.tools.places import free_port
 from tests.tools.shared_api import at_rest, delete_all
@@ -169,6 +171,7 @@ class FakeDataPlane:
         self.down: list[ControlPlaneMessage] = []
         self.reachable: set[str] = set(NODES)
         self._stream = stream
+        self._received = DesiredState(0, ())
 
     @property
     def desired_states(self) -> list[DesiredState]:
@@ -202,7 +205,7 @@ class FakeDataPlane:
             owner = next((name for name in vip.candidates if name in self.reachable), None)
             ours, lost = owner == self.node, vip.address in missing
             status = VipStatus(vip.address, owner, ours and not lost, (), ours and lost, 5, 4, 3)
-            states.append(msgspec.structs.replace(status, announces=vip.services if ours else ()))
+            states.append(replace(status, announces=vip.services if ours else ()))
         await self.tell(VipStatuses(self.desired_state.generation, tuple(states)))
 
     async def happen(self, what: str, subject: str, why: str = "", mac: str = "") -> None:
@@ -211,6 +214,11 @@ class FakeDataPlane:
     def end(self) -> None:
         """Close the socket, as at the end of the process."""
         self._stream.socket.shutdown(socket.SHUT_RDWR)
+
+    def _apply(self, changes: DesiredStateChanges) -> DesiredState:
+        grouped = self._received.grouped
+        vips = replace_entries(grouped.vips, changes.vips, changes.addresses)
+        return replace(self._received, generation=changes.generation, grouped=replace(grouped, vips=vips))
 
     async def read(self) -> None:
         buffer = bytearray()
@@ -224,8 +232,11 @@ class FakeDataPlane:
                 if len(buffer) < messages.HEADER + size:
                     break
                 message = messages.decode(bytes(buffer[messages.HEADER : messages.HEADER + size]))
+                if isinstance(message, DesiredStateChanges):
+                    message = self._apply(message)
                 assert isinstance(message, DesiredState | Seeds | KubeProxyState)
                 if isinstance(message, DesiredState):
+                    self._received = message
                     message = DesiredState(
                         message.generation,
                         list_vips(message.grouped),

@@ -247,8 +247,8 @@ class Processes:
         return known
 
 
-IGNORED = frozenset({"decided", "why", "_heap"})
-"""Attributes that change no decision: a counter, texts for the log, and an index of the timers."""
+IGNORED = frozenset({"decided", "unreported", "why", "_heap"})
+"""Attributes that change no decision: those for reports, texts for the log, and an index of the timers."""
 PLAIN = frozenset({str, float, int, bool, bytes, type(None), Record, frozenset, type})
 
 

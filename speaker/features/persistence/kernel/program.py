@@ -117,15 +117,21 @@ class PersistenceProgram:
         names = [
             name for name in WRITE_ORDER if name in contents and contents[name] is not self._written.get(name)
         ]
+        has_new_hints = any(self._changes_hints(name, contents[name]) for name in names)
         before = {name: self._take_written(name) for name in names}
         for name in names:
             self._add(self.maps[name], before[name], contents[name])
-        if _WITH_HINTS.intersection(names):
+        if has_new_hints:
             self._write_hints(contents)
         for name in reversed(names):
             for key in before[name].keys() - contents[name].keys():
                 self.maps[name].delete(key)
             self._written[name] = contents[name]
+
+    def _changes_hints(self, name: str, wanted: Entries) -> bool:
+        """Return whether `hints` depends on a change of a map.  Only of `ports`, the values count, too."""
+        written = self._written.get(name)
+        return name in _WITH_HINTS and (written is None or name == "ports" or written.keys() != wanted.keys())
 
     def _write_hints(self, contents: Mapping[str, Entries]) -> None:
         entries = {

@@ -228,11 +228,13 @@ def test_only_the_clients_that_a_service_admits_may_ping_it():
 
 
 def test_the_owner_of_a_vip_remembers_the_one_before():
-    former = {}
-    for owner, wanted in (("b", "b"), (None, "b"), ("a", "b"), ("c", "c")):
-        former = vips.find_former_owners(former, [VipStatus(IP, owner, False, (), False, 0, 0, 0)], "a")
-        assert former == {IP: node_id(wanted)}
-    assert vips.find_former_owners(former, [], "a") == {}
+    owners = vips.Owners("a")
+    for owner, wanted, losers in (("b", "b", ""), (None, "b", ""), ("a", "b", ""), ("c", "c", "b")):
+        assert owners.update((VipStatus(IP, owner, False, (), False, 0, 0, 0),)) == set(map(node_id, losers))
+        assert owners.former == {IP: node_id(wanted)}
+        assert owners.owned == ({IP} if owner == "a" else set())
+    owners.update(())
+    assert owners.former == {}
 
 
 def test_a_vip_settles_when_no_other_node_can_have_had_it_for_a_while():

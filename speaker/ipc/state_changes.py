@@ -1,0 +1,24 @@
+"""Shortens a desired state to its changes, so that one VIP of 10,000 costs the data plane little work."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from speaker.ipc.messages import DesiredState, DesiredStateChanges
+from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, is_worth_sending_changes
+
+
+def shorten(before: DesiredState | None, after: DesiredState) -> DesiredState | DesiredStateChanges:
+    """Return the message that takes a data plane from the state `before` to the state `after`."""
+    if before is None or after.vips or _without_vips(before) != _without_vips(after):
+        return after
+    vips = after.grouped.vips
+    changed = sorted(find_changed_addresses(before.grouped.vips, vips))
+    if not is_worth_sending_changes(len(changed), len(vips)):
+        return after
+    entries = tuple(entry for address in changed for entry in find_entries(vips, address))
+    return DesiredStateChanges(after.generation, before.generation, tuple(changed), entries)
+
+
+def _without_vips(state: DesiredState) -> DesiredState:
+    return replace(state, generation=0, grouped=replace(state.grouped, vips=()))
