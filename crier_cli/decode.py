@@ -1,5 +1,4 @@
-"""`crier decode`: shows the content of captured gossip packets, which Crier's pods exchange to detect
-failures.
+"""`crier decode`: shows captured gossip packets, which Crier's pods exchange to detect failures.
 
 This module only runs the subcommand `decode` of the gossip library `memberlist`.
 """

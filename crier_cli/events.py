@@ -1,6 +1,4 @@
-"""`crier events`: shows the Kubernetes Events of Crier's controller and speakers (its pods), the
-newest last.
-"""
+"""`crier events`: shows the Kubernetes Events of Crier's pods (controller and speakers), the newest last."""
 
 from __future__ import annotations
 

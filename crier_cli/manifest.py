@@ -1,5 +1,4 @@
-"""`crier manifest`: prints a static pod or a systemd unit that runs Crier's speaker without the Kubernetes
-API.
+"""`crier manifest`: prints a static pod or a systemd unit that runs Crier without the Kubernetes API.
 
 In this standalone mode, a few machines share a virtual IP address (VIP), as with keepalived: one machine
 whose health check passes has the address.  The usual case is an address for the Kubernetes API server itself.

@@ -1,6 +1,4 @@
-"""Defines the LoadBalancer Services and address pools of the lab, the simulated cluster for tests and the
-demo.
-"""
+"""Defines the Services and address pools of the lab, the simulated cluster for tests and the demo."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Finds out which source addresses may connect to a Service, by its loadBalancerSourceRanges and
-NetworkPolicies.
+"""Finds out which sources may connect to a Service, by its loadBalancerSourceRanges and NetworkPolicies.
 
 The checks and `crier why` need this to judge a failed test connection: it proves no fault if the
 configuration blocks its source.  The policy CRDs of network plugins are not read.

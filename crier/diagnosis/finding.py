@@ -1,5 +1,4 @@
-"""Defines `Finding`, the result of every check: what is wrong, what it concerns, how sure that is, and the
-remedy.
+"""Defines `Finding`, the result of every check: what is wrong and where, how sure that is, and the remedy.
 
 The checks in `checks/` yield findings, and `diagnose.py` links effects to causes.  The subcommands of `crier`
 and the status page print them.  A speaker is Crier's pod on a node, and a VIP an address of a Service.

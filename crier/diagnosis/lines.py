@@ -1,5 +1,4 @@
-"""Builds the rows of the tables of nodes, pools, controllers and versions, for `crier status` and the status
-page.
+"""Builds the table rows of nodes, pools, controllers and versions, for `crier status` and the status page.
 
 A speaker is Crier's pod on a node.  The speakers detect each other's failures by gossip (SWIM), and each
 reports the state in which it sees the others.  A VIP is an address of a LoadBalancer Service.

@@ -1,5 +1,4 @@
-"""Reads objects that Crier does not use, but that can keep it from working, for `crier doctor` and `crier
-check`.
+"""Reads objects that Crier does not use, but that can break it, for `crier doctor` and `crier check`.
 
 These are NetworkPolicies, kube-proxy's ConfigMap, the ConfigMap of an old MetalLB, and pools or
 advertisements in the wrong namespace.

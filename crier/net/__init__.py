@@ -1,3 +1,1 @@
-"""Linux networking without knowledge of Kubernetes: ARP and NDP frames, socket filters, netlink, nftables and
-BPF.
-"""
+"""Linux networking without knowledge of Kubernetes: ARP, NDP, socket filters, netlink, nftables and BPF."""

@@ -1,5 +1,4 @@
-"""Builds classic BPF filters for packet and netlink sockets, so that the kernel drops what Crier does not
-need.
+"""Builds classic BPF filters for packet and netlink sockets, so that the kernel drops unneeded packets.
 
 The main use is to receive only the ARP and NDP frames about VIPs, the addresses of Services.  See
 SO_ATTACH_FILTER in socket(7).  An offset in a program counts bytes from the start of the Ethernet frame, or

@@ -1,5 +1,4 @@
-"""Finds out which of some IP addresses belong to the host with a given MAC address, by unicast ARP probes or
-NDP.
+"""Finds out which IP addresses belong to the host with a given MAC address, by unicast ARP probes or NDP.
 
 Crier uses this to name the node behind an unknown MAC address that has replied for a Service's address.
 """

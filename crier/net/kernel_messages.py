@@ -1,5 +1,4 @@
-"""Sends netlink requests to the kernel, encoded with the message classes of pyroute2.  All functions raise
-OSError.
+"""Sends netlink requests to the kernel, encoded with pyroute2's classes.  All functions raise OSError.
 
 These classes take 0.6 MiB.  pyroute2's own sockets would import asyncio and much else, which takes 10 MiB.
 Its `__init__.py` imports all of that, so the image has an empty one (hack/rootfs.py).  Outside the image the

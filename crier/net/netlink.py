@@ -1,6 +1,4 @@
-"""Encodes and decodes the messages of netlink(7).  The code is in the library `bgp_lite`, which needs it,
-too.
-"""
+"""Encodes and decodes netlink(7) messages.  The code is in the library `bgp_lite`, which needs it, too."""
 
 from typing import Final
 

@@ -1,5 +1,4 @@
-"""Encodes requests and decodes messages of rtnetlink(7) about interfaces, IP addresses and routes.  Does no
-I/O.
+"""Encodes requests and decodes messages of rtnetlink(7) about interfaces, addresses and routes.  No I/O.
 
 Crier follows the node's interfaces with it: it dumps them once, and then reads the kernel's notifications.
 """

@@ -1,6 +1,4 @@
-"""Recognizes the network, broadcast and anycast address of a subnet, which a Service's address (VIP) must not
-be.
-"""
+"""Recognizes a subnet's network, broadcast and anycast address, which no Service may get as its VIP."""
 
 from __future__ import annotations
 

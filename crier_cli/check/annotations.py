@@ -1,5 +1,4 @@
-"""Finds annotations for the load balancer that would have no effect, in the manifests that `crier check`
-reads.
+"""Finds load balancer annotations that would have no effect, in the manifests that `crier check` reads.
 
 An annotation may be misspelled, be on the wrong kind of object or in a pod template, be written as a label,
 or have an unusable value.  `crier.kube.model.annotations` (here `names`) declares the valid ones.  Mistakes

@@ -1,5 +1,4 @@
-"""Finds what Kubernetes would accept in a manifest, but what has no effect on Crier.  For `crier check`; no
-I/O.
+"""Finds what Kubernetes would accept in a manifest, but Crier would ignore.  For `crier check`; no I/O.
 
 Examples are a misspelled kind or field, an annotation in the wrong place, and a variable that was not
 substituted.  `Fields` is a YAML mapping that knows the line of each key.

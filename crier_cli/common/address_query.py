@@ -1,5 +1,4 @@
-"""Finds out which hosts on the LAN have an address, with ARP requests or neighbor solicitations from this
-machine.
+"""Finds out which hosts on the LAN have an address, by ARP or neighbor solicitations from this machine.
 
 `crier why`, `drain`, `undrain` and `rebalance` use this to see what a client sees.  It needs raw sockets.
 """

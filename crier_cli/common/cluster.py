@@ -1,5 +1,4 @@
-"""Reads the state of the cluster for the subcommands of `crier`, and ends them if something essential is
-missing.
+"""Reads the cluster's state for the subcommands of `crier`, and ends them if something essential is missing.
 
 The state comes from the Kubernetes API and from the speakers, Crier's pods on the nodes.
 """

@@ -1,5 +1,4 @@
-"""Runs a subcommand of `crier` that needs a cluster: common flags, connections, error messages and exit
-status.
+"""Runs a subcommand of `crier` that needs a cluster: common flags, connections, errors and exit status.
 
 A subcommand builds its parser with `subcommand_parser`, and passes an async function to `run_subcommand`.
 That function gets a `Command`, with clients for the Kubernetes API and for Crier's pods.

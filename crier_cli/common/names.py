@@ -1,6 +1,4 @@
-"""Looks up names in the cluster before a subcommand runs: Crier's namespace, and names for shell
-completion.
-"""
+"""Looks up names in the cluster before a subcommand runs: Crier's namespace, and shell completions."""
 
 from __future__ import annotations
 

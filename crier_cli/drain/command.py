@@ -1,5 +1,4 @@
-"""`crier drain NODE`: moves all Service addresses (VIPs) off a node, and checks each move before the next
-one.
+"""`crier drain NODE`: moves all Service addresses (VIPs) off a node, and checks each move before the next.
 
 VIPs move in groups, because the addresses of one Service must stay together.  For each group, the command
 adds the VIPs to the Node's annotation `crier.dev/drain`.  The speakers (Crier's pods on the nodes) then hand

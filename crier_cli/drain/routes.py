@@ -1,5 +1,4 @@
-"""Checks the BGP side of `crier drain` and `undrain`: to which peers the nodes announce a Service's
-addresses.
+"""Checks the BGP side of `crier drain` and `undrain`: to which peers the nodes announce a Service.
 
 A drain has two stages.  First the node re-announces the routes with the community GRACEFUL_SHUTDOWN (RFC
 8326), so that routers prefer other nodes.  At the end it withdraws them.  The checks read the `/routes`

@@ -1,5 +1,4 @@
-"""Has the steps with which `crier drain`, `undrain` and `rebalance` move VIPs (addresses of Services) between
-nodes.
+"""The steps with which `crier drain`, `undrain` and `rebalance` move VIPs (Service addresses) between nodes.
 
 The command moves nothing itself.  It changes an annotation of the Node or the Service, the speakers (Crier's
 pods on the nodes) react, and the command polls them until exactly one node responds to ARP or NDP for the

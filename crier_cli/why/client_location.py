@@ -1,5 +1,4 @@
-"""Finds out where this machine is relative to a Service's address, and so what a test from it proves.  No
-I/O.
+"""Finds out where this machine is relative to a Service's address, and so what its test proves.  No I/O.
 
 `crier why` connects to the Service from the machine on which it runs.  That may be a host on the nodes' LAN,
 a laptop behind a router, or a node.  A failed connection proves a fault only from the nodes' LAN.

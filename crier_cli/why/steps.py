@@ -1,5 +1,4 @@
-"""Names the steps that `crier why` and `crier verify` print: the stages on the path from a client to a
-Service.
+"""Names the steps that `crier why` and `crier verify` print: the stages from a client to a Service.
 
 Speakers are Crier's pods on the nodes, and a VIP is an address of a Service.
 """

@@ -1,6 +1,4 @@
-"""The admission step of the lab's small Kubernetes API server: fills in defaults, and refuses invalid
-objects.
-"""
+"""Admission for the lab's small Kubernetes API server: fills in defaults, and refuses invalid objects."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""The discovery documents of the lab's small Kubernetes API server, with which kubectl finds the
-resources.
-"""
+"""The discovery documents of the lab's small Kubernetes API server, in which kubectl finds resources."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Builds Go programs that the lab runs, such as kube-apiserver and MetalLB, and keeps them in the user's
-cache.
-"""
+"""Builds Go programs that the lab runs, such as kube-apiserver and MetalLB, and caches them."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Reads each service account's requests from kube-apiserver's audit log, so that tests can check
-RBAC roles.
-"""
+"""Reads each service account's requests from kube-apiserver's audit log, for the tests of RBAC roles."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Runs a real etcd and kube-apiserver as processes, for tests that need more than the lab's own API
-server.
-"""
+"""Runs a real etcd and kube-apiserver, for tests that need more than the lab's own API server."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Opens flows (calls) from the lab's pods to a `server.py`, which replies with the source address that it
-sees.
+"""Opens flows (calls) from the lab's pods to a `server.py`, which replies with the source that it sees.
 
 Tests of egress use this to check SNAT.  The sockets are in the pods' network namespaces, so their packets
 cannot leave the lab.

@@ -1,5 +1,4 @@
-"""The checks that find a cluster's faults.  `crier.diagnosis.diagnose` runs them for `crier` and the status
-page.
+"""The checks for a cluster's faults.  `crier.diagnosis.diagnose` runs them for `crier` and the status page.
 
 To add a check, write a function with the decorator `survey.check` in the module of its topic.  It yields a
 `Finding` for each fault.  `kernel.forwarding` is a short example.

@@ -1,5 +1,4 @@
-"""Checks that each LoadBalancer Service has an address (a VIP), that the VIP works, and that no other host
-uses it.
+"""Checks that each LoadBalancer Service has an address (a VIP) that works, and that no other host uses.
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
 controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts

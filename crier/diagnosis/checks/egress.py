@@ -1,5 +1,4 @@
-"""Checks egress: with the annotation `crier.dev/egress`, a Service's pods connect out from the Service's
-address.
+"""Checks egress: with the annotation `crier.dev/egress`, pods connect out from their Service's address.
 
 The speaker (Crier's pod on each node) SNATs the pods' packets.  Replies arrive at the node that announces the
 address, which passes them on to the pod's node.  Each speaker reports its problems, and from which servers

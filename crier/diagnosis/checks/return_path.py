@@ -1,5 +1,4 @@
-"""Checks that a node's replies leave by the interface on which the requests for a VIP (a Service's address)
-arrive.
+"""Checks that a node's replies leave by the interface where requests for a VIP (a Service's address) arrive.
 
 On a node with several networks, replies follow the default route, and a stateful firewall may drop them.  The
 pool annotation `crier.dev/gateways` (symmetric routing) sends them to a gateway on the VIP's network instead.

@@ -1,5 +1,4 @@
-"""Finds addresses that a pool may contain by mistake: pod CIDRs, and network and broadcast addresses of the
-LANs.
+"""Finds addresses that a pool may contain by mistake: pod CIDRs, and a LAN's network and broadcast address.
 
 Crier's controller gives such an address to a Service only if the pool has no other free one.
 """

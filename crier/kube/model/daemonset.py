@@ -1,6 +1,4 @@
-"""Decodes a DaemonSet.  Crier reads only how many pods it should have, which is the expected number of
-speakers.
-"""
+"""Decodes a DaemonSet.  Crier reads only how many pods it should have: the expected number of speakers."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Fits the name of a node, which has up to 253 characters, into label values and into the names of other
-objects.
+"""Fits a node's name, which has up to 253 characters, into label values and the names of other objects.
 
 Each speaker (Crier's pod on a node) names and labels its status objects after its node.  A name that fits
 stays as it is.  A longer one is cut and ends with a hash, and an annotation has the whole name.  The

@@ -1,5 +1,4 @@
-"""Encodes and decodes the node Lease, in which a speaker (Crier's pod on a node) publishes facts about its
-node.
+"""Encodes and decodes the node Lease, in which a speaker (Crier's pod on a node) describes its node.
 
 The facts are annotations, such as the node's addresses and subnets.  The controller and the other speakers
 read them.  The Lease belongs to the Node, not to the pod, so the facts stay known while a speaker is updated.

@@ -1,5 +1,4 @@
-"""Decodes a Service: the addresses that it requests, those that it has, and what decides how they are
-announced.
+"""Decodes a Service: the addresses that it requests and has, and what decides how they are announced.
 
 Users can write more than a MiB into one Service, and Crier's controller and its speaker on every node each
 have a copy of all Services.  So `decode_for_speaker` and `decode_for_controller` keep only what these

@@ -1,5 +1,4 @@
-"""Decodes the objects in which Crier reports its state: ConfigurationState, ServiceL2Status and
-ServiceBGPStatus.
+"""Decodes the objects with Crier's state: ConfigurationState, ServiceL2Status and ServiceBGPStatus.
 
 They are MetalLB's custom resources.  The controller and each speaker (Crier's pod on a node) say in a
 ConfigurationState whether the configuration is valid.  A speaker writes the other two for each Service that

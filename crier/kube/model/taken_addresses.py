@@ -1,5 +1,4 @@
-"""Encodes and decodes the taken addresses: those of a pool for which another host has replied to an ARP
-probe.
+"""Encodes and decodes a pool's taken addresses: those for which another host has replied to an ARP probe.
 
 A speaker (Crier's pod on a node) probes each new Service address (RFC 5227), and publishes a conflict in an
 annotation of its Lease: `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.

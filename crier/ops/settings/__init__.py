@@ -1,3 +1,1 @@
-"""Reads the flags and environment variables of Crier's controller and speaker, with the syntax of
-MetalLB's.
-"""
+"""Reads the flags and environment variables of Crier's controller and speaker, in MetalLB's syntax."""

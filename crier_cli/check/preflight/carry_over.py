@@ -1,5 +1,4 @@
-"""Builds the Helm values or kustomize patches that carry a user's MetalLB settings over to Crier.  Does no
-I/O.
+"""Builds the Helm values or kustomize patches that carry a user's MetalLB settings over to Crier.  No I/O.
 
 `crier check --cluster` prints them as part of the migration.  A `Setting` is one field of MetalLB's
 controller Deployment or speaker DaemonSet (the two components) that the user has changed, such as a

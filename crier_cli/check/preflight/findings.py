@@ -1,5 +1,4 @@
-"""Finds what stands in the way of a migration from MetalLB to Crier, for `crier check --cluster`.  Does no
-I/O.
+"""Finds what stands in the way of a migration from MetalLB to Crier, for `crier check --cluster`.  No I/O.
 
 Each `check_...` function examines a snapshot of the cluster: its configuration objects, MetalLB's workloads
 (the controller Deployment and the speaker DaemonSet), and the programs that manage them.  "The steps" in the

@@ -1,5 +1,4 @@
-"""Lists all objects that belong to MetalLB's Helm release, Flux Kustomization or Argo CD Application (a
-`Bundle`).
+"""Lists all objects of MetalLB's Helm release, Flux Kustomization or Argo CD Application (a `Bundle`).
 
 `crier check --cluster` needs them to predict what the installer deletes when Crier replaces MetalLB.  The
 module discovers every kind that the API has, and reads only the metadata of the objects.

@@ -1,5 +1,4 @@
-"""Computes which nodes announce each Service now, by the rules of the running version of MetalLB.  Does no
-I/O.
+"""Computes which nodes announce each Service now, by the rules of the running version of MetalLB.  No I/O.
 
 `crier check --cluster` compares the result with what Crier would announce.  The rules are those of
 `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They are written out here,

@@ -1,5 +1,4 @@
-"""Computes the result of `crier check --cluster` (the preflight) from a snapshot of the cluster.  Does no
-I/O.
+"""Computes the result of `crier check --cluster` (the preflight) from a snapshot of the cluster.  No I/O.
 
 `judge` plans the migration from MetalLB to Crier, predicts each Service's addresses and announcing nodes, and
 compares them with the present.  The migration is printed as "the steps", a shell script that also carries the

@@ -1,5 +1,4 @@
-"""Loads and attaches the BPF programs of the lab's imitation of Cilium, and writes the Services into their
-map.
+"""Loads and attaches the BPF programs of the lab's imitation of Cilium, and fills their map of Services.
 
 A frontend is one port of a VIP, the address of a LoadBalancer Service, together with its backends.
 """
