@@ -6,6 +6,7 @@ import os
 import sys
 
 from allocator.settings import PROGRAM, parse
+from crier.ops import heap
 from crier.ops.http import early_port
 from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 
@@ -16,6 +17,7 @@ def main() -> int:
         settings = parse(sys.argv[1:], os.environ)
     except SettingsError as problem:
         exit_with_usage_error(PROGRAM, problem)
+    heap.limit_growth()
     early_port.listen(settings.health_host, settings.health_port)
     from allocator.main import main as run
 

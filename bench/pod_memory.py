@@ -1,10 +1,12 @@
 """Measures the memory of a speaker as its pod's cgroup counts it: Crier's from the image, and MetalLB's.
 
     python bench/pod_memory.py [--systems crier,metallb] [--services 100] [--nodes 3] [--seconds 20]
+                               [--starts 5]
 
 Needs root.  One speaker runs in a memory cgroup, from files that are not in the page cache, as after a boot.
 It is measured with one VIP, after `crier status`, `why` and `doctor`, and with more VIPs.  `CRIER_IMAGE`
-names an unpacked image; without it, hack/rootfs.py makes one.
+names an unpacked image; without it, hack/rootfs.py makes one.  `--starts` then restarts Crier's speaker, and
+measures the CPU time of all its processes until it responds for a VIP again.
 """
 
 from __future__ import annotations
@@ -12,9 +14,11 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -26,11 +30,12 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench import speaker_cost
+from crier.kube.model.annotations import NODE_ANNOTATION
 from lab.cluster import Cluster, ClusterSettings
 from lab.comparison import metallb
 from lab.errors import LabError
 from lab.host import run_directory
-from lab.host.process import LabProcess, Processes
+from lab.host.process import LabProcess, Processes, descendants
 from lab.host.run_directory import Run
 from lab.kube import programs as kube_programs
 from lab.node.pods import Workloads
@@ -107,13 +112,32 @@ class MeasuredProcesses(Processes):
         return super().start(name, argv, **options)
 
 
-async def play(cluster: Cluster, name: str, group: Path, services: int, seconds: float) -> None:
+def read_cpu(pid: int) -> float:
+    """Return the CPU seconds of a process and its children, including those that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
+    of_ended = (int(fields[13]) + int(fields[14])) / speaker_cost.TICKS
+    return of_ended + sum(time.clock_gettime(~each << 3 | 2) for each in (pid, *descendants(pid)))
+
+
+async def measure_start(cluster: Cluster) -> float:
+    """Restart the speaker that owns the VIP.  Return its CPU seconds until it responds for the VIP."""
+    await trio.to_thread.run_sync(lambda: cluster.kubelet.annotate("web", {NODE_ANNOTATION: NODE}))
+    await trio.sleep(3)
+    await cluster.stop_speaker(NODE)
+    speaker = cluster.start_speaker(NODE)
+    with trio.fail_after(60):
+        while b"took_over" not in speaker.log.read_bytes()[speaker.log_start :]:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+    return read_cpu(speaker.pid)
+
+
+async def play(cluster: Cluster, name: str, group: Path, options: argparse.Namespace) -> None:
     await cluster.start(lambda text: print(f"{name}: {text}", file=sys.stderr))
     await cluster.addresses()
     api = Rest.from_kubeconfig(cluster.kubeconfig)
 
     async def measure(label: str) -> None:
-        await trio.sleep(seconds)
+        await trio.sleep(options.seconds)
         if not cluster.speaker(NODE).running:
             raise LabError(f"the speaker has ended: {cluster.speaker(NODE).tail(10)}")
         print(f"{name}, {label}: {read_usage(group)}", flush=True)
@@ -129,7 +153,9 @@ async def play(cluster: Cluster, name: str, group: Path, services: int, seconds:
             done = await trio.run_process(command, capture_stdout=True, check=False)
             print(f"{name}: crier {words[0]} has the exit status {done.returncode}", file=sys.stderr)
         await measure("after crier status, why and doctor")
-    if services > 1:
+        if starts := [await measure_start(cluster) for _ in range(options.starts)]:
+            print(f"{name}: {statistics.median(starts):.2f} s of CPU until it responds to ARP", flush=True)
+    if (services := options.services) > 1:
         await trio.to_thread.run_sync(speaker_cost.fill, api, cluster, services - 1)
         with trio.fail_after(speaker_cost.PATIENCE):
             while await trio.to_thread.run_sync(speaker_cost.assigned, api) < services:  # noqa: ASYNC110
@@ -149,7 +175,7 @@ def measure_system(name: str, scratch: Path, options: argparse.Namespace) -> Non
     with open_group() as group, run_directory.create() as run:
         cluster = Cluster(run, settings)
         cluster.processes = MeasuredProcesses(run, group, files, scratch / "copy")
-        trio.run(play, cluster, name, group, options.services, options.seconds)
+        trio.run(play, cluster, name, group, options)
 
 
 def main() -> int:
@@ -158,6 +184,7 @@ def main() -> int:
     parser.add_argument("--services", type=int, default=100)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=20.0, help="the rest before each measurement")
+    parser.add_argument("--starts", type=int, default=0)
     options = parser.parse_args()
     for name in options.systems.split(","):
         try:

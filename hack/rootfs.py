@@ -11,12 +11,10 @@ It needs Debian after `apt-get update`, and Python 3.11 with pip and setuptools.
 from __future__ import annotations
 
 import argparse
-import compileall
 import configparser
 import hashlib
 import os
 import platform
-import py_compile
 import runpy
 import shutil
 import subprocess
@@ -296,12 +294,11 @@ def remove(path: Path) -> None:
 def compile_in(root: Path, part: Path, optimize: int = 0) -> None:
     """Compile modules to bytecode, because Python cannot write to the image later.
 
-    The result depends only on the sources.
+    The result depends only on the sources.  It has line numbers but no columns, which saves memory.
     """
-    sys.pycache_prefix = None  # with PYTHONPYCACHEPREFIX, the bytecode would not be in the image
-    compileall.compile_dir(
-        str(root / part), quiet=2, stripdir=str(root), workers=0, optimize=optimize,
-        invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH,
+    run(
+        sys.executable, "-E", "-X", "no_debug_ranges", "-m", "compileall", "-qq", "-j0", f"-o{optimize}",
+        "-s", str(root), "--invalidation-mode", "unchecked-hash", str(root / part),
     )  # fmt: skip
 
 

@@ -1,8 +1,7 @@
 """Entry point of `crier-speaker`: starts the control plane, then becomes the data plane.
 
-The control plane takes longer to start, because it imports more modules.  So it starts first, as a child
-process, and both processes import their modules at the same time.  For this reason, this module imports
-little.
+The order saves time and memory.  The health port opens first, so this module imports little.  Then come the
+features' preparations and the modules that both planes need.  After the fork, each plane imports its own.
 """
 
 from __future__ import annotations
@@ -10,16 +9,33 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from collections.abc import Callable
 from functools import partial
+from importlib import import_module
+from typing import Final
 
 from crier.ops import capabilities
 from crier.ops.capabilities import Capability
 from crier.ops.http import early_port
 from crier.ops.settings.flags import flag_names
 from speaker.dataplane import child_process
+from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.feature import DataPlaneFeature
 from speaker.feature_list import FEATURES, Situation, import_class
 from speaker.settings import PROBES_HOST, PROGRAM, Settings, parse_or_exit
+
+SHARED_MODULES: Final = (
+    "trio",
+    "anyio",
+    "bgp_lite.bfd.sockets",
+    "crier.net.ndp",
+    "crier.net.rtnetlink",
+    "crier.ops.lifecycle",
+    "speaker.excluded_interfaces",
+    "speaker.ipc.availability",
+    "speaker.ipc.candidates",
+)
+"""Both planes need these modules, and all that they import."""
 
 
 def _load_features(settings: Settings) -> list[DataPlaneFeature]:
@@ -29,11 +45,20 @@ def _load_features(settings: Settings) -> list[DataPlaneFeature]:
     return [feature_class(settings) for feature_class in classes if feature_class is not None]
 
 
-def _drop_capabilities() -> None:
-    """Give up the capabilities that this process needs only to load the BPF program."""
-    capabilities.drop(Capability.PERFMON)
-    capabilities.leave_to_children(Capability.BPF)
-    capabilities.leave_to_children(Capability.NET_ADMIN)
+def _run_controlplane() -> None:
+    from speaker.controlplane import main as controlplane
+
+    controlplane.main()
+
+
+def _start_first_controlplane(settings: Settings, start: Callable[[], ChildProcess]) -> ChildProcess | None:
+    """Return None if it cannot start.  The supervisor then tries again, and logs the reason."""
+    for name in SHARED_MODULES:
+        import_module(name)
+    try:
+        return start() if settings.controlplane_command else child_process.fork(_run_controlplane)
+    except OSError:
+        return None
 
 
 def main() -> None:
@@ -51,14 +76,13 @@ def main() -> None:
         raise SystemExit(1) from None
     early_port.listen(PROBES_HOST, settings.health_port)
     features = _load_features(settings)
-    _drop_capabilities()
+    capabilities.drop(Capability.PERFMON)  # only the BPF verifier needs it
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
     descriptors = [fd for feature in features for fd in feature.list_descriptors()]
     start_controlplane = partial(child_process.start, command, os.environ, descriptors)
-    try:
-        first = start_controlplane()
-    except OSError:
-        first = None  # the supervisor tries again and logs the reason
+    first = _start_first_controlplane(settings, start_controlplane)
+    capabilities.leave_to_children(Capability.BPF)
+    capabilities.leave_to_children(Capability.NET_ADMIN)
     from speaker.dataplane import main as dataplane
 
     dataplane.run(settings, features, start_controlplane, first)

@@ -17,7 +17,7 @@ import trio
 
 from crier.kube.client import Api
 from crier.kube.events import Recorder
-from crier.ops import logs, process_metrics
+from crier.ops import heap, logs, process_metrics
 from crier.ops.gc_tuning import collect_regularly
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import metrics as bgp_metrics
@@ -56,6 +56,9 @@ COLLECT_INTERVAL: Final = 2.0
 """Seconds between two garbage collections."""
 PLAN_DELAY: Final = 0.002
 """Seconds from a change to the new plan.  A rollout changes many objects at once, and one plan is enough."""
+HTTPS_DELAY: Final = 3.0
+"""Longest time in seconds that the HTTPS server waits until the data plane responds for VIPs.  Creating a
+certificate takes a second of CPU time on a small node."""
 
 
 class ControlPlane:
@@ -64,6 +67,7 @@ class ControlPlane:
     def __init__(self, settings: Settings, link: DataPlaneConnection, hello: Hello, api: Api) -> None:
         self._settings, self._link, self._api = settings, link, api
         self._plan_due = Wakeup()
+        self._has_joined = trio.Event()
         self._partition = PartitionTimer()
         self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
         self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
@@ -161,7 +165,10 @@ class ControlPlane:
             await nursery.start(self.features.run)
             await nursery.start(self.watches.run, self._api, listeners)
             nursery.start_soon(self._plan_and_send)
-            nursery.start_soon(self.endpoints.serve_https)  # last: creating a certificate may take a second
+            with trio.move_on_after(HTTPS_DELAY):
+                await self._has_joined.wait()
+            heap.release_free_pages()
+            nursery.start_soon(self.endpoints.serve_https)
 
     async def close(self) -> None:
         """End the BGP sessions cleanly, because the Pod stops."""
@@ -251,6 +258,8 @@ class ControlPlane:
         had_metallb_election = self.planner.has_metallb_election
         partition_side = self.dataplane.connectivity.side
         self.dataplane.record(message)
+        if self.dataplane.joined:
+            self._has_joined.set()
         if (now := self.dataplane.connectivity).side is not partition_side:
             log.info("connectivity_changed", side=now.side.value, reached=now.reached, known=now.known)
         if self.planner.has_metallb_election != had_metallb_election:

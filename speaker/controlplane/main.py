@@ -14,7 +14,7 @@ import trio
 
 from crier.kube.client import Api
 from crier.kube.transport import NoCluster
-from crier.ops import capabilities, logs
+from crier.ops import capabilities, heap, logs
 from crier.ops.capabilities import Capability
 from crier.ops.gc_tuning import freeze_after_slow_collections
 from crier.ops.lifecycle import stop_on_signal
@@ -56,7 +56,8 @@ async def run(settings: Settings, fd: int) -> None:
 
 
 def main() -> None:
-    """Start the control plane.  The data plane runs this as `python -m speaker.controlplane`."""
+    """Run the control plane, in a fork of the data plane or as `python -m speaker.controlplane`."""
+    heap.limit_growth()
     capabilities.drop(Capability.PERFMON)  # outside a pod, root gets it back with each new program
     settings = speaker_settings.parse_or_exit()
     logs.configure(settings.log_level, blocking=False)

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from crier.ops import gc_tuning, logs
+from crier.ops import gc_tuning, heap, logs
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import USAGE_STATUS, SettingsError
 from memberlist import Config, Keyring
@@ -81,6 +81,7 @@ async def serve(
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())
         gc_tuning.disable_collector()
+        heap.release_free_pages()
         gc_tuning.freeze_after_slow_collections()
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info("started", node=settings.node_name, pid=os.getpid())

@@ -16,7 +16,6 @@ import os
 import signal
 import socket
 import struct
-import subprocess
 import termios
 import time
 from collections.abc import Awaitable, Callable
@@ -28,7 +27,7 @@ import trio
 from crier.ops import logs
 from crier.ops.pacing import yield_after
 from crier.ops.system_calls import pidfd_open
-from speaker.dataplane.child_process import ChildProcess
+from speaker.dataplane.child_process import ChildProcess, Process
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.frames import FrameReader
 from speaker.ipc.messages import (
@@ -188,12 +187,12 @@ class Supervisor:
             message = await self._outbox.next()
 
 
-async def _wait_until_exited(process: subprocess.Popen[bytes]) -> str:
+async def _wait_until_exited(process: Process) -> str:
     await _wait(process)
     return "exited"
 
 
-async def _wait(process: subprocess.Popen[bytes]) -> None:
+async def _wait(process: Process) -> None:
     if process.poll() is None:
         descriptor = pidfd_open(process.pid)
         try:
@@ -217,7 +216,7 @@ async def _wait_until_hung(sock: socket.socket, start_has_advanced: Callable[[],
             return f"read nothing for {HANG_TIMEOUT:g} s"
 
 
-async def _end(process: subprocess.Popen[bytes], *, terminate: bool) -> None:
+async def _end(process: Process, *, terminate: bool) -> None:
     with trio.CancelScope(shield=True):
         if terminate:
             process.send_signal(signal.SIGTERM)
@@ -228,7 +227,7 @@ async def _end(process: subprocess.Popen[bytes], *, terminate: bool) -> None:
         await _wait(process)
 
 
-def _status(process: subprocess.Popen[bytes]) -> str:
+def _status(process: Process) -> str:
     code = process.returncode
     assert code is not None
     return f"killed by {signal.Signals(-code).name}" if code < 0 else f"status {code}"

@@ -21,6 +21,8 @@ _ADDRESS: Final = attrgetter("address")
 
 
 class HasAddress(Protocol):
+    """An entry of such a list."""
+
     @property
     def address(self) -> str: ...
 

@@ -150,7 +150,8 @@ class Soak:
 def kill_controlplane(speaker: LabProcess) -> None:
     for pid in descendants(speaker.pid):
         with suppress(OSError):
-            if b"speaker.controlplane" in Path(f"/proc/{pid}/cmdline").read_bytes():
+            is_fork = Path(f"/proc/{pid}/comm").read_bytes() == b"controlplane\n"
+            if is_fork or b"speaker.controlplane" in Path(f"/proc/{pid}/cmdline").read_bytes():
                 os.kill(pid, signal.SIGKILL)
 
 

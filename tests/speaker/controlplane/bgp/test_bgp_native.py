@@ -22,7 +22,8 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.kube.model.selector import Selector
 from speaker.controlplane.bgp.bfd import BfdChange
-from speaker.controlplane.bgp.native import NativeBackend, peer_config
+from speaker.controlplane.bgp.native import NativeBackend
+from speaker.controlplane.bgp.peer_session import peer_config
 from speaker.controlplane.bgp.router_id import from_name, router_id
 from tests.tools.virtual.steady import on_steady_clock
 from tests.tools.waiting import until

@@ -24,8 +24,9 @@ from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, Loaded
 LINK = LanLink(1, "lo", bytes(6))
 ROOT = Path(__file__).parents[4]
 PREPARE = """
-import json, os, subprocess, sys
-from speaker import __main__, settings
+import json, os, subprocess, sys, types
+import speaker.dataplane
+from speaker import __main__
 from speaker.features.persistence.kernel import loader
 
 def capabilities(status):
@@ -34,13 +35,22 @@ def capabilities(status):
     masks = [int(sets[each], 16) for each in ("CapEff", "CapPrm")]
     return [[name for name, bit in names.items() if mask >> bit & 1] for mask in masks]
 
-__main__._load_features(settings.parse(sys.argv[1:], {}))
-__main__._drop_capabilities()
-print(json.dumps({
-    "result": json.loads(os.environ[loader.VARIABLE]),
-    "own": capabilities(open("/proc/self/status").read()),
-    "child": capabilities(subprocess.check_output(["cat", "/proc/self/status"], text=True)),
-}))
+def report_fork():
+    os.write(int(os.environ["CRIER_DATAPLANE_FD"]), open("/proc/self/status", "rb").read())
+
+def report(settings, features, start, first):
+    print(json.dumps({
+        "result": json.loads(os.environ[loader.VARIABLE]),
+        "own": capabilities(open("/proc/self/status").read()),
+        "fork": capabilities(first.socket.recv(9999).decode()),
+        "child": capabilities(subprocess.check_output(["cat", "/proc/self/status"], text=True)),
+    }))
+
+__main__._run_controlplane = report_fork
+__main__.socket = types.SimpleNamespace(socket=lambda *_: open(os.devnull), AF_PACKET=0, SOCK_RAW=0)
+__main__.early_port.listen = lambda *_: None
+speaker.dataplane.main = types.SimpleNamespace(run=report)
+__main__.main()
 """
 
 
@@ -62,7 +72,7 @@ def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(t
     found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
     assert "connections" in found["result"][0]
     assert found["own"] == [[], ["NET_ADMIN", "BPF"]]
-    assert found["child"] == [["NET_ADMIN", "BPF"]] * 2
+    assert found["fork"] == found["child"] == [["NET_ADMIN", "BPF"]] * 2
     assert list(tmp_path.iterdir()) == [], "it is no bpffs"
 
 
