@@ -65,7 +65,7 @@ async def test_a_drain_loses_no_packet() -> None:
 
 async def test_crier_and_the_page_show_the_real_owners() -> None:
     async with open_lab(services="web,voice,web6") as lab:
-        owners = {address: vip.owners[0] for address, vip in (await lab.director.steady()).vips.items()}
+        owners = {address: vip.owners[0] for address, vip in (await lab.runner.steady()).vips.items()}
         victim = next(iter(owners.values()))
         async for attempt in eventually():
             with attempt:
@@ -137,7 +137,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
 
     Return the lost probes by address, except those that a slow backend explains.
     """
-    owners = {address: vip.owners[0] for address, vip in (await lab.director.steady()).vips.items()}
+    owners = {address: vip.owners[0] for address, vip in (await lab.runner.steady()).vips.items()}
     owned = {address for address, owner in owners.items() if owner == victim}
     since = time.monotonic()
     simulated = await crier(lab, "simulate", "drain", victim)
@@ -157,7 +157,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     rebalanced = await crier(lab, "rebalance")
     assert rebalanced["complete"]
     assert {move["after"] for move in rebalanced["moved"]} == {move["after"] for move in planned["planned"]}
-    after = [vip.owners for vip in (await lab.director.steady()).vips.values()]
+    after = [vip.owners for vip in (await lab.runner.steady()).vips.values()]
     assert sorted(after) == sorted((owner,) for owner in owners.values()), "each node has as many as before"
     records, late = await lab.prober.result(since, time.monotonic())
     (line,) = [node for node in (await crier(lab, "status", status=None))["nodes"] if node["name"] == victim]

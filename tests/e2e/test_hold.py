@@ -56,14 +56,14 @@ async def test_vips_move_only_away_from_a_node_that_failed_and_never_back() -> N
         await trio.sleep(3.0)
         await until_owned(lab, before)  # indirect pings reach the owner
         undeafen(lab, other)
-        await lab.director.steady()
+        await lab.runner.steady()
         await until_owned(lab, before)
 
         # a fifth of the owner's frames is lost: it may lose a VIP, but afterwards one node has each VIP
         lan.lose(victim, 0.2)
         await trio.sleep(3.0)
         lan.heal(victim)
-        await lab.director.steady()
+        await lab.runner.steady()
         before = await owners(lab)
         victim = next(iter(before.values()))[0]
 
@@ -79,5 +79,5 @@ async def test_vips_move_only_away_from_a_node_that_failed_and_never_back() -> N
         await trio.sleep(3.0)
         await until_owned(lab, after)
         api.send(signal.SIGCONT)
-        await lab.director.steady()
+        await lab.runner.steady()
         await until_owned(lab, after)

@@ -51,17 +51,17 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         await cluster.speaker("node-1").wait(PATIENCE)
         await trio.sleep(DURATION)
         cluster.start_speaker("node-1")
-        await lab.director.steady()
+        await lab.runner.steady()
 
         await cluster.stop_speaker("node-2")
         await trio.sleep(DURATION)
         cluster.start_speaker("node-2")
-        await lab.director.steady()
+        await lab.runner.steady()
 
         signal_speaker(lab, "node-3", signal.SIGSTOP)
         await trio.sleep(DURATION)
         signal_speaker(lab, "node-3", signal.SIGCONT)
-        await lab.director.steady()
+        await lab.runner.steady()
 
         other = lan.nodes["node-2"].ipv4
         await drop(lab, "node-1", f"input ip saddr {other}", f"output ip daddr {other}")
@@ -69,7 +69,7 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         lan.lose("node-2", 0.2)
         await trio.sleep(DURATION)
         lan.heal("node-2")
-        await lab.director.steady()
+        await lab.runner.steady()
 
         api = cluster.processes.all["api"]
         api.send(signal.SIGSTOP)
@@ -80,7 +80,7 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
         controller.kill_tree()
         await controller.wait(PATIENCE)
         await cluster.start_controller()
-        await lab.director.steady()
+        await lab.runner.steady()
 
         assert not has_acted(lab)
         cluster.power_off("node-1")
