@@ -55,7 +55,10 @@ class Balancer:
             self._deciding_plan = plan
         # A plan can name new ports to test and new endpoints to wait for, and these can change the plan.
         while True:
-            if self._test_inputs != (test_inputs := (self._plan_inputs, versions, self._owners)):
+            test_inputs = self._plan_inputs, versions, self._owners
+            # The eligible nodes of a changed Service are known only after `SharePlanner.plan`.
+            is_planned = self._plan_inputs[:1] == (self._deciding_plan,)
+            if is_planned and self._test_inputs != test_inputs:
                 self._test_inputs = test_inputs
                 self._paths.set_ports(self._planner.find_test_ports(versions, self._owners))
             serving = self._paths.find_serving() | me
