@@ -30,6 +30,7 @@ from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import AllocationPlan, Allocator
 from allocator.addresses.status_write import StatusWrite
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
+from allocator.dynamic_pools.publisher import DynamicPools
 from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
 from allocator.placement.endpoint_index import SliceSummary
@@ -154,6 +155,7 @@ class Controller:
         self._paused: dict[str, float] = {}
         """Services whose writes another client undoes, and the time at which to reconcile them again."""
         self._former_lease = FormerAddressesLease(api, namespace)
+        self._dynamic_pools = DynamicPools(api, namespace, self._wakeup.set)
         self._former_changed = Wakeup()
         self._former_seen: object = None
         self._pools_seen: tuple[object, ...] | None = None
@@ -210,6 +212,8 @@ class Controller:
                 nursery.start_soon(everywhere, ENDPOINT_SLICES, self.slices, self._on_slice_change)
                 first_lists.start_soon(self._wait_for_optional_lists)
                 first_lists.start_soon(self._restore_former)
+            nursery.start_soon(self._dynamic_pools.run)
+            await self._dynamic_pools.restore(self.pools.objects.values())
             nursery.start_soon(self._queue.run)
             nursery.start_soon(self._former_lease.run, self._former_changed, self._find_former)
             await nursery.start(self._reconcile_changes)
@@ -289,6 +293,7 @@ class Controller:
             self._placement.observe(key, self._pass_services.get(key), now)
             yield
         plan = yield from self._allocate(changes, now)
+        self._dynamic_pools.update(self.allocator)
         for event in (*plan.events, *self._egress.review(self._pass_services, changes.received_at, now)):
             self._report(event)
             yield
@@ -379,6 +384,7 @@ class Controller:
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspects(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, node_leases)
+        self._dynamic_pools.set_reports(nodes, node_leases)
         if self.node_leases.synced:
             self._egress.set_speakers(states, node_leases, now)
 
@@ -431,11 +437,12 @@ class Controller:
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(self.pools.errors.items()))
         objects = sorted(self.pools.objects.values(), key=lambda pool: pool.name)
         relevant = ((pool.name, pool.labels, pool.share_across_namespaces, pool.spec) for pool in objects)
-        seen = (errors, *relevant)
+        seen = (errors, self._dynamic_pools.addresses, *relevant)
         if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
             return False
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
+        pools = self._dynamic_pools.resolve(pools)
         self.problems = (*errors, *problems)
         yield from self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now)
         if self.allocator.configured:

@@ -46,6 +46,7 @@ PROGRAMS='
     capsh                           -       libcap2-bin      system
     arping                          -       arping           system
     ndisc6                          -       ndisc6           system
+    radvd                           2.19    radvd            system                     --version
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
 OLDEST_PYTHON=3.11

@@ -57,6 +57,12 @@ def _has_egress_leftovers(situation: Situation) -> bool:
     return lease.egress_ports is not None or bool(lease.lan_addresses)
 
 
+def _has_dynamic_pools(situation: Situation) -> bool:
+    """Return whether a pool gets addresses from the LAN, or an earlier speaker has left a report on one."""
+    lease = situation.node_lease
+    return any(pool.is_dynamic for pool in situation.pools) or bool(lease and lease.lan_report)
+
+
 PERSISTENCE: Final = FeatureEntry(
     "persistence.feature:ConnectionPersistence",
     # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
@@ -73,8 +79,22 @@ EGRESS_CLEANUP: Final = FeatureEntry("egress.cleanup:EgressCleanup", _has_egress
 POD_FAILOVER: Final = FeatureEntry(
     "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
 )
+DYNAMIC_POOLS: Final = FeatureEntry("dynamic_pools.feature:DynamicPools", _has_dynamic_pools)
+LAN_PREFIX: Final = FeatureEntry(
+    "lan_prefix.feature:LanPrefix",
+    is_configured=lambda situation: any(pool.has_suffixes for pool in situation.pools),
+    needs=(DYNAMIC_POOLS,),
+)
 
-FEATURES: Final = (PERSISTENCE, SYMMETRIC_ROUTING, EGRESS, EGRESS_CLEANUP, POD_FAILOVER)
+FEATURES: Final = (
+    PERSISTENCE,
+    SYMMETRIC_ROUTING,
+    EGRESS,
+    EGRESS_CLEANUP,
+    POD_FAILOVER,
+    DYNAMIC_POOLS,
+    LAN_PREFIX,
+)
 
 
 def import_class(location: str) -> Any | None:

@@ -16,6 +16,7 @@ from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable
 from allocator.events import NO_POOL
+from crier.kube.model.address_ranges import is_suffix
 from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
 from crier.ops.remedies import Remedy, edit, edit_service
@@ -31,6 +32,12 @@ ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
 ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
 BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
+NO_PREFIX: Final = "no node reports an IPv6 prefix of the LAN"
+PROVIDE_PREFIX: Final = (
+    "select the pool in an L2Advertisement, and let the nodes accept router advertisements: a node that "
+    "forwards packets needs the sysctl accept_ra=2"
+)
+"""The remedy for `NO_PREFIX`, which concerns pools like `::200-::250`."""
 
 
 class RefusalReason(Enum):
@@ -243,6 +250,9 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
             f"requested loadBalancer IP(s) {quoted(request.addresses)} "
             f"does not match the ipFamily of the service, which is {request.family.value}",
         )
+    for of_suffix in map(table.pools.find_suffix, filter(is_suffix, request.addresses)):
+        if of_suffix is not None and of_suffix.prefix is None:
+            return refuse_exhausted(of_suffix, Family.IPV6)
     pool = _check_new(request.addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
@@ -266,7 +276,7 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(request))
+    refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
     obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
@@ -283,8 +293,10 @@ def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: Allocation
     return ""
 
 
-def _advise_on_full_pool(request: AddressRequest) -> str:
-    """Return the remedy for a full pool if the Service wants to share an address; otherwise ""."""
+def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> str:
+    """Return the remedy for a pool without a free address; "" if it is the usual one."""
+    if _lacks_prefix(pool, request.family):
+        return PROVIDE_PREFIX
     return SHARE_OR_ADD if request.key.sharing else ""
 
 
@@ -321,7 +333,7 @@ def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: Address
     `usable`: the pools from which the Service may get an address automatically.
     """
     if full := next((pool for pool in usable if _has_versions(pool, request.family)), None):
-        return _advise_on_full_pool(request), full.name
+        return _advise_on_full_pool(full, request), full.name
     if usable:
         what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
         return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
@@ -376,7 +388,12 @@ def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
     """Return the refusal for a Service that can only use this pool, which has no free address."""
     text, shortage = _describe_exhaustion(pool, family), _explain_shortage(pool, family)
     considered = ((pool.name, shortage),) if shortage != text else ()
-    return Refusal(RefusalReason.EXHAUSTED, text, considered, faulty_pool=pool.name)
+    hint = PROVIDE_PREFIX if _lacks_prefix(pool, family) else ""
+    return Refusal(RefusalReason.EXHAUSTED, text, considered, hint, pool.name)
+
+
+def _lacks_prefix(pool: Pool, family: Family) -> bool:
+    return bool(pool.suffixes) and pool.prefix is None and family is not Family.IPV4
 
 
 def _describe_exhaustion(pool: Pool, family: Family) -> str:
@@ -384,10 +401,10 @@ def _describe_exhaustion(pool: Pool, family: Family) -> str:
 
 
 def _has_versions(pool: Pool, family: Family) -> bool:
-    return all(any(each.version == version for each in pool.networks) for version in versions_of(family))
+    return pool.versions.issuperset(versions_of(family))
 
 
 def _explain_shortage(pool: Pool, family: Family) -> str:
     if not _has_versions(pool, family):
         return f"has no {family.value} addresses" if family is not Family.DUAL else "is not dual-stack"
-    return _describe_exhaustion(pool, family)
+    return NO_PREFIX if _lacks_prefix(pool, family) else _describe_exhaustion(pool, family)

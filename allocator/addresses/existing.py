@@ -13,12 +13,14 @@ from allocator.addresses.assignment import Assignment
 from allocator.addresses.choose import Refusal, check_existing, choose_former, requests_other_pool
 from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import is_assignable
+from allocator.addresses.renumber import complete_suffixes, follow_prefix
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Allocate, Decision, Keep, KeepWithoutPool, Release, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
 from crier.kube.model.addresses import Address, family_of_all
+from crier.kube.model.annotations import ALLOCATED_FROM
 
 
 class ExistingAddresses:
@@ -78,7 +80,8 @@ class ExistingAddresses:
         if isinstance(request, AddressRequest):
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
-        if self._state.former.keeps_without_pool(service, old.addresses if old else review.status_addresses):
+        present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
+        if self._state.former.keeps_without_pool(service, present):
             return KeepWithoutPool()
         if not self._table.pools.pools:
             review.events.append(events.allocation_failed(key, "no available IPs (no pool is configured)"))
@@ -89,6 +92,9 @@ class ExistingAddresses:
         if isinstance(request, str):
             review.events.append(events.no_service_family(key, service.cluster_ips, request))
             return Release()
+        if request.addresses:
+            requested = complete_suffixes(request.addresses, self._table.pools)
+            request = replace(request, addresses=self._follow_prefix(review, requested))
         request = review.resolved_request = self._external.resolve(
             service, request, self._table, review.status_addresses, is_first_pass=is_first_pass
         )
@@ -97,10 +103,20 @@ class ExistingAddresses:
             return Allocate(request)
         return self._compare_with_request(review, request, assignment)
 
+    def _follow_prefix(self, review: ServiceReview, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+        """Move addresses of an earlier IPv6 prefix of the Service's pool to the pool's present prefix."""
+        old = review.old_assignment
+        pool = old.pool if old else review.service.annotations.get(ALLOCATED_FROM, "")
+        return follow_prefix(addresses, pool, self._table.pools)
+
     def _assign_again(self, review: ServiceReview, request: AddressRequest) -> Assignment | None:
         """Assign the Service's addresses to it again.  Return None if it has none or may not keep them."""
         old = review.old_assignment
-        addresses = old.addresses if old else self._find_own(review.status_addresses, request)
+        addresses = (
+            old.addresses
+            if old
+            else self._find_own(self._follow_prefix(review, review.status_addresses), request)
+        )
         status_texts = [text for text in review.service.ingress_ips if text]
         if not addresses and not status_texts:
             return None

@@ -90,6 +90,9 @@ class FormerAddresses:
         pool = service.annotations.get(ALLOCATED_FROM, "")
         if pool in self.faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
             return True
+        dynamic = self._table.pools.pools.get(pool)
+        if dynamic is not None and dynamic.prefix is None and any(map(dynamic.has_suffix_of, recorded)):
+            return True  # the Service gets its suffix again as soon as a node reports the LAN's prefix
         is_new = service.key not in self._keep_until
         if is_new and pool and pool not in self._table.pools.pools and is_assignable(recorded):
             self.handle_pool_removal(service.key, recorded)  # removed before this controller started

@@ -21,6 +21,7 @@ from typing import Final
 from allocator.addresses.address_range import AddressRange, make_ranges
 from allocator.addresses.assignment import Assignment, Reservation, SharingKey
 from allocator.addresses.avoided import AvoidedAddresses, Risk
+from allocator.addresses.renumber import renumber
 from allocator.addresses.sharing import HolderIndex, name_some
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, family_of_all, quoted
@@ -247,10 +248,12 @@ class AllocationTable:
     def configure_in_steps(self, pools: Iterable[Pool]) -> Steps[tuple[Assignment, ...]]:
         """Replace the pools.  An assignment moves to the pool that has all its addresses now.
 
+        If the LAN has changed a pool's addresses, assignments and reservations follow (`renumber.py`).
+
         Returns:
             The assignments that were removed, because no pool allows them any more.
         """
-        self._index = PoolIndex(pools)
+        before, self._index = self._index, PoolIndex(pools)
         assignments = self._assignments
         self._assignments, self._holders = {}, HolderIndex(self._index)
         pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
@@ -261,11 +264,16 @@ class AllocationTable:
         for address in itertools.chain(self._reserved, self._releasing_services, self.avoided):
             self._update_range(address)
             yield
+        for reservation in tuple(self._reservations.values()):
+            if (addresses := renumber(reservation.addresses, before, self._index)) != reservation.addresses:
+                self.reserve(replace(reservation, addresses=addresses))
+            yield
         removed: list[Assignment] = []
         for assignment in assignments.values():
-            pool = self._index.locate_all(assignment.addresses)
+            addresses = renumber(assignment.addresses, before, self._index)
+            pool = self._index.locate_all(addresses)
             try:
-                self.assign(replace(assignment, pool=pool.name if pool else ""))
+                self.assign(replace(assignment, addresses=addresses, pool=pool.name if pool else ""))
             except AssignmentError:
                 removed.append(assignment)
             yield

@@ -149,10 +149,11 @@ class NodeChooser:
         if not ads:
             return None
         if ads not in self._selections:
-            selection = select_nodes(ads, self.nodes, "", self._options, self._subnets)
+            prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
+            selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)
             if not selection.tiers:
                 # If all nodes are excluded, probably only the speakers run with --ignore-exclude-lb.
                 options = ServiceOptions(ignore_exclude_lb=True)
-                selection = select_nodes(ads, self.nodes, "", options, self._subnets)
+                selection = select_nodes(ads, self.nodes, "", options, self._subnets, prefixes)
             self._selections[ads] = selection
         return self._selections[ads]

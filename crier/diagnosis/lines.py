@@ -15,9 +15,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
+from crier.diagnosis.dynamic_pools import describe_origin
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerDocument, SpeakerMember
+from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Counters, PoolObject
 from crier.ops.text import some
@@ -114,6 +116,8 @@ class FamilyLine:
     assigned: int
     available: int
     used_percent: float
+    origin: str = ""
+    """For addresses that come from the LAN: what they stand for at present, such as the IPv6 prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,11 +257,13 @@ def count_text(count: int) -> str:
 
 
 def pool_lines(cluster: ClusterState) -> tuple[PoolLine, ...]:
-    return tuple(_pool_line(name, pool) for name, pool in sorted(cluster.pools.items()))
+    return tuple(
+        _pool_line(name, pool, cluster.dynamic_pools) for name, pool in sorted(cluster.pools.items())
+    )
 
 
-def _pool_line(name: str, pool: PoolObject) -> PoolLine:
-    families = tuple(_family_lines(pool.spec.addresses or (), pool.counters)) if pool.counters else ()
+def _pool_line(name: str, pool: PoolObject, state: DynamicState) -> PoolLine:
+    families = tuple(_family_lines(pool, pool.counters, state)) if pool.counters else ()
     assigned = sum(family.assigned for family in families)
     available = sum(family.available for family in families)
     return PoolLine(
@@ -275,17 +281,18 @@ def _percent(assigned: int, available: int) -> float:
     return round(100 * assigned / (assigned + available), 1) if assigned else 0.0
 
 
-def _family_lines(addresses: Iterable[str], counters: Counters) -> Iterator[FamilyLine]:
+def _family_lines(pool: PoolObject, counters: Counters, state: DynamicState) -> Iterator[FamilyLine]:
     """Yield a line for each address family of which the pool has addresses."""
     numbers = {
         "IPv4": (counters.assigned_ipv4, counters.available_ipv4),
         "IPv6": (counters.assigned_ipv6, counters.available_ipv6),
     }
     for name, (assigned, available) in numbers.items():
-        entries = tuple(entry for entry in addresses if (":" in entry) == (name == "IPv6"))
-        if assigned or available:
+        entries = tuple(entry for entry in pool.spec.addresses or () if (":" in entry) == (name == "IPv6"))
+        origin = describe_origin(pool, 6 if name == "IPv6" else 4, state)
+        if assigned or available or origin:
             used = _percent(assigned, available)
-            yield FamilyLine(name, entries, assigned, min(MAX_INT64, available), used)
+            yield FamilyLine(name, entries, assigned, min(MAX_INT64, available), used, origin)
 
 
 # ------------------------------------------------------------------------------------------- controllers

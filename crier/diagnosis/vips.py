@@ -445,7 +445,7 @@ def _find_owner(observed: Observations, layer2: Sequence[str]) -> str:
 
 def pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of what is valid in the pools."""
-    return PoolIndex(read_pools(cluster.pools.values())[0])
+    return PoolIndex(cluster.dynamic_pools.resolve(read_pools(cluster.pools.values())[0]))
 
 
 def _find_pool(

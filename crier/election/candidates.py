@@ -13,7 +13,7 @@ that are down.  `owner.py` elects the owner among the candidates.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from types import MappingProxyType
@@ -24,7 +24,7 @@ import msgspec
 from crier.election.node_order import rank, sort_candidates
 from crier.election.reasons import Obstacle, Reason
 from crier.election.subnets import LOST, NO_ZONE6, OutsideSubnet, SubnetNodes, Zones, combine_reports
-from crier.kube.model.addresses import Address
+from crier.kube.model.addresses import Address, Network
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, Node
@@ -168,10 +168,12 @@ def select_nodes(
     this_node: str,
     options: ServiceOptions,
     subnets: Mapping[str, tuple[NodeSubnet, ...]] = MappingProxyType({}),
+    lan_prefixes: Collection[Network] = (),
 ) -> NodeSelection:
     """Return the nodes that the L2Advertisements allow, by the rules that do not depend on the Service.
 
     Only the interfaces in the result depend on `this_node`.  `subnets`: see `ClusterView`.
+    `lan_prefixes`: see `combine_reports`.
     """
     scores: dict[int, set[str]] = {}
     excluded: dict[str, Exclusion] = {}
@@ -190,7 +192,7 @@ def select_nodes(
         draining={
             name: node.drained for name, node in nodes.items() if node.drained and name not in excluded
         },
-        subnets=_find_subnets(ads, nodes, options, subnets, frozenset(chain(*scores.values()))),
+        subnets=_find_subnets(ads, nodes, options, subnets, frozenset(chain(*scores.values())), lan_prefixes),
     )
 
 
@@ -310,6 +312,7 @@ def _find_subnets(
     options: ServiceOptions,
     subnets: Mapping[str, tuple[NodeSubnet, ...]],
     selected: frozenset[str],
+    lan_prefixes: Collection[Network],
 ) -> SubnetNodes:
     """Return the nodes in each subnet.
 
@@ -326,7 +329,9 @@ def _find_subnets(
             continue
         reports[name] = _select_subnets(ads, node, connected)
     addresses = {name: nodes[name].internal_ips for name in reports if reports[name] or name in selected}
-    return combine_reports(reports, addresses, frozenset(nodes.keys() - subnets.keys()), selected)
+    return combine_reports(
+        reports, addresses, frozenset(nodes.keys() - subnets.keys()), selected, lan_prefixes
+    )
 
 
 def _select_subnets(

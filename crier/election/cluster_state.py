@@ -13,7 +13,7 @@ from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.other_hosts import AddressUser
-from crier.kube.model.pool import Pool, PoolIndex, PoolObject, read_pools
+from crier.kube.model.pool import Pool, PoolIndex, PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 
 
@@ -35,12 +35,15 @@ class Configuration:
 
     @classmethod
     def read(
-        cls, pools: Iterable[PoolObject], advertisements: Iterable[L2AdvertisementObject]
+        cls,
+        pools: Iterable[PoolObject],
+        advertisements: Iterable[L2AdvertisementObject],
+        resolve: ResolvePools = tuple,
     ) -> tuple[Self, tuple[str, ...]]:
         """Return the configuration without what is invalid in the objects, and all problems."""
         valid_pools, pool_problems = read_pools(pools)
         ads, ad_problems = read_l2_advertisements(advertisements)
-        return cls.of(valid_pools, ads), (*pool_problems, *ad_problems)
+        return cls.of(resolve(valid_pools), ads), (*pool_problems, *ad_problems)
 
     def advertisements(self, pool: Pool, service: Service) -> tuple[L2Advertisement, ...]:
         """Return the advertisements that select the pool and the Service."""

@@ -164,11 +164,14 @@ def combine_reports(
     addresses: Mapping[str, Iterable[str]],
     unknown: frozenset[str],
     selected: frozenset[str],
+    lan_prefixes: Collection[Network] = (),
 ) -> SubnetNodes:
     """Return the nodes in each subnet.
 
     `reports`: the subnets of each node.  `addresses`: the addresses of each node, as Kubernetes knows them.
     `unknown`, `selected`: see `SubnetNodes`.
+    `lan_prefixes`: the IPv6 prefixes that pools follow.  A node without an address in such a prefix ignores
+    router advertisements and has no route to the clients, so its other subnets on the LAN do not count.
     """
     found = _Interfaces(reports)
     parsed = {node: list(valid_addresses(texts)) for node, texts in addresses.items()}
@@ -181,7 +184,7 @@ def combine_reports(
     lans: dict[Network, tuple[Network, ...]] = {}
     overlapping = _find_overlapping(members.keys())
     for subnet, lan in found.lans.items():
-        beside = (other for other in lan if other != subnet)
+        beside = (other for other in lan if other != subnet and subnet not in lan_prefixes)
         on_same_lan = (members[each] for other in beside for each in overlapping[other])
         nodes[subnet] = frozenset(found.nodes[subnet].union(*on_same_lan))
         lans[subnet] = _sort_lan(subnet, lan, members)

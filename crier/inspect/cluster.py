@@ -40,6 +40,7 @@ from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.dynamic_pools import STATE_LEASE, DynamicState, StateLease
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.node import Node
@@ -111,6 +112,8 @@ class ClusterState:
     slices: tuple[EndpointSlice, ...] = ()
     nodes: Mapping[str, Node] = field(default_factory=dict)
     pools: Mapping[str, PoolObject] = field(default_factory=dict)
+    dynamic_pools: DynamicState = field(default_factory=DynamicState)
+    """The addresses that pools have from the LAN."""
     l2_advertisements: tuple[L2AdvertisementObject, ...] = ()
     bgp_advertisements: tuple[BgpAdvertisementObject, ...] = ()
     peers: tuple[BgpPeerObject, ...] = ()
@@ -353,7 +356,25 @@ class ClusterReader:
             if options.speakers:
                 nursery.start_soon(self._read_pods, options)
             surroundings = await read_surroundings(self._api, self._namespace) if options.host else NOT_READ
-        return self._make_state(options, surroundings)
+        return replace(
+            self._make_state(options, surroundings), dynamic_pools=await self._read_dynamic_pools()
+        )
+
+    async def _read_dynamic_pools(self) -> DynamicState:
+        """Read the addresses that pools have from the LAN, if there is such a pool."""
+        if not any(pool.is_dynamic for pool in self._objects.get("ipaddresspools", ())):
+            return DynamicState()
+        try:
+            document = await self._api.get(resources.LEASES, STATE_LEASE, namespace=self._namespace)
+            return StateLease.decode(document).state or DynamicState()
+        except Unavailable:
+            raise
+        except (NotFound, DecodeError):
+            pass
+        except ApiError as problem:
+            self._forbidden |= isinstance(problem, Forbidden)
+            self._read_errors[resources.LEASES.plural] = problem.message
+        return DynamicState()
 
     def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
         """Put together all that was read."""

@@ -124,7 +124,7 @@ def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
     annotations, key = part(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
     with suppress(InvalidGateways):  # that has an error of its own
         for gateway in parse_gateways(str(annotations.get(key) or "")):
-            if all(network.version != gateway.version for network in pool.networks):
+            if gateway.version not in pool.versions:
                 why = f"the pool has no IPv{gateway.version} address"
                 cause = f"{_ANNOTATIONS}: {gateway} in {key} has no effect: {why}"
                 yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")

@@ -15,7 +15,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from ipaddress import ip_network
+from ipaddress import IPv6Network, ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -370,7 +370,7 @@ class Checker:
     def _check_services(self, pools: tuple[Pool, ...]) -> None:
         """Allocate addresses to the Services that request an address or a pool, and report each refusal."""
         table = AllocationTable()
-        table.configure(pools or (_EVERY_ADDRESS,))
+        table.configure(map(_assume_lan, pools) if pools else (_EVERY_ADDRESS,))
         sources = self._sources[api.SERVICES].values()
         requests = [(self._read_request(each, table, bool(pools)), each) for each in sources]
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
@@ -457,6 +457,11 @@ class Checker:
         if addresses:
             return replace(request, family=family_of_all(addresses[:1]))
         return replace(request, family=Family.DUAL, prefer_dual=True)
+
+
+def _assume_lan(pool: Pool) -> Pool:
+    """Return a pool in which suffixes like `::200` are addresses, because the LAN's prefix is unknown."""
+    return replace(pool, networks=(*pool.networks, *pool.suffixes), prefix=IPv6Network("::/64"))
 
 
 def _explain_decode_error(cause: str) -> tuple[str, str]:

@@ -124,7 +124,9 @@ class Election:
 
 def elect(cluster: ClusterState) -> Election:
     """Run the election for the cluster as it is."""
-    configuration, faults = Configuration.read(cluster.pools.values(), cluster.l2_advertisements)
+    configuration, faults = Configuration.read(
+        cluster.pools.values(), cluster.l2_advertisements, cluster.dynamic_pools.resolve
+    )
     pools = configuration.pools
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
     hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)

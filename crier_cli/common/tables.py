@@ -68,7 +68,7 @@ def pools_table(pools: Iterable[PoolLine]) -> Table:
                 bar(family.used_percent),
                 str(family.assigned),
                 count_text(family.available),
-                listed(family.addresses),
+                listed(family.addresses) + (f" ({family.origin})" if family.origin else ""),
                 automatic,
             )
     return table

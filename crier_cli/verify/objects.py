@@ -73,7 +73,7 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
                 step(StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
             )
             continue
-        families = sorted({f"IPv{network.version}" for network in each.networks})
+        families = sorted(f"IPv{version}" for version in each.versions)
         targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:
         text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"

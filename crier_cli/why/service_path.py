@@ -39,6 +39,7 @@ from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
 from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
+from crier_cli.why.dynamic_pools import explain_dynamic_addresses
 from crier_cli.why.steps import StepName
 
 CHECKS_WITH_OWN_STEP: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
@@ -163,6 +164,7 @@ class ServicePath:
         yield (first := self._explain_service())
         if first.severity == "ok":
             yield self._explain_allocation()
+            yield from explain_dynamic_addresses(self.cluster, self.service)
         pools = {vip.pool for vip in self.vips}
         for mistake in self._refused:
             if may_concern(self.cluster, mistake, pools):

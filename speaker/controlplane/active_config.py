@@ -14,7 +14,7 @@ from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advert
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
-from crier.kube.model.pool import PoolObject, read_pools
+from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, find_condition
 from crier.kube.resources import IP_ADDRESS_POOLS
@@ -45,18 +45,25 @@ class ActiveConfig:
         advertisements: Iterable[L2AdvertisementObject],
         errors: Mapping[str, str],
         announced: Iterable[Service],
+        resolve: ResolvePools = tuple,
     ) -> None:
         """Use what is valid in the newest objects, if it contains all announced addresses.
 
         `errors`: for each object that could not be decoded, the reason.
         `announced`: the Services that any node announces.
+        `resolve`: adds the addresses that dynamic pools have from the LAN.
         """
         pools, advertisements = tuple(pools), tuple(advertisements)
         # leave out the status of the pools, because it changes with each allocation
-        objects = ([(pool.name, pool.labels, pool.spec) for pool in pools], advertisements, dict(errors))
+        objects = (
+            [(pool.name, pool.labels, pool.spec) for pool in pools],
+            advertisements,
+            dict(errors),
+            resolve,
+        )
         if self._objects != objects or self._newest is None:
             self._objects = objects
-            self._newest = self._read(pools, advertisements, errors)
+            self._newest = self._read(pools, advertisements, errors, resolve)
         self.condition, self.waiting = find_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
@@ -70,10 +77,11 @@ class ActiveConfig:
         pools: Sequence[PoolObject],
         advertisements: Sequence[L2AdvertisementObject],
         errors: Mapping[str, str],
+        resolve: ResolvePools,
     ) -> Configuration:
         valid_pools, pool_problems = self._pools.read(pools)
         valid_ads, ad_problems = self._ads.read(advertisements)
-        configuration = Configuration.of(valid_pools, valid_ads)
+        configuration = Configuration.of(resolve(valid_pools), valid_ads)
         self._faulty_pools = frozenset(
             (
                 *(find_object(text) for text in pool_problems),

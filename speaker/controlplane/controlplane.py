@@ -180,9 +180,9 @@ class ControlPlane:
         while True:
             await self._plan_due.wait(self.planner.next_deadline)
             await trio.sleep(PLAN_DELAY)
+            self.features.load_configured()
             view = await self.planner.update(may_announce_routes=self.features.may_announce_routes())
             self.metrics.plans.add()
-            self.features.load_configured()
             for feature in self.features:
                 feature.handle_plan(self.planner.plan, view)
             self.sender.send_desired_state()

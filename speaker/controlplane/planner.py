@@ -90,11 +90,14 @@ class Planner:
     def _update_config(self) -> None:
         """Use the newest configuration, as far as it is valid."""
         watches, before = self._watches, self.config.in_use
+        if watches.resolve_pools is None:
+            return
         self.config.update(
             watches.pools.objects.values(),
             watches.advertisements.objects.values(),
             watches.configuration_errors(),
             self._find_announced(),
+            watches.resolve_pools,
         )
         if self.config.in_use is not before:
             self._on_new_config()

@@ -4,6 +4,8 @@
     symmetric_routing/  sends the replies from a pool through its gateway (`crier.dev/gateways`)
     egress/             SNATs pods to their Service's address (`--egress`).  It needs the two above.
     pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
+    dynamic_pools/      follows the addresses that pools get from the LAN
+    lan_prefix/         finds the LAN's IPv6 prefix for pools like `::200-::250`.  It needs dynamic_pools.
 
 The core never imports a feature.  `speaker/feature_list.py` says when each one is loaded, and its
 `feature.py` implements the hooks of `speaker/controlplane/feature.py`.

@@ -10,10 +10,28 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network, summarize_address_range
 from typing import Final
 
-from crier.kube.model.addresses import Network, parse_address
+from crier.kube.model.addresses import Address, Network, parse_address
 from crier.kube.model.errors import MAX_SHOWN, quote
 
 FORMS: Final = "must be ADDRESS/BITS or FIRST-LAST"
+PREFIX_LENGTH: Final = 64
+"""Length of a LAN's IPv6 prefix in bits.  The other 64 bits of an address are its *suffix*."""
+SUFFIX_MASK: Final = (1 << 64) - 1
+
+
+def is_suffix(address: Address) -> bool:
+    """Return True for an address like `::200`, which stands for that suffix in the LAN's IPv6 prefix."""
+    return address.version == 6 and int(address) <= SUFFIX_MASK
+
+
+def is_suffix_entry(text: str) -> bool:
+    """Return True for a valid entry of `spec.addresses` that has only suffixes, such as `::200-::250`."""
+    if not text.lstrip().startswith((":", "0")):  # saves parsing ordinary entries
+        return False
+    try:
+        return is_suffix(_parse_entry(text)[-1].broadcast_address)
+    except ValueError:
+        return False
 
 
 def parse_networks(text: str) -> tuple[Network, ...]:

@@ -218,7 +218,7 @@ def _contradicts(
 
     Advertisements with service selectors are not compared here, but when a Service is announced.
     """
-    versions = frozenset(network.version for network in pool.networks)
+    versions = frozenset(pool.versions)
     for other in others if not ad.service_selectors else ():
         if (
             not other.service_selectors

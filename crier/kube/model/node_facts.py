@@ -49,6 +49,8 @@ EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 """Annotation with the node's source ports; see `egress_ports.py`.  It needs `--egress`."""
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
 """With `--egress`: the addresses that other nodes may use as next hop to this one, separated by commas."""
+LAN_REPORT_ANNOTATION: Final = "crier.dev/lan-report"
+"""Annotation with what the node sees on the LANs of dynamic pools; see `dynamic_pools.py`."""
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in each annotation."""
 
@@ -73,6 +75,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
     lan_addresses: str = ""
     """Value of `LAN_ADDRESSES_ANNOTATION`."""
+    lan_report: str = ""
+    """Value of `LAN_REPORT_ANNOTATION`."""
     from_annotations: bool = False
     """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
 
@@ -94,6 +98,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             node_macs=node_macs,
             egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),
             lan_addresses=annotations.get(LAN_ADDRESSES_ANNOTATION, ""),
+            lan_report=annotations.get(LAN_REPORT_ANNOTATION, ""),
         )
 
 

@@ -2,20 +2,28 @@
 
 `PoolObject` is the object as the API has it, `read_pools` turns it into a valid `Pool`, and `PoolIndex` finds
 the pool of an address.
+
+A *dynamic* pool gets addresses from the LAN.  `read_pools` omits them, and `dynamic_pools.py` adds them.
 """
 
 from __future__ import annotations
 
 import bisect
-import itertools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Address
-from typing import Final
+from ipaddress import IPv4Address, IPv6Address, IPv6Network
+from typing import Final, TypeAlias
 
 import msgspec
 
-from crier.kube.model.address_ranges import FORMS, ClaimedAddresses, parse_networks
+from crier.kube.model.address_ranges import (
+    FORMS,
+    SUFFIX_MASK,
+    ClaimedAddresses,
+    is_suffix,
+    is_suffix_entry,
+    parse_networks,
+)
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import SHARE_ACROSS_NAMESPACES
 from crier.kube.model.errors import by_age, quote
@@ -72,6 +80,12 @@ class PoolObject(Namespaced):
     counters: Counters | None = None
     document: bytes = field(default=b"", compare=False, repr=False)
     """The JSON of the object. The controller needs it to replace the status."""
+    has_suffixes: bool = False
+    """True if an entry like `::200-::250` follows the LAN's IPv6 prefix."""
+
+    @property
+    def is_dynamic(self) -> bool:
+        return self.has_suffixes
 
     @classmethod
     def decode(cls, data: bytes) -> PoolObject:
@@ -89,6 +103,7 @@ class PoolObject(Namespaced):
             spec=spec,
             counters=None if counters == Counters() else counters,
             document=data,
+            has_suffixes=any(map(is_suffix_entry, spec.addresses or ())),
         )
 
 
@@ -140,6 +155,34 @@ class Pool:
     """The networks of the pool, grouped by the entries of `spec.addresses` that contain them."""
     since: str = field(default="", compare=False)
     """Time of the last change of its spec (RFC 3339)."""
+    suffixes: tuple[Network, ...] = ()
+    """The entries like `::200-::250`.  `networks` has these suffixes in the `prefix`."""
+    prefix: IPv6Network | None = None
+    """The LAN's IPv6 prefix; None if the pool has no suffixes, or no node has reported a prefix."""
+
+    @property
+    def is_dynamic(self) -> bool:
+        return bool(self.suffixes)
+
+    @property
+    def versions(self) -> set[int]:
+        """The IP versions of the pool's addresses, including those that the LAN has yet to provide."""
+        return {network.version for network in (*self.networks, *self.suffixes)}
+
+    def has_suffix_of(self, address: Address) -> bool:
+        """Return whether the last 64 bits of an IPv6 address are among the pool's suffixes."""
+        suffix = IPv6Address(int(address) & SUFFIX_MASK)
+        return address.version == 6 and any(suffix in network for network in self.suffixes)
+
+    def move_to_prefix(self, address: Address) -> Address:
+        """Return the pool's address with the same suffix; the address itself if the pool has none."""
+        if self.prefix is None or not self.has_suffix_of(address):
+            return address
+        return self.prefix[int(address) & SUFFIX_MASK]
+
+
+ResolvePools: TypeAlias = Callable[[Iterable[Pool]], tuple[Pool, ...]]
+"""A function that adds the addresses from the LAN to the dynamic ones among the pools."""
 
 
 def is_buggy(address: Address) -> bool:
@@ -179,6 +222,15 @@ class PoolIndex:
             return None
         return self._pools[version][at]
 
+    @property
+    def lan_prefixes(self) -> set[IPv6Network]:
+        """The IPv6 prefixes that pools follow."""
+        return {pool.prefix for pool in self.pools.values() if pool.prefix is not None}
+
+    def find_suffix(self, address: Address) -> Pool | None:
+        """Return the pool whose suffixes contain the last 64 bits of the address, or None."""
+        return next((pool for pool in self.pools.values() if pool.has_suffix_of(address)), None)
+
     def overlaps(self, network: Network) -> bool:
         """Return whether a pool contains an address of this network."""
         version, first = network.version, int(network.network_address)
@@ -212,10 +264,13 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
             problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
             continue
         pool = _parse_pool(source, problems)
-        parts = (claimed.add(network, pool.name, problems) for network in pool.networks)
-        networks = tuple(itertools.chain.from_iterable(parts))
-        if networks:
-            pools[pool.name] = pool if networks == pool.networks else replace(pool, networks=networks)
+        networks, suffixes = (
+            tuple(part for network in listed for part in claimed.add(network, pool.name, problems))
+            for listed in (pool.networks, pool.suffixes)
+        )
+        pool = replace(pool, networks=networks, suffixes=suffixes)
+        if pool.networks or pool.is_dynamic:
+            pools[pool.name] = pool
     return tuple(pools[name] for name in sorted(pools)), tuple(problems)
 
 
@@ -242,9 +297,14 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
     if share not in ("", "true", "false"):
         path = f"metadata.annotations[{SHARE_ACROSS_NAMESPACES}]"
         problems.append(f'{name}: {path}: {quote(source.share_across_namespaces)} must be "true" or "false"')
+    fixed: list[Network] = []
+    suffixes: list[Network] = []
+    for networks in items:
+        (suffixes if is_suffix(networks[-1].broadcast_address) else fixed).extend(networks)
     return Pool(
         name=name,
-        networks=tuple(itertools.chain.from_iterable(items)),
+        networks=tuple(fixed),
+        suffixes=tuple(suffixes),
         auto_assign=spec.auto_assign is not False,
         avoid_buggy_ips=spec.avoid_buggy_ips is True,
         allocation=_parse_allocation(name, spec.service_allocation, problems),

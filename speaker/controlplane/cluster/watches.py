@@ -34,7 +34,7 @@ from crier.kube.model.other_hosts import (
     without_own_api_servers,
 )
 from crier.kube.model.pod import Pod
-from crier.kube.model.pool import PoolObject
+from crier.kube.model.pool import PoolObject, ResolvePools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_LABEL, ConfigurationState, ServiceBgpStatus, ServiceL2Status
@@ -79,6 +79,9 @@ class Watches:
         self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
         self.nodes = Mirror(Node.decode, keep_changes=True)
         self.pools = Mirror(PoolObject.decode)
+        self.resolve_pools: ResolvePools | None = tuple
+        """Adds the addresses that dynamic pools have from the LAN; None while these are being read.  The
+        feature `dynamic_pools` replaces it."""
         self.advertisements = Mirror(L2AdvertisementObject.decode)
         self.pods = Mirror(Pod.decode)
         self.l2_statuses = Mirror(ServiceL2Status.decode, keep_changes=True)
@@ -198,7 +201,7 @@ class Watches:
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
         records = frozenset(
-            replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None)
+            replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None, lan_report="")
             for each in self.find_records()
         )
         if records != self._records:

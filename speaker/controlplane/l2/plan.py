@@ -302,7 +302,8 @@ class L2Planner:
         return True
 
     def _select_nodes(self, ads: tuple[L2Advertisement, ...]) -> NodeSelection:
-        return select_nodes(ads, self._nodes, self._node, self._options, self._subnets)
+        prefixes = self._configuration.pools.lan_prefixes if self._configuration else ()
+        return select_nodes(ads, self._nodes, self._node, self._options, self._subnets, prefixes)
 
     def _plan_service(
         self, service: Service, slices: tuple[EndpointSlice, ...], placed_on: str

@@ -93,14 +93,14 @@ rules:
     resources: [serviceaccounts/token]
     resourceNames: [crier-viewer]
     verbs: [create]
-  # If there are several controllers, only the holder of the Lease crier-controller is active.  The other one contains the
-  # addresses of deleted Services, which get them again.
+  # If there are several controllers, only the holder of the Lease crier-controller is active.  The others contain the
+  # addresses of deleted Services, which get them again, and the addresses that pools have from the LAN.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    resourceNames: [crier-controller, crier-former-addresses]
+    resourceNames: [crier-controller, crier-former-addresses, crier-dynamic-pools]
     verbs: [get, update]
   # The speakers' Leases contain the addresses that their nodes have.
   - apiGroups: [coordination.k8s.io]

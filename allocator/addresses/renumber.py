@@ -1,0 +1,39 @@
+"""Finds the successor of a Service's address after the LAN has changed the addresses of its pool.
+
+A pool such as `::200-::250` lists only suffixes, the last 64 bits, and follows the LAN's IPv6 prefix.  A
+Service keeps its suffix in each new prefix, because firewall rules and DNS updaters refer to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from crier.kube.model.address_ranges import is_suffix
+from crier.kube.model.addresses import Address
+from crier.kube.model.pool import PoolIndex
+
+
+def follow_prefix(addresses: Iterable[Address], pool_name: str, pools: PoolIndex) -> tuple[Address, ...]:
+    """Return the addresses, with those of an earlier prefix of the pool moved to its present prefix."""
+    pool = pools.pools.get(pool_name)
+    if pool is None or pool.prefix is None:
+        return tuple(addresses)
+    return tuple(each if pools.containing(each) else pool.move_to_prefix(each) for each in addresses)
+
+
+def renumber(addresses: Iterable[Address], before: PoolIndex, after: PoolIndex) -> tuple[Address, ...]:
+    """Return the successors of addresses when the pools `after` replace the pools `before`."""
+    successors: list[Address] = []
+    for address in addresses:
+        old_pool = before.containing(address)
+        successors += follow_prefix([address], old_pool.name if old_pool else "", after)
+    return tuple(successors)
+
+
+def complete_suffixes(requested: Iterable[Address], pools: PoolIndex) -> tuple[Address, ...]:
+    """Return a Service's requested addresses, with the pool's prefix before a suffix such as `::240`."""
+    completed: list[Address] = []
+    for address in requested:
+        pool = pools.find_suffix(address) if is_suffix(address) else None
+        completed.append(pool.move_to_prefix(address) if pool else address)
+    return tuple(completed)

@@ -1,0 +1,119 @@
+"""Keeps the Lease `crier-dynamic-pools` up to date, which has the addresses that pools get from the LAN.
+
+`allocator/controller.py` calls `update` after each of its passes over the Services, and gives the allocator
+the pools that `resolve` returns.  These have only addresses that the Lease in the API already has.  So the
+speakers and the next controller know the pool of every address in a Service's status.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import trio
+
+from allocator.addresses.reconcile import Allocator
+from allocator.dynamic_pools.prefixes import choose_prefixes
+from crier.kube.client import Api
+from crier.kube.dynamic_state_watch import DynamicStateWatch
+from crier.kube.errors import ApiError
+from crier.kube.model.dynamic_pools import (
+    STATE_ANNOTATION,
+    STATE_LEASE,
+    DynamicState,
+    LanReport,
+    decode_report,
+    encode,
+)
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.pool import Pool, PoolObject
+from crier.kube.resources import LEASES
+from crier.ops import logs
+from crier.ops.pacing import Wakeup, backoff
+
+log = logs.get(__name__)
+
+WRITE_INTERVAL: Final = 0.2
+"""Least number of seconds between two writes.  Every speaker reads each of them."""
+
+
+class DynamicPools:
+    """Decides about the addresses of dynamic pools, and publishes them.  It is idle without such a pool."""
+
+    def __init__(self, api: Api, namespace: str, start_pass: Callable[[], None]) -> None:
+        self._api, self._namespace, self._start_pass = api, namespace, start_pass
+        self._watch = DynamicStateWatch(api, namespace, self._handle_lease)
+        self._is_needed = trio.Event()
+        self._write_due = Wakeup()
+        self._wanted: DynamicState | None = None
+        """The newest decision; None before the first."""
+        self._reports: list[LanReport] = []
+
+    @property
+    def addresses(self) -> object:
+        """A value that changes whenever the results of `resolve` change."""
+        return self._watch.state.addresses
+
+    def resolve(self, pools: Iterable[Pool]) -> tuple[Pool, ...]:
+        """Return the pools with their published addresses from the LAN."""
+        resolved = self._watch.state.resolve(pools)
+        if any(pool.is_dynamic for pool in resolved):
+            self._is_needed.set()
+        return resolved
+
+    async def restore(self, pools: Iterable[PoolObject]) -> None:
+        """Wait for the previous controller's decision, if one of the pools is dynamic.  `run` must run."""
+        if any(pool.is_dynamic for pool in pools):
+            self._is_needed.set()
+            await self._watch.is_read.wait()
+
+    def set_reports(self, nodes: Mapping[str, Node], node_leases: Iterable[NodeFacts]) -> None:
+        """Read the speakers' reports.  The Lease of a dead node stays, so only ready nodes count."""
+        reporting = (lease for lease in node_leases if lease.lan_report and lease.node in nodes)
+        self._reports = [decode_report(lease.lan_report) for lease in reporting if nodes[lease.node].ready]
+
+    def update(self, allocator: Allocator) -> None:
+        """Decide anew, and schedule a write if the decision has changed."""
+        if not self._watch.is_read.is_set() or not allocator.configured:
+            return
+        before = self._wanted or self._watch.state
+        pools = allocator.table.pools.pools.values()
+        wanted = DynamicState(choose_prefixes(pools, before.prefixes, self._reports))
+        for pool, prefix in wanted.prefixes.items() - before.prefixes.items():
+            log.info("pool_prefix_changed", pool=pool, prefix=str(prefix))
+        if wanted != self._wanted:
+            self._wanted = wanted
+            self._write_due.set()
+
+    async def run(self) -> None:
+        """From the first dynamic pool on, follow and write the Lease.  Never returns."""
+        await self._is_needed.wait()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch.run)
+            failures = 0
+            while True:
+                await self._write_due.wait()
+                try:
+                    await self._write()
+                    failures = 0
+                except ApiError as problem:
+                    failures += 1
+                    log.warning("dynamic_pools_not_written", error=problem, attempt=failures)
+                    self._write_due.set()
+                await trio.sleep(WRITE_INTERVAL + (backoff(failures) if failures else 0.0))
+
+    def _handle_lease(self) -> None:
+        self._start_pass()
+        self._write_due.set()  # another client may have changed or deleted the Lease
+
+    async def _write(self) -> None:
+        lease, wanted = self._watch.lease, self._wanted
+        if wanted is None or wanted == (lease.state if lease else DynamicState()):
+            return
+        metadata: dict[str, Any] = {"name": STATE_LEASE, "annotations": {STATE_ANNOTATION: encode(wanted)}}
+        if lease is None:
+            await self._api.create(LEASES, {"metadata": metadata, "spec": {}}, namespace=self._namespace)
+        else:
+            body = {"metadata": {**metadata, "resourceVersion": lease.resource_version}, "spec": {}}
+            await self._api.replace(LEASES, STATE_LEASE, body, namespace=self._namespace)

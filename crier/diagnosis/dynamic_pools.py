@@ -1,0 +1,17 @@
+"""Describes where a dynamic pool, whose addresses come from the LAN, has got its addresses.
+
+`crier pools`, `crier status` and `crier why` print these texts.
+"""
+
+from __future__ import annotations
+
+from crier.kube.model.dynamic_pools import DynamicState
+from crier.kube.model.pool import PoolObject
+
+
+def describe_origin(pool: PoolObject, version: int, state: DynamicState) -> str:
+    """Return what the pool's addresses of one IP version stand for at present; "" if they are fixed."""
+    if version == 6 and pool.has_suffixes:
+        prefix = state.prefixes.get(pool.name)
+        return f"in the LAN's prefix {prefix}" if prefix else "no node reports a prefix"
+    return ""

@@ -1,0 +1,157 @@
+"""Encodes and decodes what speakers and controller tell each other about *dynamic pools*.
+
+A dynamic pool is an IPAddressPool whose addresses come from the LAN: its entry `::200-::250` stands for these
+suffixes in the LAN's IPv6 prefix.  Two JSON documents in annotations of Leases describe the addresses:
+
+- Each speaker (Crier's pod on a node) writes a `LanReport` into its own Lease: what it sees on the LAN.
+- The controller decides, and writes the `DynamicState` into the Lease `crier-dynamic-pools`.
+
+Controller, speakers and the command `crier` all pass their pools through `DynamicState.resolve`, which turns
+a dynamic pool into one with ordinary addresses.  Unknown fields are ignored, so later versions may add some.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from ipaddress import IPv6Network
+from typing import Final, TypeVar
+
+import msgspec
+
+from crier.kube.model.address_ranges import PREFIX_LENGTH, ClaimedAddresses
+from crier.kube.model.addresses import Network
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.pool import Pool
+from crier.kube.model.wire import Namespaced, decode_meta
+
+STATE_LEASE: Final = "crier-dynamic-pools"
+STATE_ANNOTATION: Final = "crier.dev/dynamic-pools"
+"""The annotation of `STATE_LEASE` that contains the `DynamicState`.  The API limits it to 256 KiB."""
+
+T = TypeVar("T")
+
+
+class PoolReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one node sees on the LAN of one dynamic pool."""
+
+    interface: str
+    """The node's interface on that LAN."""
+    prefixes: tuple[IPv6Network, ...] = ()
+    """The /64 prefixes of the interface that are still in use on the LAN."""
+
+
+class LanReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one speaker reports about all dynamic pools."""
+
+    pools: dict[str, PoolReport] = {}
+    """By the pool's name.  It lacks the pools that no L2Advertisement lets this node announce."""
+
+
+class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The controller's decision about the addresses of all dynamic pools."""
+
+    prefixes: dict[str, IPv6Network] = {}
+    """The /64 prefix of each pool with suffixes, by the pool's name."""
+
+    @property
+    def addresses(self) -> object:
+        """A value that is equal for two states if `resolve` has the same results with both."""
+        return self.prefixes
+
+    def resolve(self, pools: Iterable[Pool]) -> tuple[Pool, ...]:
+        """Return the pools with their addresses from the LAN, except those that a pool lists explicitly."""
+        pools = tuple(pools)
+        if not any(pool.is_dynamic for pool in pools):
+            return pools
+        claimed = ClaimedAddresses()
+        for pool in pools:
+            for network in pool.networks:
+                claimed.add(network, pool.name, [])
+        return tuple(self._resolve_pool(pool, claimed) if pool.is_dynamic else pool for pool in pools)
+
+    def _resolve_pool(self, pool: Pool, claimed: ClaimedAddresses) -> Pool:
+        pool = replace(pool, prefix=self.prefixes.get(pool.name) if pool.suffixes else None)
+        unclaimed = (part for each in _list_lan_networks(pool) for part in claimed.add(each, pool.name, []))
+        return replace(pool, networks=(*pool.networks, *unclaimed))
+
+
+def _list_lan_networks(pool: Pool) -> Iterator[Network]:
+    if pool.prefix is not None:
+        first = int(pool.prefix.network_address)
+        yield from (
+            IPv6Network((first | int(each.network_address), each.prefixlen)) for each in pool.suffixes
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StateLease(Namespaced):
+    """The Lease `crier-dynamic-pools`.  It is only storage, and has no holder."""
+
+    namespace: str
+    name: str
+    resource_version: str
+    state: DynamicState | None
+    """None if the annotation is missing or invalid."""
+
+    @classmethod
+    def decode(cls, data: bytes) -> StateLease:
+        """Decode the JSON of the Lease.  Raises DecodeError if its metadata are invalid."""
+        meta = decode_meta(data)
+        try:
+            state = _decode((meta.annotations or {}).get(STATE_ANNOTATION, ""), DynamicState)
+        except DecodeError:
+            state = None
+        return cls(
+            namespace=meta.namespace or "",
+            name=meta.name,
+            resource_version=meta.resource_version or "",
+            state=state,
+        )
+
+
+@lru_cache(maxsize=64)  # most nodes report the same text
+def decode_report(text: str) -> LanReport:
+    """Decode the annotation of a speaker's Lease.  An invalid text counts as an empty report."""
+    try:
+        return _decode(text, LanReport)
+    except DecodeError:
+        return LanReport()
+
+
+def encode(document: LanReport | DynamicState) -> str:
+    """Return the value of the annotation."""
+    return msgspec.json.encode(document, enc_hook=str, order="sorted").decode()
+
+
+def _decode(text: str, kind: type[T]) -> T:
+    try:
+        return msgspec.json.decode(text, type=kind, dec_hook=_decode_address)
+    except (msgspec.MsgspecError, RecursionError, UnicodeError) as problem:
+        raise DecodeError(str(problem)) from None
+
+
+def _decode_address(kind: type, value: object) -> object:
+    """Convert a JSON string to the type of its field.  msgspec reports a ValueError as invalid input."""
+    if not isinstance(value, str) or "%" in value:
+        raise ValueError("expected an address")
+    parsed = kind(value)
+    if isinstance(parsed, IPv6Network) and not is_lan_prefix(parsed):
+        raise ValueError("expected a global or unique local /64")
+    return parsed
+
+
+_GLOBAL_UNICAST: Final = IPv6Network("2000::/3")
+_UNIQUE_LOCAL: Final = IPv6Network("fc00::/7")
+
+
+def is_global(prefix: IPv6Network) -> bool:
+    return prefix.network_address in _GLOBAL_UNICAST
+
+
+def is_lan_prefix(prefix: IPv6Network) -> bool:
+    """Return whether a pool may follow the prefix: a /64 that is global or unique local (RFC 4193)."""
+    return prefix.prefixlen == PREFIX_LENGTH and (
+        is_global(prefix) or prefix.network_address in _UNIQUE_LOCAL
+    )

@@ -1,0 +1,133 @@
+"""Exchanges facts with the controller about dynamic pools, whose addresses come from the LAN.
+
+It gives the speaker's planner the addresses that the controller has published.  In the other direction, it
+writes what other features have learned on the LAN into this node's Lease, as a `LanReport`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from ipaddress import IPv6Network
+from typing import NamedTuple
+
+import trio
+
+from crier.election.cluster_state import ClusterView
+from crier.kube import resources
+from crier.kube.dynamic_state_watch import DynamicStateWatch
+from crier.kube.model.dynamic_pools import LanReport, PoolReport, encode
+from crier.kube.model.names import speaker_name
+from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
+from crier.kube.model.pool import Pool
+from speaker.controlplane.feature import Context, Feature
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status.writers import Writer
+from speaker.features.dynamic_pools.interfaces import find_lan_link
+from speaker.ipc.messages import LanLink
+
+
+class PoolOnLan(NamedTuple):
+    """A dynamic pool, and this node's interface on its LAN."""
+
+    pool: Pool
+    link: LanLink
+
+
+class DynamicPools(Feature):
+    """Follows the published addresses of dynamic pools, and reports to the controller."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._watch = DynamicStateWatch(context.api, context.settings.namespace, self._handle_state)
+        self._writer = _ReportWriter(context)
+        self._view: ClusterView | None = None
+        self._addresses: object = None
+        self._prefixes: Mapping[str, tuple[IPv6Network, ...]] = {}
+        self._listeners: list[Callable[[], None]] = []
+        self.pools: dict[str, PoolOnLan] = {}
+        """The dynamic pools that this node may announce, by name."""
+        context.watches.resolve_pools = None  # a plan without the published addresses would drop their VIPs
+
+    def follow(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever `pools` or the controller's decision may have changed."""
+        self._listeners.append(listener)
+
+    def report_prefixes(self, prefixes: Mapping[str, tuple[IPv6Network, ...]]) -> None:
+        """Report the IPv6 prefixes that are in use on each interface, by the interface's name."""
+        self._prefixes = prefixes
+        self._report()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._watch.run)
+        nursery.start_soon(self._writer.run)
+
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
+        self._view = view
+        self._find_pools()
+
+    def handle_interfaces(self) -> None:
+        self._find_pools()
+
+    def handle_node_leases(self) -> None:
+        self._writer.wake()
+
+    def _handle_state(self) -> None:
+        state = self._watch.state
+        if state.addresses != self._addresses:
+            self._addresses = state.addresses
+            self._context.watches.resolve_pools = state.resolve
+            self._context.replan()
+        self._notify()
+
+    def _find_pools(self) -> None:
+        view, own = self._view, self._context.dataplane.addresses
+        node = view.nodes.get(self._context.settings.node_name) if view else None
+        if view is None or view.configuration is None or node is None or own is None:
+            return
+        pools: dict[str, PoolOnLan] = {}
+        for name, pool in view.configuration.pools.pools.items():
+            if pool.is_dynamic and (link := find_lan_link(view.configuration.attached[name], node, own)):
+                pools[name] = PoolOnLan(pool, link)
+        if pools != self.pools:
+            self.pools = pools
+            self._notify()
+        self._report()
+
+    def _notify(self) -> None:
+        for listener in self._listeners:
+            listener()
+
+    def _report(self) -> None:
+        if self._view is None or self._view.configuration is None:
+            return  # the previous speaker's report stays
+        pools = {
+            name: PoolReport(link.name, self._prefixes.get(link.name, ()) if pool.suffixes else ())
+            for name, (pool, link) in self.pools.items()
+        }
+        self._writer.publish(encode(LanReport(pools)) if pools else "")
+
+
+class _ReportWriter(Writer):
+    """The task that writes the report into an annotation of this node's Lease."""
+
+    kind = resources.LEASES.kind
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context.api, context.settings, context.count_api_error)
+        self._leases = context.watches.node_leases
+        self._wanted: str | None = None
+
+    def publish(self, report: str) -> None:
+        """Set the annotation's value; "" removes the annotation."""
+        if report != self._wanted:
+            self._wanted = report
+            self.wake()
+
+    async def write(self) -> float:
+        name = speaker_name(self._node)
+        lease = self._leases.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
+        if lease is not None and self._wanted not in (None, lease.lan_report):
+            patch = {"metadata": {"annotations": {LAN_REPORT_ANNOTATION: self._wanted or None}}}
+            await self._api.patch(resources.LEASES, name, patch, namespace=self._namespace)
+        return math.inf

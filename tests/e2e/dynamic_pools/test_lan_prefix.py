@@ -1,0 +1,65 @@
+"""Runs a pool of IPv6 suffixes beside a real radvd whose prefix changes."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from lab.host import netns
+from tests.e2e.dynamic_pools.home import Home, open_home
+from tests.tools.waiting import until
+
+pytestmark = pytest.mark.system
+
+
+def configure_radvd(home: Home, preferred: str, deprecated: str = "") -> str:
+    """Write a configuration with radvd's default intervals and lifetimes, and return its path."""
+    prefixes = f"prefix {preferred}/64 {{}};"
+    if deprecated:
+        prefixes += f"prefix {deprecated}/64 {{ AdvPreferredLifetime 0; }};"
+    file = home.directory / "radvd.conf"
+    file.write_text(f"interface eth0 {{ AdvSendAdvert on; {prefixes} }};\n")
+    return str(file)
+
+
+def start_radvd(home: Home, prefix: str) -> None:
+    files = "--config", configure_radvd(home, prefix), "--pidfile", str(home.directory / "radvd.pid")
+    home.start_on_router("radvd", "radvd", "--nodaemon", "--logmethod", "stderr", *files)
+
+
+async def wait_for_prefix(home: Home, prefix: str, suffixes: dict[str, str]) -> None:
+    for service, suffix in suffixes.items():
+        await home.wait_until_served(service, prefix + suffix)
+
+
+async def test_services_keep_their_suffixes_in_each_new_prefix():
+    async with open_home(3) as home:
+        for name in ("client", "node-1", "node-2"):  # node-3 ignores router advertisements
+            netns.set_sysctls(home.lan.host(name).netns, {"ipv6/conf/eth0/accept_ra": 2})
+        home.create_pool("::200-::250")
+        home.create_service("first", "IPv6")
+        home.create_service("second", "IPv6")
+        home.create_service("wish", "IPv6", loadBalancerIPs="::240")
+        await until(lambda: "no node reports an IPv6 prefix" in home.messages("wish", "AllocationFailed"))
+
+        start_radvd(home, "2001:db8:1::")
+        await wait_for_prefix(home, "2001:db8:1::", {"first": "200", "second": "201", "wish": "240"})
+        home.api.delete(home.path("service/first"))  # a new allocation would now give `second` another suffix
+        suffixes = {"second": "201", "wish": "240"}
+
+        configure_radvd(home, "2001:db8:2::", deprecated="2001:db8:1::")
+        home.process("radvd").send(signal.SIGHUP)
+        await wait_for_prefix(home, "2001:db8:2::", suffixes)
+
+        await home.kill("radvd")  # as in a reboot, the router does not withdraw its prefix
+        await home.kill("controller")
+        start_radvd(home, "2001:db8:3::")
+        await home.cluster.start_controller()
+        await wait_for_prefix(home, "2001:db8:3::", suffixes)
+        assert "2001:db8:2:" in home.run("node-1", "ip -6 address show dev eth0 -deprecated")
+
+        assert "in the LAN's prefix 2001:db8:3::/64" in home.crier("pools")
+        explanation = home.crier("why", "wish", "-o", "wide")
+        assert "follows the LAN's prefix, now 2001:db8:3::/64" in explanation
+        assert "2 candidates" in explanation

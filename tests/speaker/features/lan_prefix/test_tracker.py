@@ -1,0 +1,58 @@
+"""Tests which prefixes count as advertised, with simulated routers."""
+
+from __future__ import annotations
+
+from ipaddress import IPv6Network
+
+from speaker.features.lan_prefix.tracker import SOLICITATIONS, PrefixTracker
+
+OLD, NEW = IPv6Network("2001:db8:1::/64"), IPv6Network("2001:db8:2::/64")
+
+
+class Lan:
+    """A node whose only prefix is `OLD`."""
+
+    def __init__(self):
+        self.tracker, self.now, self.solicitations = PrefixTracker(), 100.0, 0
+        self.refreshed = {OLD: 99.0}
+        assert self.run() == {OLD}
+
+    def run(self, *, advertised=(), solicited=()):
+        """Advertise prefixes once, and then run for 15 s while routers reply with `solicited`."""
+        self.refreshed = self.refreshed | dict.fromkeys(advertised, self.now)
+        for _ in range(15):
+            self.now += 1
+            if self.tracker.update(self.refreshed, self.now):
+                self.solicitations += 1
+                self.refreshed = self.refreshed | dict.fromkeys(solicited, self.now)
+        return self.tracker.advertised
+
+
+def test_a_prefix_that_is_no_longer_refreshed_is_stale_until_it_returns():
+    lan = Lan()
+    assert lan.run(advertised=[NEW], solicited=[NEW]) == {NEW}
+    assert lan.run(advertised=[NEW]) == {NEW}
+    assert lan.solicitations == SOLICITATIONS
+    assert lan.run(advertised=[OLD], solicited=[OLD]) == {OLD}
+
+
+def test_two_routers_that_advertise_in_turn_cause_one_check():
+    lan = Lan()
+    for prefix in (NEW, OLD, NEW):
+        assert lan.run(advertised=[prefix], solicited=[OLD, NEW]) == {OLD, NEW}
+    assert lan.solicitations == SOLICITATIONS
+
+
+def test_a_single_stray_advertisement_displaces_no_prefix():
+    assert Lan().run(advertised=[NEW], solicited=[OLD]) == {OLD}
+
+
+def test_without_a_reply_the_last_advertisement_counts():
+    assert Lan().run(advertised=[NEW]) == {NEW}
+
+
+def test_a_stale_prefix_does_not_return_when_its_successor_is_withdrawn():
+    lan = Lan()
+    lan.run(advertised=[NEW], solicited=[NEW])
+    del lan.refreshed[NEW]
+    assert lan.run() == set()
