@@ -1,9 +1,12 @@
-"""`crier simulate drain|fail NODE`: shows which addresses would move, and where.  It changes nothing."""
+"""`crier simulate drain|fail NODE`: shows which addresses would move, and where.  It changes nothing.
+
+The command runs the speakers' election of VIP owners twice: for the cluster as it is, and without the node.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
@@ -89,6 +92,7 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
+    shifts = tuple(_add_later_moves(shifts, after))
     assumptions = [f"configuration: {fault}" for fault in before.faults]
     if not cluster.documents:
         assumptions.append("no speaker answered; speakers whose pods are ready count as reachable")
@@ -107,6 +111,7 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
 def _shift(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp: tuple[str, ...]
 ) -> Shift:
+    """Compare one Service in both elections.  `bgp`: the nodes that announce it to BGP peers now."""
     new_decision = after.plan.decisions[decision.service]
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp if name != node)
@@ -115,14 +120,13 @@ def _shift(
     why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
-        if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.network_id):
+        if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.list_obstacles(new_decision)
     elif bgp:
         outcome = _compare(bgp, bgp_after)
-        if outcome == "moves" and _breaks(before, bgp, bgp_after, None):
+        if outcome == "moves" and _stops_serving(before, bgp, bgp_after, None):
             reasons = (f"{name}: {after.speakers.judge(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
-    pod_node = after.find_pod_node(new_decision) if new_owner else ""
     return Shift(
         service=decision.service,
         addresses=decision.addresses,
@@ -132,8 +136,19 @@ def _shift(
         why=why,
         bgp_before=bgp,
         bgp_after=bgp_after,
-        later=pod_node if pod_node != new_owner and not after.explain_avoided_pods(new_decision) else "",
     )
+
+
+def _add_later_moves(shifts: Iterable[Shift], after: Election) -> Iterator[Shift]:
+    """Yield the shifts, each with the node to which the controller then moves the VIPs for their pods."""
+    later_nodes: dict[tuple[str, ...], str] = {}  # thousands of Services can share an address
+    for shift in shifts:
+        if shift.after and shift.addresses not in later_nodes:
+            decision = after.plan.decisions[shift.service]
+            pod_node = after.find_pod_node(decision)
+            moves_on = pod_node not in ("", shift.after) and not after.explain_avoided_pods(decision)
+            later_nodes[shift.addresses] = pod_node if moves_on else ""
+        yield replace(shift, later=later_nodes[shift.addresses]) if shift.after else shift
 
 
 def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
@@ -142,7 +157,9 @@ def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
     return "stays" if after == before else "moves"
 
 
-def _breaks(election: Election, before: Sequence[str], after: Sequence[str], network_id: int | None) -> bool:
+def _stops_serving(
+    election: Election, before: Sequence[str], after: Sequence[str], network_id: int | None
+) -> bool:
     """Return whether a node `before` may serve an address, and no node `after` is known to."""
     judge = election.speakers.judge
     may_work = any(judge(name, network_id).verdict is not False for name in before)

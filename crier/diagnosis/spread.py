@@ -25,8 +25,8 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
 
-class Kind(NamedTuple):
-    """The properties of a group that decide about its moves.  Groups of one kind can replace each other."""
+class Mobility(NamedTuple):
+    """The size of a group, and where it may go.  Groups with equal values are interchangeable."""
 
     size: int
     """Number of addresses, which move together."""
@@ -60,12 +60,12 @@ def find_moves(
             reports[report.address] = report
             if not report.has_interface:
                 failed[report.address].add(node)
-    movable: dict[AddressGroup, tuple[str, Kind]] = {}
+    movable: dict[AddressGroup, tuple[str, Mobility]] = {}
     fixed = Counter(owners.values())
 
     @cache  # most groups have the same nodes
     def find_common(options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
-        return frozenset.intersection(*(_equal_nodes(tiers, usable - unable) for tiers, unable in options))
+        return frozenset.intersection(*(_find_preferred(tiers, usable - unable) for tiers, unable in options))
 
     def describe(address: str) -> tuple[Tiers, frozenset[str]]:
         """Return the candidates for a VIP, and the nodes that cannot serve it now."""
@@ -83,7 +83,7 @@ def find_moves(
         (owner,), size = group_owners, len(group.addresses)
         pod_node = PodNodes.of(each for key in group.services for each in slices.get(key, ())).ready_node
         if pod_node not in candidates:
-            movable[group] = owner, Kind(size, candidates)
+            movable[group] = owner, Mobility(size, candidates)
             fixed[owner] -= size
         elif pod_node != owner and not any(cluster.services[key].is_pinned for key in group.services):
             to_pods.append(Relocation(group, owner, pod_node, is_to_pods=True))
@@ -104,37 +104,44 @@ def _find_tiers(report: SpeakerVip) -> Tiers:
     return tuple(frozenset(report.candidates[end - size : end]) for size, end in ends)
 
 
-def _equal_nodes(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
+def _find_preferred(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
     """Return the usable nodes that the L2Advertisements prefer most for a VIP."""
     return next(filter(None, (tier.intersection(usable) for tier in tiers)), frozenset())
 
 
 def spread_evenly(
-    vips: Mapping[AddressGroup, tuple[str, Kind]], fixed: Mapping[str, int]
+    vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed: Mapping[str, int]
 ) -> dict[AddressGroup, str]:
     """Return a node for each group, so that no series of moves can make the numbers of VIPs more equal.
 
     `vips`: the present node of each group.  `fixed`: the number of VIPs on each node that cannot move.
     """
     load = Counter(fixed)
-    held: dict[str, dict[Kind, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
-    for group, (node, kind) in vips.items():
-        load[node] += kind.size
-        held[node][kind].append(group)
-    for kind in {kind for _, kind in vips.values()}:
-        load.update(dict.fromkeys(kind.nodes, 0))
-    sizes = sorted({kind.size for _, kind in vips.values()})
-    while path := _find_path(load, held, sizes):
-        for source, kind, target in path:
-            held[target][kind].append(held[source][kind].pop())
-            load[source] -= kind.size
-            load[target] += kind.size
-    return {group: node for node, kinds in held.items() for groups in kinds.values() for group in groups}
+    groups_on: dict[str, dict[Mobility, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
+    for group, (node, mobility) in vips.items():
+        load[node] += mobility.size
+        groups_on[node][mobility].append(group)
+    for mobility in {mobility for _, mobility in vips.values()}:
+        load.update(dict.fromkeys(mobility.nodes, 0))
+    sizes = sorted({mobility.size for _, mobility in vips.values()})
+    while path := _find_path(load, groups_on, sizes):
+        for source, mobility, target in path:
+            groups_on[target][mobility].append(groups_on[source][mobility].pop())
+            load[source] -= mobility.size
+            load[target] += mobility.size
+    return {
+        group: node
+        for node, by_mobility in groups_on.items()
+        for groups in by_mobility.values()
+        for group in groups
+    }
 
 
 def _find_path(
-    load: Mapping[str, int], held: Mapping[str, Mapping[Kind, list[AddressGroup]]], sizes: Sequence[int]
-) -> list[tuple[str, Kind, str]]:
+    load: Mapping[str, int],
+    groups_on: Mapping[str, Mapping[Mobility, list[AddressGroup]]],
+    sizes: Sequence[int],
+) -> list[tuple[str, Mobility, str]]:
     """Return the shortest series of moves from a full node to an emptier one; [] if there is none.
 
     For example, if no VIP of node a may move to c, a VIP moves from a to b, and another one from b to c.
@@ -144,21 +151,25 @@ def _find_path(
         for size in sizes:
             if load[source] - least <= size:
                 continue
-            reached: dict[str, tuple[str, Kind] | None] = {source: None}
+            reached: dict[str, tuple[str, Mobility] | None] = {source: None}
             queue = [source]
             for node in queue:
-                for kind, groups in list(held.get(node, {}).items()):
-                    if kind.size != size or not groups:
+                for mobility, groups in list(groups_on.get(node, {}).items()):
+                    if mobility.size != size or not groups:
                         continue
-                    for target in sorted(kind.nodes - reached.keys(), key=lambda name: (load[name], name)):
-                        reached[target] = node, kind
+                    for target in sorted(
+                        mobility.nodes - reached.keys(), key=lambda name: (load[name], name)
+                    ):
+                        reached[target] = node, mobility
                         queue.append(target)
                         if load[source] - load[target] > size:
                             return _trace(reached, target)
     return []
 
 
-def _trace(reached: Mapping[str, tuple[str, Kind] | None], target: str) -> list[tuple[str, Kind, str]]:
+def _trace(
+    reached: Mapping[str, tuple[str, Mobility] | None], target: str
+) -> list[tuple[str, Mobility, str]]:
     """Return the moves by which the breadth-first search of `_find_path` has reached `target`."""
     path = []
     while step := reached[target]:

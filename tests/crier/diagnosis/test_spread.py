@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
-from crier.diagnosis.spread import Kind, spread_evenly, uneven_vips
+from crier.diagnosis.spread import Mobility, spread_evenly, uneven_vips
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from tests.crier_cli.builders import NODES, cluster
@@ -92,8 +92,8 @@ nodes = st.sampled_from("abcd")
 @given(st.lists(st.tuples(nodes, st.sets(nodes)), max_size=5), st.dictionaries(nodes, st.integers(0, 3)))
 def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixed: Mapping[str, int]) -> None:
     """Compare with all possible placements."""
-    vips: dict[AddressGroup, tuple[str, Kind]] = {
-        AddressGroup((str(number),), (str(number),)): (node, Kind(1, frozenset(options | {node})))
+    vips: dict[AddressGroup, tuple[str, Mobility]] = {
+        AddressGroup((str(number),), (str(number),)): (node, Mobility(1, frozenset(options | {node})))
         for number, (node, options) in enumerate(drawn)
     }
     found = spread_evenly(vips, fixed)
