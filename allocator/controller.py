@@ -268,7 +268,12 @@ class Controller:
             if self.reconciliations == 1:
                 task_status.started()
             timed = self.allocator, self.allocator.trials, self._placement, self._node_addresses, self._egress
-            next_at = min(*(each.next_at for each in timed), self._taken_until, *self._paused.values())
+            next_at = min(
+                *(each.next_at for each in timed),
+                self._dynamic_pools.next_at,
+                self._taken_until,
+                *self._paused.values(),
+            )
             await self._wakeup.wait(trio.current_time() + max(0.0, next_at - self._now()))
 
     async def _repeat_warnings(self) -> None:
@@ -293,7 +298,7 @@ class Controller:
             self._placement.observe(key, self._pass_services.get(key), now)
             yield
         plan = yield from self._allocate(changes, now)
-        self._dynamic_pools.update(self.allocator)
+        self._dynamic_pools.update(self.allocator, self._pass_services, self.namespaces.objects, now)
         for event in (*plan.events, *self._egress.review(self._pass_services, changes.received_at, now)):
             self._report(event)
             yield
@@ -436,7 +441,17 @@ class Controller:
         """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled."""
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(self.pools.errors.items()))
         objects = sorted(self.pools.objects.values(), key=lambda pool: pool.name)
-        relevant = ((pool.name, pool.labels, pool.share_across_namespaces, pool.spec) for pool in objects)
+        relevant = (
+            (
+                pool.name,
+                pool.labels,
+                pool.share_across_namespaces,
+                pool.max_leases,
+                pool.max_namespace_leases,
+                pool.spec,
+            )
+            for pool in objects
+        )
         seen = (errors, self._dynamic_pools.addresses, *relevant)
         if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
             return False

@@ -87,6 +87,19 @@ def allocation_failed(service: str, reason: str, remedy: Remedy = Remedy(NO_POOL
     return ServiceEvent(service, "Warning", "AllocationFailed", message, reason, remedy)
 
 
+def lease_awaited(service: str, pool: str, problem: str) -> ServiceEvent:
+    """Return the Event for a Service that waits for a DHCP lease.  `problem`: "" while all goes well."""
+    if not problem:
+        return ServiceEvent(service, "Normal", "LeaseRequested", f"requesting a DHCP lease for pool {pool}")
+    remedy = Remedy("check the DHCP server, the switch and the pool's limits (docs/dynamic-pools.md)")
+    return allocation_failed(service, f"no DHCP lease in pool {pool}: {problem}", remedy)
+
+
+def lease_not_renewed(service: str, problem: str) -> ServiceEvent:
+    message = f"its DHCP lease is not renewed, but it keeps the address: {problem}"
+    return ServiceEvent(service, "Warning", "LeaseNotRenewed", message)
+
+
 def write_refused(service: str, reason: str, *, has_address: bool) -> ServiceEvent:
     """Return the event for a Service that the API server does not let the controller change.
 

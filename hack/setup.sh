@@ -47,6 +47,10 @@ PROGRAMS='
     arping                          -       arping           system
     ndisc6                          -       ndisc6           system
     radvd                           2.19    radvd            system                     --version
+    dnsmasq                         2.89    dnsmasq-base     system                     --version
+    kea-dhcp4                       2.2     kea-dhcp4-server long                       -v
+    dhcpd                           4.4     isc-dhcp-server  long                       --version
+    busybox                         -       busybox          long
     qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
 '
 OLDEST_PYTHON=3.11
@@ -136,7 +140,7 @@ ask_for_packages() {
 install_packages() {
     { [ "$(id -u)" = 0 ] && is_installed apt-get; } || ask_for_packages "$@"
     echo "setup: installing $*"
-    # The tests start routers in their own namespaces, so the packages must not start any.
+    # The tests start routers in their own namespaces, so the packages must not start any, nor a DHCP server.
     local log policy=/usr/sbin/policy-rc.d
     if [ ! -e $policy ]; then
         printf '#!/bin/sh\nexit 101\n' >$policy

@@ -85,6 +85,11 @@ LAN_PREFIX: Final = FeatureEntry(
     is_configured=lambda situation: any(pool.has_suffixes for pool in situation.pools),
     needs=(DYNAMIC_POOLS,),
 )
+DHCP: Final = FeatureEntry(
+    "dhcp.feature:Dhcp",
+    is_configured=lambda situation: any(pool.uses_dhcp for pool in situation.pools),
+    needs=(DYNAMIC_POOLS,),
+)
 
 FEATURES: Final = (
     PERSISTENCE,
@@ -94,6 +99,7 @@ FEATURES: Final = (
     POD_FAILOVER,
     DYNAMIC_POOLS,
     LAN_PREFIX,
+    DHCP,
 )
 
 

@@ -13,6 +13,7 @@
     address_range.py    finds the lowest free address of a pool
     avoided.py          addresses that other hosts use; `node_addresses.py` finds those of nodes
     former.py           reserves an address for the Service that lost it; `former_lease.py` stores that
+    dhcp.py             finds a Service's lease in a pool that gets its addresses by DHCP
     renumber.py         moves an address along when the LAN changes the addresses of its pool
     trials.py           replaces a new address if another host replies to its ARP probe
 

@@ -15,6 +15,7 @@ from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.choose import (
     Choice,
     Refusal,
+    await_lease,
     choose,
     choose_in_pool,
     choose_instead,
@@ -72,7 +73,9 @@ class NewAddresses:
         (version,) = versions_of(missing)
         address = choose_in_pool(assignment.pool, version, request, self._table)
         if address is None:
-            review.refusal = refuse_exhausted(self._table.pools.pools[assignment.pool], missing)
+            pool = self._table.pools.pools[assignment.pool]
+            waiting = await_lease(pool, request, self._table) if version == 4 else None
+            review.refusal = waiting or refuse_exhausted(pool, missing)
             return
         review.refusal = None
         review.is_deferred = self._table.awaits_release((address,), request.service)

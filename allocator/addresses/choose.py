@@ -13,6 +13,7 @@ from typing import Final
 
 from allocator.addresses.assignment import Assignment
 from allocator.addresses.avoided import UNUSABLE, Risk
+from allocator.addresses.dhcp import LeaseKey, find_lease
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable
 from allocator.events import NO_POOL
@@ -26,12 +27,13 @@ SHARE_OR_ADD: Final = (
     "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
     "Local with equal selectors or crier.dev/share-local); otherwise add addresses to the pool"
 )
-"""This constant and the next four are remedies; see `Refusal.hint`."""
+"""This constant and the next five are remedies; see `Refusal.hint`."""
 
 ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
 ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
 BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
+RESERVE_IN_ROUTER: Final = "request no address, and reserve one in the DHCP server instead"
 NO_PREFIX: Final = "no node reports an IPv6 prefix of the LAN"
 PROVIDE_PREFIX: Final = (
     "select the pool in an L2Advertisement, and let the nodes accept router advertisements: a node that "
@@ -73,6 +75,8 @@ class Refusal:
     """The remedy, if it is not the usual one in the value of `reason`."""
     faulty_pool: str = ""
     """The pool that the user must edit; "" if the user must edit the Service."""
+    awaited_lease: LeaseKey | None = None
+    """The DHCP lease that would give the Service its address."""
 
     def find_remedy(self, service: str, namespace: str) -> Remedy:
         """Return the change that ends the refusal, with a kubectl command for it.
@@ -173,9 +177,27 @@ def choose_in_pool(
     pool: str, version: int, request: AddressRequest, table: AllocationTable
 ) -> Address | None:
     """Return the best address of one IP version that the Service can get from a pool, or None."""
+    if version == 4 and table.pools.pools[pool].uses_dhcp:
+        leased = find_lease(table.pools.pools[pool], request, table)
+        if leased is None or isinstance(leased, LeaseKey):
+            return None
+        return leased if table.avoided.find(leased).risk < request.refused_risk else None
     return table.lowest(
         pool, version, request.service, request.ports, request.key, below=request.refused_risk
     )
+
+
+def await_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal | None:
+    """Return the refusal for a Service that lacks only a DHCP lease to use the pool; otherwise None."""
+    if not pool.uses_dhcp or request.family is Family.IPV6:
+        return None
+    needs_ipv6 = request.family is Family.DUAL and not request.prefer_dual
+    if needs_ipv6 and choose_in_pool(pool.name, 6, request, table) is None:
+        return None
+    lease = find_lease(pool, request, table)
+    if not isinstance(lease, LeaseKey):
+        return None
+    return Refusal(RefusalReason.EXHAUSTED, f"no DHCP lease in pool {pool.name}", awaited_lease=lease)
 
 
 def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | None:
@@ -256,6 +278,9 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
     pool = _check_new(request.addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
+    for address in request.addresses:
+        if address in pool.leases.values() and not table.holders(address):
+            return Refusal(RefusalReason.IN_USE, f'"{address}" is a DHCP lease', hint=RESERVE_IN_ROUTER)
     if request.pool and request.pool != pool.name:
         return Refusal(
             RefusalReason.WRONG_POOL,
@@ -276,6 +301,8 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
+    if waiting := await_lease(pool, request, table):
+        return waiting
     refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
     obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
@@ -318,13 +345,23 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
             matching.append(((pool.allocation.priority == 0, pool.allocation.priority), pool))
     matching.sort(key=lambda pair: pair[0])  # stable: pools of one priority stay in the order of their names
     for stage in ([pool for _, pool in matching], unrestricted):
-        if choice := _choose_among(stage, request, table):
-            return choice
+        if outcome := _choose_or_await_lease(stage, request, table):
+            return outcome
         for pool in stage:
             shortage = _explain_blocked_pool(pool, request, table) or _explain_shortage(pool, request.family)
             considered.append((pool.name, shortage))
     hint, faulty = _find_remedy(pools, [*(pool for _, pool in matching), *unrestricted], request)
     return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
+
+
+def _choose_or_await_lease(
+    pools: Sequence[Pool], request: AddressRequest, table: AllocationTable
+) -> Choice | Refusal | None:
+    """Choose among the pools, but do not skip one from which the Service could get a DHCP lease."""
+    for count, pool in enumerate(pools, 1):
+        if waiting := await_lease(pool, request, table):
+            return _choose_among(pools[:count], request, table) or waiting
+    return _choose_among(pools, request, table)
 
 
 def _find_remedy(pools: Sequence[Pool], usable: Sequence[Pool], request: AddressRequest) -> tuple[str, str]:

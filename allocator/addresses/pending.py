@@ -12,6 +12,7 @@ from typing import Final
 
 from allocator import events
 from allocator.addresses.choose import Refusal, RefusalReason
+from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Keep, ServiceReview
 from allocator.events import ServiceEvent
@@ -32,6 +33,8 @@ class PendingServices:
         """Start without Services.  `pool_namespace` appears in the commands that Events suggest."""
         self.faulty_pools: tuple[str, ...] = ()
         """Names of the pools with errors.  Their last valid version is in use, or only their valid part."""
+        self.awaited_leases: dict[str, LeaseKey] = {}
+        """The DHCP lease for which each Service waits."""
         self._pool_namespace = pool_namespace
         self._should_retry: dict[str, bool] = {}
         """Each pending Service, and whether to try it again when an address becomes free."""
@@ -61,6 +64,7 @@ class PendingServices:
     def forget(self, service: str) -> None:
         self._should_retry.pop(service, None)
         self._requests.pop(service, None)
+        self.awaited_leases.pop(service, None)
 
     def update(self, review: ServiceReview, *, has_reservation: bool) -> None:
         """Record whether a Service is pending after this pass."""
@@ -69,6 +73,10 @@ class PendingServices:
             self.forget(key)
             return
         self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
+        if refusal is not None and refusal.awaited_lease is not None:
+            self.awaited_leases[key] = refusal.awaited_lease
+        elif refusal is not None:
+            self.awaited_leases.pop(key, None)
         if isinstance(review.request, AddressRequest):
             self._requests[key] = review.service, review.request
 

@@ -13,12 +13,14 @@ An address that a Service loses goes to no other Service until the old Service's
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from allocator import events
 from allocator.addresses.allocate import NewAddresses
 from allocator.addresses.assignment import Reservation
+from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
 from allocator.addresses.pending import PendingServices
 from allocator.addresses.request import AddressRequest, read_request
@@ -75,13 +77,19 @@ class Allocator:
         self._new = NewAddresses(self._state)
         self._pending = PendingServices(namespace)
         self._to_recheck: set[str] = set()
-        """The Services for whose addresses a speaker has reported or withdrawn a conflict."""
+        """The Services for whose addresses a speaker has reported or withdrawn a conflict or a problem."""
+        self._lease_problems: Mapping[str, str] = {}
         self._is_first_pass = True
 
     @property
     def pending(self) -> Collection[str]:
         """The Services that need more addresses than they have."""
         return frozenset(self._pending.services)
+
+    @property
+    def awaited_leases(self) -> Mapping[str, LeaseKey]:
+        """The DHCP lease for which each pending Service waits, if it waits for one."""
+        return self._pending.awaited_leases
 
     @property
     def next_at(self) -> float:
@@ -137,6 +145,13 @@ class Allocator:
         self.table.set_pod_ranges(pod_ranges)
         for address in self.table.set_subnet_addresses(subnet_addresses) | self.table.set_taken(taken):
             self._to_recheck.update(self.table.holders(address))
+
+    def set_lease_problems(self, problems: Mapping[str, str]) -> bool:
+        """Replace the reasons why Services get no DHCP lease or no renewal.  Return whether a pass is due."""
+        changed = {service for service, _ in problems.items() ^ self._lease_problems.items()}
+        self._lease_problems = problems
+        self._to_recheck |= changed
+        return bool(changed)
 
     def restore(self, reservations: Iterable[Reservation], now: float) -> None:
         """Use the reservations of the previous controller.  Call this before the first pass."""
@@ -278,11 +293,21 @@ class Allocator:
                 if self.table.get(key) is None:
                     self._state.forget_sequence_number(key)
             self._pending.update(review, has_reservation=self.table.reservation(key) is not None)
-            if review.refusal is not None:
-                review.events.append(self._pending.explain_refusal(review, review.refusal))
+            review.events += self._explain_problems(review)
             new_events += self.reported.replace(key, review.events)
             yield
         return AllocationPlan(tuple(writes), tuple(new_events))
+
+    def _explain_problems(self, review: ServiceReview) -> Iterator[ServiceEvent]:
+        """Yield the Events that say why a Service lacks an address, or why its DHCP lease is in danger."""
+        key, refusal = review.service.key, review.refusal
+        lease_problem = self._lease_problems.get(key, "")
+        if refusal is not None and refusal.awaited_lease is not None:
+            yield events.lease_awaited(key, refusal.awaited_lease.pool, lease_problem)
+        elif refusal is not None:
+            yield self._pending.explain_refusal(review, refusal)
+        elif lease_problem and review.old_assignment is not None:
+            yield events.lease_not_renewed(key, lease_problem)
 
     def _plan_write(self, review: ServiceReview) -> StatusWrite | None:
         key = review.service.key

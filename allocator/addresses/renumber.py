@@ -2,6 +2,7 @@
 
 A pool such as `::200-::250` lists only suffixes, the last 64 bits, and follows the LAN's IPv6 prefix.  A
 Service keeps its suffix in each new prefix, because firewall rules and DNS updaters refer to it.
+In a pool that uses DHCP, the successor is the new address of the same lease.
 """
 
 from __future__ import annotations
@@ -26,7 +27,13 @@ def renumber(addresses: Iterable[Address], before: PoolIndex, after: PoolIndex) 
     successors: list[Address] = []
     for address in addresses:
         old_pool = before.containing(address)
-        successors += follow_prefix([address], old_pool.name if old_pool else "", after)
+        new_pool = after.pools.get(old_pool.name) if old_pool else None
+        if old_pool is None or new_pool is None:
+            successors.append(address)
+        elif client := next((name for name, leased in old_pool.leases.items() if leased == address), ""):
+            successors.append(new_pool.leases.get(client, address))
+        else:
+            successors += follow_prefix([address], new_pool.name, after)
     return tuple(successors)
 
 

@@ -6,4 +6,5 @@ pool.  If they change, `allocator/addresses/renumber.py` moves each Service to i
 
     publisher.py    collects the reports after each pass of the controller, and writes the Lease
     prefixes.py     chooses the IPv6 prefix of a pool
+    dhcp_leases.py  lists the DHCP leases that a speaker must hold, within the pools' limits
 """

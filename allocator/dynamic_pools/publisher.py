@@ -8,11 +8,13 @@ speakers and the next controller know the pool of every address in a Service's s
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from math import inf
 from typing import Any, Final
 
 import trio
 
 from allocator.addresses.reconcile import Allocator
+from allocator.dynamic_pools.dhcp_leases import DhcpLeases
 from allocator.dynamic_pools.prefixes import choose_prefixes
 from crier.kube.client import Api
 from crier.kube.dynamic_state_watch import DynamicStateWatch
@@ -25,9 +27,11 @@ from crier.kube.model.dynamic_pools import (
     decode_report,
     encode,
 )
+from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool, PoolObject
+from crier.kube.model.service import Service
 from crier.kube.resources import LEASES
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, backoff
@@ -49,6 +53,12 @@ class DynamicPools:
         self._wanted: DynamicState | None = None
         """The newest decision; None before the first."""
         self._reports: list[LanReport] = []
+        self._dhcp: DhcpLeases | None = None
+
+    @property
+    def next_at(self) -> float:
+        """Unix time at which `update` must be called even if nothing changes."""
+        return self._dhcp.next_at if self._dhcp else inf
 
     @property
     def addresses(self) -> object:
@@ -73,13 +83,26 @@ class DynamicPools:
         reporting = (lease for lease in node_leases if lease.lan_report and lease.node in nodes)
         self._reports = [decode_report(lease.lan_report) for lease in reporting if nodes[lease.node].ready]
 
-    def update(self, allocator: Allocator) -> None:
+    def update(
+        self,
+        allocator: Allocator,
+        services: Mapping[str, Service],
+        namespaces: Mapping[str, Namespace],
+        now: float,
+    ) -> None:
         """Decide anew, and schedule a write if the decision has changed."""
         if not self._watch.is_read.is_set() or not allocator.configured:
             return
         before = self._wanted or self._watch.state
         pools = allocator.table.pools.pools.values()
-        wanted = DynamicState(choose_prefixes(pools, before.prefixes, self._reports))
+        dhcp = self._dhcp = self._dhcp or DhcpLeases(before.leases)
+        cluster_id = namespaces["kube-system"].uid if "kube-system" in namespaces else ""
+        dhcp.update(allocator, services, self._reports, cluster_id=cluster_id, now=now)
+        if allocator.set_lease_problems(dhcp.problems):
+            self._start_pass()
+        wanted = DynamicState(
+            choose_prefixes(pools, before.prefixes, self._reports), tuple(dhcp.leases.values())
+        )
         for pool, prefix in wanted.prefixes.items() - before.prefixes.items():
             log.info("pool_prefix_changed", pool=pool, prefix=str(prefix))
         if wanted != self._wanted:
@@ -87,7 +110,7 @@ class DynamicPools:
             self._write_due.set()
 
     async def run(self) -> None:
-        """From the first dynamic pool on, follow and write the Lease.  Never returns."""
+        """Follow and write the Lease, as soon as a dynamic pool exists.  Never returns."""
         await self._is_needed.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch.run)

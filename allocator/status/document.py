@@ -28,7 +28,10 @@ OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in p
 
 
 def capacity(pool: Pool) -> Usage:
-    """Return how many addresses the pool contains, by IP family; each number is at most `MAX_INT64`."""
+    """Return how many addresses the pool contains, by IP family; each number is at most `MAX_INT64`.
+
+    For addresses from DHCP, it is the pool's limit of leases, because the server's range is unknown.
+    """
     totals = {4: 0, 6: 0}
     for network in pool.networks:
         bits = network.max_prefixlen - network.prefixlen
@@ -40,7 +43,7 @@ def capacity(pool: Pool) -> Usage:
                 ends = {int(network.network_address), int(network.broadcast_address)}
                 count -= sum(1 for end in ends if end & 0xFF in (0x00, 0xFF))
         totals[network.version] = min(MAX_INT64, totals[network.version] + count)
-    return Usage(totals[4], totals[6])
+    return Usage(max(totals[4], pool.max_leases) if pool.uses_dhcp else totals[4], totals[6])
 
 
 def counters(pool: Pool, table: AllocationTable) -> Counters:

@@ -14,4 +14,7 @@ def describe_origin(pool: PoolObject, version: int, state: DynamicState) -> str:
     if version == 6 and pool.has_suffixes:
         prefix = state.prefixes.get(pool.name)
         return f"in the LAN's prefix {prefix}" if prefix else "no node reports a prefix"
+    if version == 4 and pool.uses_dhcp:
+        servers = {str(each.grant.server) for each in state.leases if each.pool == pool.name and each.grant}
+        return f"DHCP from {', '.join(sorted(servers))}" if servers else "DHCP"
     return ""

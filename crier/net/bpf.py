@@ -84,6 +84,12 @@ def tcp_from(interface: int, address: bytes) -> bytes:
     return _program(interface, [(LOAD_BYTE, protocol, (6,))], [source], ((last, last),))
 
 
+def udp_to(interface: int, port: int) -> bytes:
+    """Return a program for a socket of IPv4 that accepts UDP datagrams to this port, without IP options."""
+    tests = [(LOAD_BYTE, 14, (0x45,)), (LOAD_BYTE, 23, (17,)), (LOAD_HALF, 36, (port,))]
+    return _program(interface, tests, [26], ((0, 0xFFFFFFFF),))  # from any address
+
+
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
     """Return a program for a netlink socket that passes only the events about some routes.
 

@@ -388,7 +388,7 @@ class Checker:
                 table.assign(
                     Assignment(request.service, choice.pool, choice.addresses, request.ports, request.key)
                 )
-            else:
+            elif choice.awaited_lease is None:
                 self._report_refusal(source, request, choice, table)
 
     def _report_refusal(

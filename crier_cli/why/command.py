@@ -38,6 +38,8 @@ MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
 MAIN_STEPS: Final = (
     StepName.ALLOCATION,
+    StepName.PREFIX,
+    StepName.DHCP,
     StepName.ENDPOINTS,
     StepName.ANSWER,
     StepName.BGP,

@@ -18,6 +18,9 @@ class StepName(StrEnum):
 
     SERVICE = "service"
     ALLOCATION = "allocation"
+    PREFIX = "prefix"
+    """The LAN's IPv6 prefix, if the pool follows it."""
+    DHCP = "dhcp"
     CONFIGURATION = "configuration"
     ENDPOINTS = "endpoints"
     LAYER2 = "layer 2"

@@ -10,7 +10,7 @@ loadBalancerClass: ""
 # The configuration: for each kind, the name of an object and its spec (docs/configuration.md). `labels` and
 # `annotations` beside the fields of the spec go into its metadata. null removes an object of an earlier values file.
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
-#   ipAddressPools: {lan: {addresses: ["::200-::250"]}}      # from the router: docs/dynamic-pools.md
+#   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/dynamic-pools.md
 #   l2Advertisements: {lan: {}}
 ipAddressPools: {}
 l2Advertisements: {}

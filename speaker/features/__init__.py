@@ -6,6 +6,7 @@
     pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
     dynamic_pools/      follows the addresses that pools get from the LAN
     lan_prefix/         finds the LAN's IPv6 prefix for pools like `::200-::250`.  It needs dynamic_pools.
+    dhcp/               the DHCP client for pools with the entry `0.0.0.0/32`.  It needs dynamic_pools.
 
 The core never imports a feature.  `speaker/feature_list.py` says when each one is loaded, and its
 `feature.py` implements the hooks of `speaker/controlplane/feature.py`.

@@ -17,6 +17,8 @@ FORMS: Final = "must be ADDRESS/BITS or FIRST-LAST"
 PREFIX_LENGTH: Final = 64
 """Length of a LAN's IPv6 prefix in bits.  The other 64 bits of an address are its *suffix*."""
 SUFFIX_MASK: Final = (1 << 64) - 1
+DHCP_ENTRY: Final = "0.0.0.0/32"
+"""The entry that stands for addresses from the LAN's DHCP server, as in kube-vip."""
 
 
 def is_suffix(address: Address) -> bool:
@@ -43,6 +45,8 @@ def parse_networks(text: str) -> tuple[Network, ...]:
     try:
         return _parse_entry(text)
     except ValueError as problem:
+        if text.strip().lower() == "dhcp":
+            raise ValueError(f"{problem}; write {DHCP_ENTRY} for addresses from a DHCP server") from None
         if (meant := _guess(text)) and meant != text:
             raise ValueError(f"{problem}; write {meant} if you mean that") from None
         raise

@@ -82,6 +82,10 @@ GATEWAYS_ANNOTATION: Final = _declare("crier.dev/gateways", kind="IPAddressPool"
 """The routers to which the replies from the pool's addresses go.  `gateways.py` checks its value."""
 SHARE_ACROSS_NAMESPACES: Final = _declare("crier.dev/share-across-namespaces", kind="IPAddressPool")
 """With "false", Services of different namespaces may not share an address.  `pool.py` checks its value."""
+MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", kind="IPAddressPool")
+"""Limits the DHCP leases of a pool with the entry `0.0.0.0/32`.  `pool.py` checks its value."""
+MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases-per-namespace", kind="IPAddressPool")
+"""Limits those of the leases that the Services of one namespace have."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
 """The Service addresses that the node hands over, separated by commas; "*" for all.  `node.py` checks it."""
 

@@ -1,7 +1,8 @@
 """Encodes and decodes what speakers and controller tell each other about *dynamic pools*.
 
 A dynamic pool is an IPAddressPool whose addresses come from the LAN: its entry `::200-::250` stands for these
-suffixes in the LAN's IPv6 prefix.  Two JSON documents in annotations of Leases describe the addresses:
+suffixes in the LAN's IPv6 prefix, and `0.0.0.0/32` for leases of the LAN's DHCP server.  Two JSON documents
+in annotations of Kubernetes Leases describe the addresses:
 
 - Each speaker (Crier's pod on a node) writes a `LanReport` into its own Lease: what it sees on the LAN.
 - The controller decides, and writes the `DynamicState` into the Lease `crier-dynamic-pools`.
@@ -15,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from ipaddress import IPv6Network
-from typing import Final, TypeVar
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 
@@ -33,6 +34,54 @@ STATE_ANNOTATION: Final = "crier.dev/dynamic-pools"
 T = TypeVar("T")
 
 
+class Grant(msgspec.Struct, frozen=True):
+    """An address that a DHCP server has granted."""
+
+    address: IPv4Address
+    server: IPv4Address
+    seconds: Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
+    """The lease time."""
+
+
+class WantedLease(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """A DHCP lease that the controller wants a speaker to hold."""
+
+    pool: str
+    client: str
+    """Whom the lease is for: a Service as `namespace/name`, or `shared:` and the hash of a sharing key."""
+    service: str
+    """The Service that needed the lease first.  The lease counts for the limit of its namespace."""
+    mac: Annotated[str, msgspec.Meta(pattern=r"\A02(:[0-9a-f]{2}){5}\Z")]
+    """The made-up MAC address by which the server knows the client."""
+    host_name: Annotated[str, msgspec.Meta(max_length=63)]
+    revision: int = 0
+    """Changes with each change of the lease, and is unique among all leases."""
+    revised_at: int = 0
+    """Unix time of the last change."""
+    grant: Grant | None = None
+    """The address that the Services use; None until a server has granted one."""
+    declined: Grant | None = None
+    """An address that the speaker must decline, for example because another host has it."""
+    is_released: bool = False
+    """True if no Service needs the lease any more, so the speaker must release it."""
+
+    @property
+    def chaddr(self) -> bytes:
+        return bytes.fromhex(self.mac.replace(":", ""))
+
+
+class LeaseResult(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The result of a speaker's last attempt to get or renew a `WantedLease`."""
+
+    revision: int
+    """The revision of the lease, which also identifies it."""
+    at: float
+    """Unix time since which the result has been the same."""
+    grant: Grant | None = None
+    problem: Annotated[str, msgspec.Meta(max_length=300)] = ""
+    """Why the attempt has failed, or ""."""
+
+
 class PoolReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """What one node sees on the LAN of one dynamic pool."""
 
@@ -47,6 +96,8 @@ class LanReport(msgspec.Struct, frozen=True, omit_defaults=True):
 
     pools: dict[str, PoolReport] = {}
     """By the pool's name.  It lacks the pools that no L2Advertisement lets this node announce."""
+    leases: tuple[LeaseResult, ...] = ()
+    """Empty unless the speaker is the DHCP client of a pool."""
 
 
 class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -54,11 +105,19 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     prefixes: dict[str, IPv6Network] = {}
     """The /64 prefix of each pool with suffixes, by the pool's name."""
+    leases: tuple[WantedLease, ...] = ()
 
     @property
     def addresses(self) -> object:
         """A value that is equal for two states if `resolve` has the same results with both."""
-        return self.prefixes
+        return self.prefixes, {
+            pool: self.find_granted(pool) for pool in {each.pool for each in self.leases if each.grant}
+        }
+
+    def find_granted(self, pool: str) -> dict[str, IPv4Address]:
+        """Return the address of each DHCP client of a pool."""
+        held = (each for each in self.leases if each.pool == pool and not each.is_released)
+        return {each.client: each.grant.address for each in held if each.grant}
 
     def resolve(self, pools: Iterable[Pool]) -> tuple[Pool, ...]:
         """Return the pools with their addresses from the LAN, except those that a pool lists explicitly."""
@@ -72,12 +131,14 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
         return tuple(self._resolve_pool(pool, claimed) if pool.is_dynamic else pool for pool in pools)
 
     def _resolve_pool(self, pool: Pool, claimed: ClaimedAddresses) -> Pool:
-        pool = replace(pool, prefix=self.prefixes.get(pool.name) if pool.suffixes else None)
+        prefix = self.prefixes.get(pool.name) if pool.suffixes else None
+        pool = replace(pool, prefix=prefix, leases=self.find_granted(pool.name) if pool.uses_dhcp else {})
         unclaimed = (part for each in _list_lan_networks(pool) for part in claimed.add(each, pool.name, []))
         return replace(pool, networks=(*pool.networks, *unclaimed))
 
 
 def _list_lan_networks(pool: Pool) -> Iterator[Network]:
+    yield from map(IPv4Network, pool.leases.values())
     if pool.prefix is not None:
         first = int(pool.prefix.network_address)
         yield from (

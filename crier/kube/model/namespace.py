@@ -15,6 +15,7 @@ class Namespace:
     """The fields of a Namespace that Crier uses."""
 
     name: str
+    uid: str = field(default="", compare=False)
     labels: Mapping[str, str] = field(default=NO_LABELS)
 
     @classmethod
@@ -27,4 +28,4 @@ class Namespace:
     def decode_selected(cls, data: bytes, labels: AbstractSet[str]) -> Namespace:
         """Decode a Namespace with only these of its labels. Raises DecodeError if it is invalid."""
         meta = wire.decode_meta(data)
-        return cls(name=meta.name, labels=select_labels(meta.labels, labels))
+        return cls(name=meta.name, uid=meta.uid or "", labels=select_labels(meta.labels, labels))

@@ -17,6 +17,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from crier.kube.model.address_ranges import (
+    DHCP_ENTRY,
     FORMS,
     SUFFIX_MASK,
     ClaimedAddresses,
@@ -25,7 +26,11 @@ from crier.kube.model.address_ranges import (
     parse_networks,
 )
 from crier.kube.model.addresses import Address, Network
-from crier.kube.model.annotations import SHARE_ACROSS_NAMESPACES
+from crier.kube.model.annotations import (
+    MAX_LEASES_ANNOTATION,
+    MAX_NAMESPACE_LEASES_ANNOTATION,
+    SHARE_ACROSS_NAMESPACES,
+)
 from crier.kube.model.errors import by_age, quote
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, duplicates, parse_selectors
@@ -33,6 +38,10 @@ from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectD
 
 MAX_NETWORKS: Final = 65536
 """Limit for the networks of one pool. A range of addresses can consist of many networks."""
+MAX_LEASES: Final = 250
+"""Limit for the DHCP leases of all pools together.  One annotation lists them."""
+DEFAULT_MAX_LEASES, DEFAULT_MAX_NAMESPACE_LEASES = 32, 10
+"""The limits of one pool.  The range of a home router has about 100 to 200 addresses."""
 
 
 class _AllocationWire(msgspec.Struct, frozen=True, rename="camel"):
@@ -82,10 +91,18 @@ class PoolObject(Namespaced):
     """The JSON of the object. The controller needs it to replace the status."""
     has_suffixes: bool = False
     """True if an entry like `::200-::250` follows the LAN's IPv6 prefix."""
+    max_leases: str = ""
+    """Value of `MAX_LEASES_ANNOTATION`, or ""."""
+    max_namespace_leases: str = ""
+    """Value of `MAX_NAMESPACE_LEASES_ANNOTATION`, or ""."""
+
+    @property
+    def uses_dhcp(self) -> bool:
+        return DHCP_ENTRY in (self.spec.addresses or ())
 
     @property
     def is_dynamic(self) -> bool:
-        return self.has_suffixes
+        return self.has_suffixes or self.uses_dhcp
 
     @classmethod
     def decode(cls, data: bytes) -> PoolObject:
@@ -103,6 +120,8 @@ class PoolObject(Namespaced):
             spec=spec,
             counters=None if counters == Counters() else counters,
             document=data,
+            max_leases=(meta.annotations or {}).get(MAX_LEASES_ANNOTATION, ""),
+            max_namespace_leases=(meta.annotations or {}).get(MAX_NAMESPACE_LEASES_ANNOTATION, ""),
             has_suffixes=any(map(is_suffix_entry, spec.addresses or ())),
         )
 
@@ -159,15 +178,22 @@ class Pool:
     """The entries like `::200-::250`.  `networks` has these suffixes in the `prefix`."""
     prefix: IPv6Network | None = None
     """The LAN's IPv6 prefix; None if the pool has no suffixes, or no node has reported a prefix."""
+    uses_dhcp: bool = False
+    """True if the pool gets its IPv4 addresses from a DHCP server."""
+    leases: Mapping[str, IPv4Address] = field(default_factory=dict, hash=False)
+    """The address of each DHCP client, which is a Service or a sharing key.  `networks` has them, too."""
+    max_leases: int = DEFAULT_MAX_LEASES
+    max_namespace_leases: int = DEFAULT_MAX_NAMESPACE_LEASES
 
     @property
     def is_dynamic(self) -> bool:
-        return bool(self.suffixes)
+        return bool(self.suffixes) or self.uses_dhcp
 
     @property
     def versions(self) -> set[int]:
         """The IP versions of the pool's addresses, including those that the LAN has yet to provide."""
-        return {network.version for network in (*self.networks, *self.suffixes)}
+        listed: set[int] = {network.version for network in (*self.networks, *self.suffixes)}
+        return listed | {4} if self.uses_dhcp else listed
 
     def has_suffix_of(self, address: Address) -> bool:
         """Return whether the last 64 bits of an IPv6 address are among the pool's suffixes."""
@@ -283,6 +309,8 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
     if not spec.addresses:
         problems.append(f"{name}: spec.addresses: pool has no prefixes defined: {FORMS}")
     for index, text in enumerate(spec.addresses or ()):
+        if text == DHCP_ENTRY:
+            continue
         try:
             networks = parse_networks(text)
         except ValueError as problem:
@@ -301,10 +329,19 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
     suffixes: list[Network] = []
     for networks in items:
         (suffixes if is_suffix(networks[-1].broadcast_address) else fixed).extend(networks)
+    uses_dhcp = source.uses_dhcp
+    if uses_dhcp and any(network.version == 4 for network in fixed):
+        problems.append(f"{name}: spec.addresses: {DHCP_ENTRY} (DHCP) must be the pool's only IPv4 entry")
+        uses_dhcp = False
     return Pool(
         name=name,
         networks=tuple(fixed),
         suffixes=tuple(suffixes),
+        uses_dhcp=uses_dhcp,
+        max_leases=_parse_limit(name, MAX_LEASES_ANNOTATION, source.max_leases, problems),
+        max_namespace_leases=_parse_limit(
+            name, MAX_NAMESPACE_LEASES_ANNOTATION, source.max_namespace_leases, problems
+        ),
         auto_assign=spec.auto_assign is not False,
         avoid_buggy_ips=spec.avoid_buggy_ips is True,
         allocation=_parse_allocation(name, spec.service_allocation, problems),
@@ -313,6 +350,17 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
         items=tuple(items),
         since=source.since,
     )
+
+
+def _parse_limit(name: str, annotation: str, text: str, problems: list[str]) -> int:
+    """Return the limit of DHCP leases in an annotation of a pool; the default if it is missing or invalid."""
+    if len(text) <= 3 and text.isdecimal() and int(text) <= MAX_LEASES:
+        return int(text)
+    if text:
+        problems.append(
+            f"{name}: metadata.annotations[{annotation}]: {quote(text)} is not in 0..{MAX_LEASES}"
+        )
+    return DEFAULT_MAX_LEASES if annotation == MAX_LEASES_ANNOTATION else DEFAULT_MAX_NAMESPACE_LEASES
 
 
 def _parse_allocation(name: str, spec: _AllocationWire | None, problems: list[str]) -> Allocation | None:

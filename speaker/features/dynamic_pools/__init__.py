@@ -3,5 +3,5 @@
     feature.py      follows the addresses that the controller has published, and reports to the controller
     interfaces.py   finds this node's interface on the LAN of a pool
 
-`../lan_prefix` builds on it.  `crier/kube/model/dynamic_pools.py` describes the messages.
+`../lan_prefix` and `../dhcp` build on it.  `crier/kube/model/dynamic_pools.py` describes the messages.
 """

@@ -16,7 +16,7 @@ import trio
 from crier.election.cluster_state import ClusterView
 from crier.kube import resources
 from crier.kube.dynamic_state_watch import DynamicStateWatch
-from crier.kube.model.dynamic_pools import LanReport, PoolReport, encode
+from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult, PoolReport, encode
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
 from crier.kube.model.pool import Pool
@@ -44,10 +44,16 @@ class DynamicPools(Feature):
         self._view: ClusterView | None = None
         self._addresses: object = None
         self._prefixes: Mapping[str, tuple[IPv6Network, ...]] = {}
+        self._leases: tuple[LeaseResult, ...] = ()
         self._listeners: list[Callable[[], None]] = []
         self.pools: dict[str, PoolOnLan] = {}
         """The dynamic pools that this node may announce, by name."""
         context.watches.resolve_pools = None  # a plan without the published addresses would drop their VIPs
+
+    @property
+    def state(self) -> DynamicState:
+        """The controller's newest decision."""
+        return self._watch.state
 
     def follow(self, listener: Callable[[], None]) -> None:
         """Call `listener` whenever `pools` or the controller's decision may have changed."""
@@ -56,6 +62,11 @@ class DynamicPools(Feature):
     def report_prefixes(self, prefixes: Mapping[str, tuple[IPv6Network, ...]]) -> None:
         """Report the IPv6 prefixes that are in use on each interface, by the interface's name."""
         self._prefixes = prefixes
+        self._report()
+
+    def report_leases(self, leases: tuple[LeaseResult, ...]) -> None:
+        """Report the results of this speaker's DHCP client."""
+        self._leases = leases
         self._report()
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -105,7 +116,7 @@ class DynamicPools(Feature):
             name: PoolReport(link.name, self._prefixes.get(link.name, ()) if pool.suffixes else ())
             for name, (pool, link) in self.pools.items()
         }
-        self._writer.publish(encode(LanReport(pools)) if pools else "")
+        self._writer.publish(encode(LanReport(pools, self._leases)) if pools else "")
 
 
 class _ReportWriter(Writer):

@@ -242,7 +242,7 @@ def test_a_broken_feature_is_not_taken_for_a_missing_one(monkeypatch):
 def test_the_core_imports_no_feature():
     program = (
         "import sys, speaker.__main__, speaker.dataplane.main, speaker.controlplane.main\n"
-        "print([name for name in sys.modules if name.startswith('speaker.features')])"
+        "print([name for name in sys.modules if name.startswith('speaker.features') or '.dynamic_' in name])"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"
 

@@ -1,0 +1,59 @@
+"""Finds the IPv4 address of a Service in a pool that gets its addresses by DHCP (entry `0.0.0.0/32`).
+
+Such a pool has no free addresses: each is the lease of one *client*, a name that stands for a Service or for
+a sharing key.  If the client has no lease yet, the Service is pending, and `allocator/dynamic_pools/` lets a
+speaker request one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from allocator.addresses.request import AddressRequest
+from allocator.addresses.table import AllocationTable
+from crier.kube.model.addresses import Address
+from crier.kube.model.pool import Pool
+
+
+class LeaseKey(NamedTuple):
+    """Identifies a DHCP lease."""
+
+    pool: str
+    client: str
+
+
+def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> Address | LeaseKey | None:
+    """Return the Service's address in the pool, or the lease that it must wait for.
+
+    Return None if other Services have the addresses of all its clients, and cannot share them.
+    """
+
+    def is_usable(address: Address) -> bool:
+        conflict = table.find_conflict(address, request.service, request.ports, request.key)
+        return (
+            table.pools.locate(address) is pool
+            and not conflict
+            and not table.find_obstacle(address, request.service)
+        )
+
+    in_use = sorted(filter(table.holders, pool.leases.values())) if request.key.sharing else []
+    if shareable := next(filter(is_usable, in_use), None):
+        return shareable
+    for client in _list_clients(pool, request):
+        address = pool.leases.get(client)
+        if address is not None and is_usable(address):
+            return address
+        if address is None or not table.holders(address):
+            return LeaseKey(pool.name, client)
+    return None
+
+
+def _list_clients(pool: Pool, request: AddressRequest) -> Iterator[str]:
+    """Yield the clients whose lease the Service may use.  Its own comes last, for conflicting ports."""
+    if request.key.sharing:
+        scope = "" if pool.shares_across_namespaces else request.namespace
+        digest = hashlib.sha256(f"{scope}/{request.key.sharing}".encode(errors="replace")).hexdigest()
+        yield f"shared:{digest[:16]}"
+    yield request.service

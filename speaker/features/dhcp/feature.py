@@ -1,0 +1,117 @@
+"""Makes this speaker the DHCP client for the Services of a pool, if it is the first speaker of the LAN.
+
+Each speaker's report says for which pools it has an interface.  Of these speakers, the first by name that
+gossip reaches is the client.  The owner of a VIP would not do, because a Service without endpoints has none.
+A successor renews all leases that the controller lists, so nothing is handed over.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from ipaddress import IPv4Network
+from random import SystemRandom
+
+import trio
+
+from crier.kube.model.dynamic_pools import LeaseResult, WantedLease, decode_report
+from crier.ops import logs
+from crier.ops.clock import unix_time
+from speaker.controlplane.feature import Context, Feature
+from speaker.features.dhcp.client import DhcpClient
+from speaker.features.dhcp.transport import Transport
+from speaker.features.dynamic_pools.feature import DynamicPools
+from speaker.ipc.messages import LanLink
+
+log = logs.get(__name__)
+
+
+class Dhcp(Feature):
+    """Runs a DHCP client on each interface for whose pools this speaker is responsible."""
+
+    def __init__(self, context: Context, dynamic_pools: DynamicPools) -> None:
+        self._context, self._dynamic_pools = context, dynamic_pools
+        self._nursery: trio.Nursery | None = None
+        self._transports: dict[LanLink, Transport] = {}
+        self._links: dict[str, LanLink] = {}
+        """The interface of each pool whose client this speaker is."""
+        self._results: dict[int, LeaseResult] = {}
+        """The reported results, by the revision of their lease."""
+        dynamic_pools.follow(self._update)
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._update()
+
+    def handle_members(self) -> None:
+        self._update()
+
+    def handle_interfaces(self) -> None:
+        self._update()
+
+    def handle_node_leases(self) -> None:
+        self._update()
+
+    def _update(self) -> None:
+        """Start and stop clients, and give each the leases that the controller wants."""
+        if self._nursery is None:
+            return
+        wanted = self._find_own_leases()
+        for link in self._transports.keys() - wanted.keys():
+            log.info("dhcp_client_stopped", interface=link.name)
+            self._transports.pop(link).stop()
+        for link, leases in wanted.items():
+            if link not in self._transports:
+                log.info("dhcp_client_started", interface=link.name)
+                self._transports[link] = Transport(link, DhcpClient(SystemRandom()), self._report)
+                self._nursery.start_soon(self._transports[link].run)
+            transport = self._transports[link]
+            transport.client.subnets = self._find_subnets(link)
+            transport.client.set_wanted(leases, trio.current_time())
+            transport.wake()
+        self._report()
+
+    def _find_own_leases(self) -> dict[LanLink, list[WantedLease]]:
+        """Return the leases for which this speaker is the client, by interface."""
+        pools = self._dynamic_pools.pools
+        links = {
+            name: link for name, (pool, link) in pools.items() if pool.uses_dhcp and self._is_client(name)
+        }
+        # The leases of a deleted pool must still be released.
+        leased = {lease.pool for lease in self._dynamic_pools.state.leases}
+        deleted = leased - {pool.name for pool in self._context.watches.pools.objects.values()}
+        self._links = links = links | {name: link for name, link in self._links.items() if name in deleted}
+        leases = defaultdict[LanLink, list[WantedLease]](list)
+        for lease in self._dynamic_pools.state.leases:
+            if lease.pool in links:
+                leases[links[lease.pool]].append(lease)
+        return leases
+
+    def _is_client(self, pool: str) -> bool:
+        """Return False if a running speaker with a lower node name has an interface for the pool."""
+        dataplane, node_leases = self._context.dataplane, self._context.watches.node_leases
+        if not dataplane.knows_members or not node_leases.synced:
+            return False
+        running = dataplane.availability.reachable  # None without gossip
+        earlier = (each for each in node_leases.objects.values() if each.node < dataplane.hello.node)
+        rivals = (each for each in earlier if running is None or each.node in running)
+        return not any(pool in decode_report(each.lan_report).pools for each in rivals)
+
+    def _find_subnets(self, link: LanLink) -> tuple[IPv4Network, ...]:
+        own = self._context.dataplane.addresses
+        subnets = (each.subnet for each in (own.subnets if own else ()) if each.interface == link.name)
+        return tuple(IPv4Network(subnet) for subnet in subnets if ":" not in subnet)
+
+    def _report(self) -> None:
+        """Tell the controller the result of each lease.  A renewal that changes nothing causes no write."""
+        before, self._results = self._results, {}
+        for transport in self._transports.values():
+            for lease in transport.client.leases.values():
+                problem, revision = transport.error or lease.problem, lease.wanted.revision
+                if problem is None or lease.wanted.is_released:
+                    continue
+                result = before.get(revision)
+                if result is None or (result.grant, result.problem) != (lease.grant, problem):
+                    result = LeaseResult(revision, unix_time(), lease.grant, problem)
+                self._results[revision] = result
+        if self._results != before:
+            self._dynamic_pools.report_leases(tuple(self._results.values()))

@@ -1,0 +1,142 @@
+"""Runs a pool that gets its addresses from real DHCP servers, and rolls a cluster with dynamic pools back."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from ipaddress import ip_address
+
+import pytest
+
+from crier.kube.model.dynamic_pools import STATE_ANNOTATION, STATE_LEASE
+from lab.host import netns
+from lab.node.kubelet import SYSTEM
+from tests.e2e.dynamic_pools.dhcp_servers import FIRST, LAST, DhcpServer
+from tests.e2e.dynamic_pools.home import Home, open_home
+from tests.e2e.dynamic_pools.test_lan_prefix import start_radvd
+from tests.e2e.migration import releases
+from tests.tools.waiting import until
+
+pytestmark = pytest.mark.system
+
+SERVERS = ["dnsmasq", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("kea", "isc", "udhcpd"))]
+
+
+def read_leases(home: Home) -> list[dict]:
+    lease = home.api.get(f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases/{STATE_LEASE}")
+    return json.loads(lease["metadata"]["annotations"][STATE_ANNOTATION])["leases"]
+
+
+async def wait_for_renewal(server: DhcpServer, address: str, before: int = 0) -> None:
+    await until(lambda: server.count_acks(address) > before)
+
+
+@pytest.mark.parametrize("kind", SERVERS)
+async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
+    async with open_home(3) as home:
+        server = DhcpServer(home, kind)
+        await server.start()
+        home.create_pool("0.0.0.0/32", annotations={"crier.dev/max-leases-per-namespace": "1"})
+        home.create_service("shop", "IPv4")
+        address = await home.wait_for_address("shop")
+        assert ip_address(FIRST) <= ip_address(address) <= ip_address(LAST)
+        await home.wait_until_served("shop", address)
+        home.create_service("greedy", "IPv4")
+        await until(lambda: "limit of 1 DHCP leases" in home.messages("greedy", "AllocationFailed"))
+        home.api.delete(home.path("service/greedy"))
+        (lease,) = read_leases(home)
+        assert f"MAC address {lease['mac']}, host name shop-default-crier" in home.crier("why", "shop")
+        assert "0.0.0.0/32 (DHCP from 172.30.0.1)" in home.crier("pools")
+
+        await home.kill("controller")
+        await home.cluster.start_controller()
+        await server.stop()
+        await server.start()
+        for node in reversed(home.lan.nodes):  # a rolling upgrade, after which node-1 is the client again
+            await home.replace_speaker(node)
+        await wait_for_renewal(server, address)
+
+        # node-1 is the owner and the DHCP client, and dies while the API server hangs.
+        home.api.merge(home.path("service/shop"), {"metadata": {"annotations": {"crier.dev/node": "node-1"}}})
+        await until(lambda: home.fetch(address) == "node-1")
+        renewals = server.count_acks(address)
+        home.process("api").send(signal.SIGSTOP)
+        home.cluster.power_off("node-1")
+        await until(lambda: home.fetch(address) in ("node-2", "node-3"))
+        await wait_for_renewal(server, address, renewals)
+        home.process("api").send(signal.SIGCONT)
+
+        assert set(re.findall(r"172\.30\.0\.\d+", home.messages("shop", "IPAllocated"))) == {address}
+        assert not home.messages("shop", "ClearAssignment")
+        assert home.addresses("shop") == [address]
+        home.api.delete(home.path("service/shop"))
+        await until(lambda: server.has_released(address, lease["mac"]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["dnsmasq", "kea", "isc", "udhcpd"])
+async def test_a_service_keeps_its_address_while_the_server_is_down_and_after_it_has_forgotten(kind):
+    async with open_home(2) as home:
+        server = DhcpServer(home, kind)
+        await server.start()
+        home.create_pool("0.0.0.0/32")
+        home.create_service("shop", "IPv4")
+        address = await home.wait_for_address("shop")
+        await home.wait_until_served("shop", address)
+
+        await server.stop()
+        await home.replace_speaker("node-1")  # it renews at once
+        home.create_service("late", "IPv4")
+        await until(lambda: "no DHCP server replies" in home.messages("late", "AllocationFailed"))
+        await until(lambda: "no DHCP server replies" in home.messages("shop", "LeaseNotRenewed"))
+        assert home.addresses("late") == []
+        assert "not renewed: no DHCP server replies" in home.crier("why", "shop")
+        home.api.delete(home.path("service/late"))  # a server without leases may give it the other address
+
+        await server.start(forgets=True)
+        await wait_for_renewal(server, address)
+        await home.wait_until_served("shop", address)
+
+
+@pytest.mark.long
+async def test_a_rollback_takes_no_address_of_another_host(tmp_path):
+    async with open_home(2) as home:
+        for name in ("client", *home.lan.nodes):
+            netns.set_sysctls(home.lan.host(name).netns, {"ipv6/conf/eth0/accept_ra": 2})
+        start_radvd(home, "2001:db8:1::")
+        await DhcpServer(home, "dnsmasq").start()
+        home.create_pool("0.0.0.0/32", "::200-::250")
+        services = {"one": "IPv4", "two": "IPv4", "six": "IPv6"}
+        for name, family in services.items():
+            home.create_service(name, family)
+            await home.wait_until_served(name, await home.wait_for_address(name))
+
+        async def replace_programs(programs):
+            home.cluster.programs = programs
+            await home.kill("controller")
+            await home.cluster.start_controller()
+            for node in home.lan.nodes:
+                await home.replace_speaker(node)
+
+        def list_addresses():
+            return sorted(address for name in services for address in home.addresses(name))
+
+        async def list_announced():
+            statuses = [await home.cluster.status(node) for node in home.lan.nodes]
+            return {vip["address"] for status in statuses for vip in status["vips"]}
+
+        present = home.cluster.programs
+        await replace_programs(releases.programs("a0bf7c2", tmp_path))
+        await until(list_addresses, lambda found: found == ["0.0.0.0", "::200"])
+        fixed = {*home.addresses("web"), *home.addresses("web6")}
+        await until(list_announced, lambda found: fixed <= found <= {*fixed, "0.0.0.0", "::200"})
+        assert all(map(home.fetch, fixed))
+
+        await replace_programs(present)
+        await home.wait_until_served("six", "2001:db8:1::200")
+        for name in ("one", "two"):
+            (address,) = await until(
+                lambda name=name: home.addresses(name), lambda found: found not in ([], ["0.0.0.0"])
+            )
+            await home.wait_until_served(name, address)
