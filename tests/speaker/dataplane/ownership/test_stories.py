@@ -1,6 +1,6 @@
 """Exactly one living node has each VIP, whatever happens.  CRIER_SEEDS=10000 tells so many stories.
 
-docs/architecture.md names these limits ("What must always hold?").
+docs/ownership.md names these limits ("How long can it take?").
 """
 
 from __future__ import annotations
