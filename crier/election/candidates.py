@@ -50,8 +50,7 @@ class NodeExclusion(Reason):
     NO_LOCAL_ENDPOINT = "notOwner", "externalTrafficPolicy is Local and no endpoint there is ready or serving"
 
 
-@dataclass(frozen=True, slots=True)
-class WithoutSpeaker:
+class WithoutSpeaker(msgspec.Struct, frozen=True):
     """The reason why a node that Kubernetes keeps free of speakers is not a candidate.  See `Node`."""
 
     reason: ClassVar[str] = "notOwner"

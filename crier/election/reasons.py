@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import Enum
 from typing import Self, TypeAlias
+
+from msgspec import Struct
 
 from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.addresses import Address
@@ -44,8 +45,7 @@ class NotAnnounceable(Reason):
     NOT_IN_POOL = "ipNotAllowed", "no pool has all of its addresses"
 
 
-@dataclass(frozen=True, slots=True)
-class UsedByNode:
+class UsedByNode(Struct, frozen=True):
     """The reason why a Service with the address of a node or another host is not announced."""
 
     address: Address

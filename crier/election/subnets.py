@@ -16,6 +16,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeAlias
 
+from msgspec import Struct
+
 from crier.kube.model.addresses import Address, Network, valid_addresses
 from crier.kube.model.node_subnets import NodeSubnet
 
@@ -29,8 +31,7 @@ NO_ZONE6: Final = -1
 IPv6."""
 
 
-@dataclass(frozen=True, slots=True)
-class OutsideSubnet:
+class OutsideSubnet(Struct, frozen=True):
     """The reason why a node without an interface in the VIP's subnet is not a candidate."""
 
     subnet: Network

@@ -13,11 +13,11 @@ import socket
 import struct
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, NamedTuple
 
 import trio
+from msgspec import Struct
 
 from bgp_lite.host.addresses import addresses
 from crier.net import arp, bpf, ndp
@@ -31,8 +31,7 @@ USUAL_TTL: Final = 64
 _PORTS: Final = range(20000, 60000)
 
 
-@dataclass(frozen=True, slots=True)
-class LanAttempt:
+class LanAttempt(Struct, frozen=True):
     """The result of one attempt to reach a VIP over the LAN."""
 
     macs: tuple[str, ...]

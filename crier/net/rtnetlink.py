@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from bgp_lite.host.netlink import (
     DONE,
     DUMP,
@@ -49,8 +51,7 @@ _ADDRESS: Final = struct.Struct("=BBBBI")
 _U32: Final = struct.Struct("=I")
 
 
-@dataclass(frozen=True, slots=True)
-class LinkSeen:
+class LinkSeen(Struct, frozen=True):
     """An interface exists, is new, or has changed (RTM_NEWLINK)."""
 
     index: int
@@ -73,8 +74,7 @@ class LinkSeen:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class LinkGone:
+class LinkGone(Struct, frozen=True):
     """An interface was deleted (RTM_DELLINK)."""
 
     index: int
@@ -94,8 +94,7 @@ class AddressSeen:
     """On a point-to-point link, the address of the other end, whose subnet is connected; otherwise b""."""
 
 
-@dataclass(frozen=True, slots=True)
-class AddressGone:
+class AddressGone(Struct, frozen=True):
     """An interface has lost an address.  It may still have the same one with another netmask or other end."""
 
     index: int
@@ -104,13 +103,11 @@ class AddressGone:
     peer: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
-class RouteChanged:
+class RouteChanged(Struct, frozen=True):
     """A route was added or removed.  The kernel removes many IPv4 routes without a message."""
 
 
-@dataclass(frozen=True, slots=True)
-class DumpDone:
+class DumpDone(Struct, frozen=True):
     """The message that ends a dump."""
 
     sequence: int
@@ -118,8 +115,7 @@ class DumpDone:
     """False if the kernel refused the request, or if this message says that the dump was interrupted."""
 
 
-@dataclass(frozen=True, slots=True)
-class DumpInterrupted:
+class DumpInterrupted(Struct, frozen=True):
     """An interface or address changed during a dump.  Then the request must be repeated."""
 
     sequence: int

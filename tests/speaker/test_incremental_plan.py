@@ -26,9 +26,9 @@ from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.features.persistence import contents
+from speaker.features.persistence.balancer import Balancer
 from speaker.features.persistence.contents import WantedContents
 from speaker.features.persistence.paths import Paths
-from speaker.features.persistence.plan import SharePlanner
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
@@ -36,7 +36,9 @@ from speaker.ipc.messages import (
     DesiredStateChanges,
     GroupedVip,
     Hello,
+    InterfaceAddress,
     MessageError,
+    NodeAddresses,
     VipChanges,
 )
 from speaker.ipc.sorted_vips import find_changed_addresses, find_entries, replace_entries
@@ -107,11 +109,15 @@ class Speaker:
         self.dataplane = DataPlane(DataPlaneSettings("a"), None, Excluded(()))
         self.dataplane.l2.layer2.interfaces = lambda _: ("eth0",)
         self.reported = DataPlaneState(Hello(messages.PROTOCOL, "a", 0, False, 1))
+        self.reported.record(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
         self.announced = AnnouncedServices("a")
         self.maps = self.new_maps()
-        self.shares = SharePlanner("a")
+        self.balancer = self.new_balancer()
         self.sent = None
         self.message_types = []
+
+    def new_balancer(self):
+        return Balancer(self.reported, Mock(find_serving=lambda: frozenset(NODES)), lambda: None)
 
     def new_maps(self):
         return WantedContents(Paths("a", 1, random.Random(0)), self.reported, replies_to_pings=True)
@@ -127,8 +133,7 @@ class Speaker:
             self.message_types.append((type(down), type(up)))
         self.announced.update(self.plan, self.sent.generation, self.reported)
         await fill(self.maps, self.plan)
-        if self.shares.read_plan(self.plan):
-            self.shares.plan(self.plan, set(NODES), set())
+        self.shares = self.balancer.plan(self.plan, serves=True)
 
 
 def transmit(message, decode):
@@ -167,9 +172,7 @@ async def check_against_a_fresh_start(speaker, cluster_view):
     )
 
     assert speaker.maps.maps == await fill(speaker.new_maps(), fresh)
-    shares = SharePlanner("a")
-    shares.plan(fresh, set(NODES), set())
-    assert speaker.shares.shares == shares.shares
+    assert speaker.shares == speaker.new_balancer().plan(fresh, serves=True)
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -199,7 +202,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
         (announced_services, "_read_state"),
         (speaker.maps._service_reader, "_add_service"),
         (contents, "address_key"),
-        (speaker.shares, "_read"),
+        (speaker.balancer._planner, "_read"),
     ]
     for owner, name in steps:
         monkeypatch.setattr(owner, name, Mock(wraps=getattr(owner, name)))

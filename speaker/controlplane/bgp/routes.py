@@ -15,6 +15,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
+from msgspec import Struct
+
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_only_nodes
@@ -357,8 +359,7 @@ _GroupedRoutes = tuple[tuple[tuple[str, ...], tuple[tuple[Prefix, Path], ...]], 
 peers in a group, and their routes."""
 
 
-@dataclass(frozen=True, slots=True)
-class _PlannedService:
+class _PlannedService(Struct, frozen=True):
     """The routes for a Service, and the objects from which they were made."""
 
     service: Service

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any, Final
 
 import trio
+from msgspec import Struct
 
 from crier.election.cluster_state import ChangeSet, ClusterView, Configuration
 from crier.kube import resources
@@ -54,8 +55,7 @@ _API_SERVICE: Final = "kubernetes.io/service-name=kubernetes"
 _ENDED: Final = frozenset({"Succeeded", "Failed"})
 
 
-@dataclass(frozen=True, slots=True)
-class Listeners:
+class Listeners(Struct, frozen=True):
     """Functions to call after a change.  The name of each function says which objects have changed."""
 
     plan: Callable[[], None]

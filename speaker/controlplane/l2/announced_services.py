@@ -6,8 +6,9 @@ It compares the plan with the VIPs that the data plane reports, and does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias, TypeVar
+
+from msgspec import Struct
 
 from crier.election.candidates import ServiceDecision
 from crier.election.reasons import Limit, UsedByNode
@@ -22,8 +23,7 @@ _NOT_OWNER = "notOwner", "another node owns its addresses"
 _NO_INTERFACE = "noInterface", "this node has none of the interfaces that the L2Advertisements name"
 
 
-@dataclass(frozen=True, slots=True)
-class Announced:
+class Announced(Struct, frozen=True):
     """The addresses and interfaces with which this node announces a Service."""
 
     addresses: tuple[str, ...]
@@ -34,8 +34,7 @@ class Announced:
     """Why this node has begun to respond for one of the addresses."""
 
 
-@dataclass(frozen=True, slots=True)
-class Assigned:
+class Assigned(Struct, frozen=True):
     """This node now announces a Service."""
 
     service: str
@@ -43,8 +42,7 @@ class Assigned:
     why: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Withdrawn:
+class Withdrawn(Struct, frozen=True):
     """This node no longer announces a Service."""
 
     service: str
@@ -56,24 +54,21 @@ class Withdrawn:
     """True if no other node may announce it either."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoInterface:
+class NoInterface(Struct, frozen=True):
     """This node owns a VIP, but has none of the interfaces that the L2Advertisements name."""
 
     service: str
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class AddressUsedByNode:
+class AddressUsedByNode(Struct, frozen=True):
     """No speaker announces a Service, because its address already belongs to a node itself."""
 
     service: str
     reason: UsedByNode
 
 
-@dataclass(frozen=True, slots=True)
-class LeftOut:
+class LeftOut(Struct, frozen=True):
     """No speaker announces a Service, because its namespace has too many VIPs."""
 
     service: str

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+from msgspec import Struct
+
 from crier.kube.model.names import fit_label, name_annotation
 from crier.kube.model.states import (
     NODE_LABEL,
@@ -27,8 +29,7 @@ from crier.kube.resources import SERVICE_BGP_STATUSES, SERVICE_L2_STATUSES, Reso
 S = TypeVar("S", ServiceL2Status, ServiceBgpStatus)
 
 
-@dataclass(frozen=True, slots=True)
-class PodReference:
+class PodReference(Struct, frozen=True):
     """The speaker's Pod, which owns the objects that the speaker writes."""
 
     name: str
@@ -73,8 +74,7 @@ BGP_STATUS: Final[StatusKind[ServiceBgpStatus]] = StatusKind(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Create:
+class Create(Struct, frozen=True):
     """Create an object for the Service."""
 
 

@@ -13,8 +13,9 @@ import heapq
 import itertools
 from collections import deque
 from collections.abc import Hashable
-from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
+
+from msgspec import Struct
 
 INTERVAL: Final = 1.1
 GAPS: Final = (0.05, 0.15, 0.9, INTERVAL, INTERVAL, INTERVAL)
@@ -29,8 +30,7 @@ but one is enough.
 Key = TypeVar("Key", bound=Hashable)
 
 
-@dataclass(slots=True)
-class _Run:
+class _Run(Struct):
     left: int
     """Number of rounds that are still to be sent."""
     due_at: float

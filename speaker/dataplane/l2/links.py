@@ -12,10 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
+
+from msgspec.structs import replace
 
 from crier.net.rtnetlink import AddressGone, AddressSeen, LinkGone, LinkSeen, NetlinkMessage, RouteChanged
 from crier.ops.settings import go_regexp

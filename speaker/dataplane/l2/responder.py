@@ -13,6 +13,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from crier.net import arp, ndp
 from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
 from speaker.dataplane.l2.links import Interfaces, Link, is_selected
@@ -21,38 +23,33 @@ from speaker.dataplane.l2.respond import ReplyTables
 _IPV4: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class OpenLink:
+class OpenLink(Struct, frozen=True):
     """Open the sockets of an interface.  If they are already open, close them first."""
 
     link: Link
 
 
-@dataclass(frozen=True, slots=True)
-class CloseLink:
+class CloseLink(Struct, frozen=True):
     """Close the sockets of an interface."""
 
     link: Link
 
 
-@dataclass(frozen=True, slots=True)
-class JoinGroup:
+class JoinGroup(Struct, frozen=True):
     """Join a solicited-node multicast group on the interface with this index."""
 
     index: int
     group: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class LeaveGroup:
+class LeaveGroup(Struct, frozen=True):
     """Leave a solicited-node multicast group on the interface with this index."""
 
     index: int
     group: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Transmission:
+class Transmission(Struct, frozen=True):
     """Frames about one address, to be sent on one interface."""
 
     link: Link
@@ -63,8 +60,7 @@ class Transmission:
 LinkEffect: TypeAlias = OpenLink | CloseLink | JoinGroup | LeaveGroup
 
 
-@dataclass(slots=True)
-class VipCounters:
+class VipCounters(Struct):
     """Numbers of frames about one VIP since this speaker first responded for it."""
 
     requests_received: int = 0

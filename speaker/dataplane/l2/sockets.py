@@ -8,10 +8,10 @@ import socket
 import struct
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
 from typing import Final
 
 import trio
+from msgspec import Struct
 
 from crier.net import arp, bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
@@ -25,8 +25,7 @@ _ADDRESS: Final = slice(20, 24)
 _TRY_AGAIN: Final = (errno.EAGAIN, errno.ENOBUFS)
 
 
-@dataclass(frozen=True, slots=True)
-class AddressFilter:
+class AddressFilter(Struct, frozen=True):
     """Ranges of addresses that contain all VIPs.  The kernel drops frames about all other addresses."""
 
     ipv4: bpf.Ranges = ()

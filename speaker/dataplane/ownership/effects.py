@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from speaker.dataplane.l2.links import Interfaces
 
 
-@dataclass(frozen=True, slots=True)
-class StartResponding:
+class StartResponding(Struct, frozen=True):
     """Respond to ARP and NDP for the VIP on these interfaces.  Schedule gratuitous ARP on the new ones."""
 
     address: str
@@ -21,22 +21,19 @@ class StartResponding:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class StopGratuitous:
+class StopGratuitous(Struct, frozen=True):
     """Send no more gratuitous ARP for the VIP, but keep responding, because a handover has begun."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class StopResponding:
+class StopResponding(Struct, frozen=True):
     """Stop responding and probing for the VIP."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class SendGratuitous:
+class SendGratuitous(Struct, frozen=True):
     """Repeat the gratuitous ARP of a VIP that this node owns."""
 
     address: str
@@ -44,8 +41,7 @@ class SendGratuitous:
     """Number of frames on each interface.  If None, as many as after a takeover."""
 
 
-@dataclass(frozen=True, slots=True)
-class SendProbe:
+class SendProbe(Struct, frozen=True):
     """Send an ARP probe, to detect another host with the address.
 
     Report the replies and probes of other hosts until `StartResponding` or `StopResponding`.
@@ -55,32 +51,28 @@ class SendProbe:
     interfaces: Interfaces
 
 
-@dataclass(frozen=True, slots=True)
-class ResolveVip:
+class ResolveVip(Struct, frozen=True):
     """Send an ARP request for the VIP, because its successor never confirms the handover by gossip."""
 
     address: str
     interfaces: Interfaces
 
 
-@dataclass(frozen=True, slots=True)
-class QuerySuccessor:
+class QuerySuccessor(Struct, frozen=True):
     """Send an ownership query to the successor, so that this speaker can stop responding."""
 
     address: str
     successor: str
 
 
-@dataclass(frozen=True, slots=True)
-class QueryPredecessor:
+class QueryPredecessor(Struct, frozen=True):
     """Send an ownership query to a peer that may respond, because this speaker wants to start."""
 
     address: str
     predecessor: str
 
 
-@dataclass(frozen=True, slots=True)
-class SendRecord:
+class SendRecord(Struct, frozen=True):
     """Send the record of the VIP to a peer."""
 
     address: str
@@ -88,31 +80,27 @@ class SendRecord:
     """None stands for all speakers that keep records."""
 
 
-@dataclass(frozen=True, slots=True)
-class SendGossip:
+class SendGossip(Struct, frozen=True):
     """Send an encoded message to these peers."""
 
     speakers: Collection[str]
     payload: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class CheckVipReplies:
+class CheckVipReplies(Struct, frozen=True):
     """Send ARP requests for the VIP, because `speaker` has reported that it gets no replies."""
 
     address: str
     speaker: str
 
 
-@dataclass(frozen=True, slots=True)
-class NoteVipReply:
+class NoteVipReply(Struct, frozen=True):
     """Tell this node's self-check that a peer gets ARP replies for the VIP."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class ReportEvent:
+class ReportEvent(Struct, frozen=True):
     """Log the event and send it to the control plane."""
 
     what: str

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.handover import PendingQueries
 from speaker.dataplane.ownership.record import Record
@@ -18,16 +20,14 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
 
 
-@dataclass(frozen=True, slots=True)
-class Idle:
+class Idle(Struct, frozen=True):
     """This speaker does not respond for the VIP."""
 
 
 IDLE: Final = Idle()
 
 
-@dataclass(slots=True)
-class Waiting:
+class Waiting(Struct):
     """This speaker has just started, or no record names an owner.  It waits for a record, and queries the
     legacy speakers, which send none.
     """
@@ -35,8 +35,7 @@ class Waiting:
     queries: PendingQueries
 
 
-@dataclass(slots=True)
-class Probing:
+class Probing(Struct):
     """The VIP is new.  This speaker sends ARP probes, to detect another host with the address (RFC 5227)."""
 
     interfaces: Interfaces
@@ -44,8 +43,7 @@ class Probing:
     """Number of probes that are still to be sent."""
 
 
-@dataclass(slots=True)
-class InUse:
+class InUse(Struct):
     """Another host has the address.  This speaker probes again later."""
 
 
@@ -117,8 +115,7 @@ class Cause:
     """The peers that have become reachable.  They may not know the record."""
 
 
-@dataclass(frozen=True, slots=True)
-class ForeignFrame:
+class ForeignFrame(Struct, frozen=True):
     """Another sender has used the VIP in an ARP or NDP message, such as gratuitous ARP."""
 
     sender: Sender
@@ -126,8 +123,7 @@ class ForeignFrame:
     """True if the frame is only an ARP probe (RFC 5227 section 2.1.1)."""
 
 
-@dataclass(frozen=True, slots=True)
-class QueryReceived:
+class QueryReceived(Struct, frozen=True):
     """A peer's ownership query: does this speaker respond for the VIP?"""
 
     speaker: str
@@ -135,21 +131,18 @@ class QueryReceived:
     """False if the peer wants to stop responding, True if it wants to start."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplyReceived:
+class ReplyReceived(Struct, frozen=True):
     """A peer's ownership reply, which says whether the peer responds for the VIP."""
 
     speaker: str
     responds: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Overdue:
+class Overdue(Struct, frozen=True):
     """Timer: the peer that should respond has had enough time."""
 
 
-@dataclass(frozen=True, slots=True)
-class HandoverOffer:
+class HandoverOffer(Struct, frozen=True):
     """Timer: a peer has offered the VIP to this speaker, and has had time to withdraw the offer."""
 
     speaker: str
@@ -157,18 +150,15 @@ class HandoverOffer:
     """The record at the time of the offer."""
 
 
-@dataclass(frozen=True, slots=True)
-class NextQuery:
+class NextQuery(Struct, frozen=True):
     """Timer: repeat the ownership queries, or give up."""
 
 
-@dataclass(frozen=True, slots=True)
-class NextProbe:
+class NextProbe(Struct, frozen=True):
     """Timer: send the next ARP probe, or start to respond after the last probe."""
 
 
-@dataclass(frozen=True, slots=True)
-class Defence:
+class Defence(Struct, frozen=True):
     """Timer: defend the VIP against another sender's gratuitous ARP."""
 
     sender: Sender

@@ -32,6 +32,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
+from msgspec import Struct
+
 from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
@@ -54,8 +56,7 @@ AWAY_REPORT_TTL: Final = 1.0
 MAX_AWAY_REPORTS: Final = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class ArpPingTimes:
+class ArpPingTimes(Struct, frozen=True):
     """The timing of the ARP pings to another node, in seconds.
 
     A node that has lost power counts as failed `FIRST_PINGS * first_interval` after the first ping.  A node
@@ -172,33 +173,28 @@ class _ArpPinger:
         return bool(self.replies) and self.lost_pings < MAX_LOST_PINGS
 
 
-@dataclass(frozen=True, slots=True)
-class _Running:
+class _Running(Struct, frozen=True):
     """Gossip reaches the node's speaker.  The node gets no ARP pings."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Suspected:
+class _Suspected(Struct, frozen=True):
     """The speaker has missed a gossip ping.  ARP pings start now, to have a result when gossip decides."""
 
     pinger: _ArpPinger
 
 
-@dataclass(frozen=True, slots=True)
-class _Away:
+class _Away(Struct, frozen=True):
     """The speaker is down.  The node keeps its VIPs while its kernel replies."""
 
     pinger: _ArpPinger
     since: float
 
 
-@dataclass(frozen=True, slots=True)
-class _Failed:
+class _Failed(Struct, frozen=True):
     """The node keeps no VIP until its speaker runs again, whatever peers report."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Unknown:
+class _Unknown(Struct, frozen=True):
     """The node keeps no VIP, unless a peer reports it as away."""
 
 

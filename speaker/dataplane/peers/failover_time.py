@@ -60,7 +60,7 @@ class FailoverTimes:
     def derive_arp_ping_times(self) -> ArpPingTimes:
         """Return the timing of the ARP pings to a node whose speaker is silent.
 
-        The first pings start when the node counts as silent, and must end before gossip suspects it.  They
+        The first pings start when the node counts as silent, and must end before the votes are counted.  They
         never take longer than by default, because the stand-in of a crashed speaker waits for them.  The
         later pings detect the failure of an away node, and are never faster than by default.
         """

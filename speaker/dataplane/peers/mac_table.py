@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from msgspec import Struct
+
 from crier.net.ethernet import render_mac
 from speaker.dataplane.peers.sender import Sender
 
@@ -26,8 +28,7 @@ MAX_REMEMBERED: Final = 4096
 _MIN_COLUMNS: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class MemberMacs:
+class MemberMacs(Struct, frozen=True):
     """The MAC addresses of another member of the gossip cluster."""
 
     name: str

@@ -19,9 +19,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Final
+
+from msgspec import Struct
 
 from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.core import Ownership
@@ -39,8 +40,7 @@ ADVICE: Final = (
 )
 
 
-@dataclass(slots=True)
-class _Suspicion:
+class _Suspicion(Struct):
     """The evidence so far that this node is cut off from one LAN."""
 
     since: float
@@ -56,16 +56,14 @@ class _Suspicion:
     """True if another speaker gets no reply for `own_vip`."""
 
 
-@dataclass(slots=True)
-class _Retest:
+class _Retest(Struct):
     """The last queries of a node that is cut off."""
 
     at: float
     addresses: tuple[str, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(Struct, frozen=True):
     """This node is cut off from the LAN of a VIP, or is back there."""
 
     network_id: int

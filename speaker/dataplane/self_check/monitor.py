@@ -21,6 +21,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
+from msgspec import Struct
+
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.peers.away_nodes import Target
@@ -59,8 +61,7 @@ class CheckResult(Enum):
     WRONG_HOST = "answered_by_wrong_host"
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(Struct, frozen=True):
     """A VIP and the node that should respond for it."""
 
     address: str
@@ -71,8 +72,7 @@ class Query:
     """Addresses of other nodes that are queried at the same time, to test whether the LAN carries replies."""
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
+class Finding(Struct, frozen=True):
     """A result of the queries for a VIP that differs from the last reported one."""
 
     address: str
@@ -90,8 +90,7 @@ class _OpenQuery:
     control_works: bool = False
 
 
-@dataclass(slots=True)
-class _History:
+class _History(Struct):
     """Earlier results of the queries for one VIP."""
 
     answered_by: tuple[str, ...] = ()

@@ -5,8 +5,9 @@ That task attaches the program to each LAN interface, and injects a test frame t
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from speaker.features.persistence.kernel.attachments import Position
 from speaker.ipc.messages import LanLink
@@ -22,8 +23,7 @@ class Result(NamedTuple):
     """True if a test frame has reached the program."""
 
 
-@dataclass(frozen=True, slots=True)
-class HookResults:
+class HookResults(Struct, frozen=True):
     """The results of the test frames at each interface to which the BPF program is attached."""
 
     results: tuple[Result, ...] = ()

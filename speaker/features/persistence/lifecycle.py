@@ -15,8 +15,9 @@ more.
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from speaker.features.persistence.kernel.layout import Mode
 from speaker.ipc.messages import ConnectionRules
@@ -29,8 +30,7 @@ IDLE_TIMEOUT: Final = 300.0
 """With persistence turned off, the program is removed when no connection has needed it for this long."""
 
 
-@dataclass(frozen=True, slots=True)
-class BecomeReady:
+class BecomeReady(Struct, frozen=True):
     """An effect: the node may take VIPs and announce routes from now on."""
 
 

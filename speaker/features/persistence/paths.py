@@ -28,6 +28,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from speaker.features.persistence.kernel.keys import Contents, number
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import node_id
@@ -69,8 +71,7 @@ class Probe(NamedTuple):
     """The port that gets a SYN; None: the frame only tests the path."""
 
 
-@dataclass(slots=True)
-class _TestSchedule:
+class _TestSchedule(Struct):
     """When a repeated test is due, and how many in a row had no reply."""
 
     due: float = -math.inf
