@@ -52,6 +52,7 @@ from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
+from crier.kube.model.node_entries import find_node_entries
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
 from crier.kube.model.node_subnets import find_node_subnets
 from crier.kube.model.other_hosts import find_other_hosts
@@ -334,6 +335,7 @@ class Controller:
         has_new_namespaces = self._read_namespaces()
         advertisements = self._read_advertisements()
         has_new_pools = yield from self._read_pools(now)
+        self._nodes_changed |= has_new_pools  # a new pool may offer the address of a node
         if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
             self._read_nodes(now)
         if has_new_pools or advertisements != self._advertisements:
@@ -383,6 +385,8 @@ class Controller:
         hosts = find_other_hosts(node_leases, self.peers.objects.values())
         own = self._node_addresses.update(nodes.values(), node_leases, now)
         self.allocator.set_node_addresses({**hosts, **own})
+        pools, peers = self.allocator.table.pools, self.peers.objects.values()
+        self.allocator.set_node_entries(find_node_entries(pools, nodes.values(), node_leases, peers))
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         taken = find_taken((lease.taken for lease in node_leases), now)
         self._taken_until = min((each.until for each in taken.values()), default=inf)

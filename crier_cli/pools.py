@@ -1,6 +1,7 @@
 """`crier pools`: shows how full the IPAddressPools are, and which Services use a pool.
 
-It also lists the addresses that Crier avoids for a while, because an ARP probe has found another host there.
+It also lists the addresses that Crier avoids for a while, because an ARP probe has found another host there,
+and the nodes' own addresses that pools offer.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Final
 
 from crier.diagnosis.lines import PoolLine, pool_lines
 from crier.diagnosis.survey import Survey
-from crier.diagnosis.vips import vip_lines
+from crier.diagnosis.vips import pool_index, read_node_entries, vip_lines
 from crier.inspect.cluster import ClusterState, ReadOptions
 from crier.kube.model.taken_addresses import find_taken
 from crier_cli.common import tables
@@ -19,7 +20,9 @@ from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Table
 
-OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services", "leases"}), speakers=False)
+OPTIONS: Final = ReadOptions(
+    kinds=frozenset({"ipaddresspools", "services", "leases", "nodes"}), speakers=False
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +35,19 @@ class TakenLine:
     """The MAC address of this host."""
     until: float
     """Unix time until which the address is the pool's last choice."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeAddressLine:
+    """A node's own address that a pool offers to Services."""
+
+    address: str
+    pool: str
+    node: str
+    protected_ports: tuple[str, ...]
+    """The ports that no Service may have there, such as `TCP/22`."""
+    obstacle: str
+    """Why no further Service gets the address; "" if Services can."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +68,7 @@ class Pools:
     taken: list[TakenLine]
     gaps: dict[str, str]
     """The resources that could not be read, each with the reason."""
+    node_addresses: tuple[NodeAddressLine, ...] = ()
 
 
 def main(argv: list[str]) -> int:
@@ -66,19 +83,39 @@ async def show(command: Command) -> Exit:
     pools = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
     vips = [vip for vip in vip_lines(cluster) if name is None or vip.pool == name]
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
+    of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
     if command.options.json:
         addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
-        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.read_errors)))
+        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.read_errors), of_nodes))
     else:
         command.table(tables.pools_table(pools))
         if name is not None:
             rows = ((vip.address, tables.listed(vip.services)) for vip in vips)
             command.table(Table("ADDRESS", "SERVICE", rows=rows))
+        if of_nodes:
+            command.table(_node_addresses_table(of_nodes))
         if taken:
             command.table(_taken_table(taken, cluster.at))
         for plural, reason in cluster.read_errors.items():
             command.say(f"cannot read {plural}: {reason}")
     return Exit.PARTIAL if cluster.read_errors else Exit.OK
+
+
+def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:
+    pools = pool_index(cluster)
+    for entry in sorted(read_node_entries(cluster, pools).values(), key=lambda entry: entry.node):
+        if (pool := pools.containing(entry.address)) is not None:
+            ports = tuple(map(str, sorted(entry.protected_ports)))
+            obstacle = entry.find_obstacle((), is_new=True)
+            yield NodeAddressLine(str(entry.address), pool.name, entry.node, ports, obstacle)
+
+
+def _node_addresses_table(lines: tuple[NodeAddressLine, ...]) -> Table:
+    table = Table("ADDRESS", "POOL", "NODE", "NOTE", title="Own addresses of nodes, without failover")
+    for line in lines:
+        note = line.obstacle or f"all ports but {', '.join(line.protected_ports)}"
+        table.add_row(line.address, line.pool, line.node, note)
+    return table
 
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:

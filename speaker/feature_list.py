@@ -27,6 +27,8 @@ class Situation(NamedTuple):
     pools: Collection[PoolObject] = ()
     node_lease: NodeFacts | None = None
     """This speaker's Lease; None while it is unknown."""
+    has_node_entries: bool = False
+    """True if an entry of a pool is exactly the own address of some node."""
 
 
 class FeatureEntry(NamedTuple):
@@ -63,6 +65,12 @@ def _has_dynamic_pools(situation: Situation) -> bool:
     return any(pool.is_dynamic for pool in situation.pools) or bool(lease and lease.lan_report)
 
 
+def _needs_node_entry_report(situation: Situation) -> bool:
+    """Return whether a pool offers a node's own address, or this speaker's Lease has a report for one."""
+    lease = situation.node_lease
+    return situation.has_node_entries or (lease is not None and bool(lease.node_entry_report))
+
+
 PERSISTENCE: Final = FeatureEntry(
     "persistence.feature:ConnectionPersistence",
     # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
@@ -76,6 +84,7 @@ EGRESS: Final = FeatureEntry(
     needs=(PERSISTENCE, SYMMETRIC_ROUTING),
 )
 EGRESS_CLEANUP: Final = FeatureEntry("egress.cleanup:EgressCleanup", _has_egress_leftovers)
+NODE_ENTRIES: Final = FeatureEntry("node_entries.feature:NodeEntries", _needs_node_entry_report)
 POD_FAILOVER: Final = FeatureEntry(
     "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
 )
@@ -96,6 +105,7 @@ FEATURES: Final = (
     SYMMETRIC_ROUTING,
     EGRESS,
     EGRESS_CLEANUP,
+    NODE_ENTRIES,
     POD_FAILOVER,
     DYNAMIC_POOLS,
     LAN_PREFIX,

@@ -97,6 +97,8 @@ class NewAddresses:
         used_before.update(self._trials.announced(key))
         untried = list(self._trials.addresses(key))
         for address in choice.addresses:
+            if address in avoided.node_entries:
+                continue  # the address is a node's own on purpose, and no speaker probes it
             risk, is_new = avoided.find(address).risk, address not in used_before
             if risk >= UNUSABLE or (risk > Risk.NONE and is_new and not self._table.holders(address)):
                 review.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))

@@ -1,6 +1,6 @@
 """Collects the evidence that an address of a pool is in use outside the allocation table (`table.py`).
 
-The controller never chooses an address that is certainly in use, such as a node's.  A *suspect* address is
+The search for a free address skips each that is certainly in use, such as a node's.  A *suspect* address is
 one that may be in use.  It is the controller's last choice, but never a reason for a Service to stay pending:
 the evidence may be stale, forged, or written by another tenant.
 """
@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from allocator import events
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, Network
+from crier.kube.model.node_entries import NodeEntry
 from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.taken_addresses import Taken
 
@@ -78,6 +79,9 @@ class AvoidedAddresses:
     def __init__(self) -> None:
         self.hosts: Mapping[Address, AddressUser] = {}
         """The addresses of nodes, gateways, BGP peers and API servers."""
+        self.node_entries: Mapping[Address, NodeEntry] = {}
+        """The nodes' addresses that pools offer on purpose.  The search for a free address skips them, too.
+        `choose.py` tries them separately, because a Service's ports decide whether it may have one."""
         self.cluster_ips = ServiceAddresses()
         self.subnet_addresses: Mapping[Address, str] = {}
         """The network and broadcast addresses of the nodes' subnets, each with a description."""
@@ -90,12 +94,14 @@ class AvoidedAddresses:
     def __iter__(self) -> Iterator[Address]:
         """Yield all avoided addresses, except those that are avoided only because they lie in a pod range."""
         of_services = chain(self.cluster_ips.services, self.external_ips.services)
-        return chain(self.hosts, self.subnet_addresses, self.taken, of_services)
+        return chain(self.hosts, self.node_entries, self.subnet_addresses, self.taken, of_services)
 
     def find(self, address: Address) -> Reason:
         """Return the strongest reason to avoid the address."""
         if host := self.hosts.get(address):
             return Reason(Risk.CERTAIN, f"an address of {host}")
+        if entry := self.node_entries.get(address):
+            return Reason(Risk.CERTAIN, f"an address of node {entry.node}")
         if services := self.cluster_ips.services.get(address):
             return Reason(Risk.CERTAIN, f"the cluster IP of {services[0]}")
         if what := self.subnet_addresses.get(address):

@@ -31,6 +31,7 @@ SHARE_OR_ADD: Final = (
 
 ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
+ANOTHER_PORT_THAN_NODE: Final = "give the Service another port, or an address that is not a node's"
 ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
 BUGGY_ADDRESS: Final = "request another address, or set avoidBuggyIPs of its pool to false"
 RESERVE_IN_ROUTER: Final = "request no address, and reserve one in the DHCP server instead"
@@ -182,9 +183,54 @@ def choose_in_pool(
         if leased is None or isinstance(leased, LeaseKey):
             return None
         return leased if table.avoided.find(leased).risk < request.refused_risk else None
-    return table.lowest(
+    of_nodes = [
+        address
+        for address in _list_node_entries(pool, table)
+        if address.version == version and isinstance(_check_new((address,), request, table), Pool)
+    ]
+    reservation = table.reservation(request.service)
+    for address in of_nodes:
+        if reservation is not None and address in reservation.addresses:
+            return address
+    free = table.lowest(
         pool, version, request.service, request.ports, request.key, below=request.refused_risk
     )
+    return free or next(iter(of_nodes), None)  # a node's own address is last, because it has no failover
+
+
+def _list_node_entries(pool: str, table: AllocationTable) -> list[Address]:
+    """Return the nodes' own addresses that a pool offers, the lowest first."""
+    in_pool = (
+        address
+        for address in table.avoided.node_entries
+        if (owner := table.pools.containing(address)) is not None and owner.name == pool
+    )
+    return sorted(in_pool, key=int)
+
+
+def _check_node_entries(
+    addresses: Iterable[Address], request: AddressRequest, table: AllocationTable, *, is_new: bool
+) -> Refusal | None:
+    """Return the refusal if one of the addresses is a node's own, and the Service may not get or keep it."""
+    for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
+        if obstacle := entry.find_obstacle(request.listed_ports, is_new=is_new):
+            is_about_ports = not entry.find_obstacle((), is_new=is_new)
+            hint = ANOTHER_PORT_THAN_NODE if is_about_ports else ANOTHER_ADDRESS
+            return Refusal(RefusalReason.IN_USE, obstacle, hint=hint)
+    return None
+
+
+def _refuse_node_entries(
+    pools: Iterable[Pool], request: AddressRequest, table: AllocationTable
+) -> Refusal | None:
+    """Return why the Service does not get the first of the nodes' addresses that these pools offer."""
+    for pool in pools:
+        for address in _list_node_entries(pool.name, table):
+            if address.version in versions_of(request.family):
+                checked = _check_new((address,), request, table)
+                if isinstance(checked, Refusal):
+                    return replace(checked, faulty_pool=pool.name)
+    return None
 
 
 def await_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> Refusal | None:
@@ -229,7 +275,7 @@ def check_existing(
         if conflict := table.find_conflict(address, request.service, request.ports, request.key):
             may_share = not table.find_conflict(address, request.service, frozenset(), request.key)
             return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
-    return pool
+    return _check_node_entries(addresses, request, table, is_new=False) or pool
 
 
 def _check_new(
@@ -241,6 +287,8 @@ def _check_new(
     """
     pool = check_existing(addresses, request, table)
     if isinstance(pool, Pool) and (refusal := _check_pool(pool, request)):
+        return refusal
+    if isinstance(pool, Pool) and (refusal := _check_node_entries(addresses, request, table, is_new=True)):
         return refusal
     for address in addresses if isinstance(pool, Pool) else ():
         if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
@@ -304,12 +352,17 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
     if waiting := await_lease(pool, request, table):
         return waiting
     refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
+    if of_node := _refuse_node_entries([pool], request, table):
+        hint, faulty = _advise_on_node_entry(of_node)
+        refusal = replace(refusal, hint=hint, faulty_pool=faulty)
     obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
 
 def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
     """Return why a pool's addresses are not free although no Service has them, or ""."""
+    if of_node := _refuse_node_entries([pool], request, table):
+        return of_node.text
     is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
     if is_one_address and (
         obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
@@ -325,6 +378,15 @@ def _advise_on_full_pool(pool: Pool, request: AddressRequest) -> str:
     if _lacks_prefix(pool, request.family):
         return PROVIDE_PREFIX
     return SHARE_OR_ADD if request.key.sharing else ""
+
+
+def _advise_on_node_entry(refusal: Refusal) -> tuple[str, str]:
+    """Return the remedy for a refused address of a node, and the pool to change ("": the Service)."""
+    if refusal.hint == ANOTHER_PORT_THAN_NODE:
+        return refusal.hint, ""
+    if refusal.hint == ANOTHER_ADDRESS:
+        return "end that cause, or give the pool other addresses", refusal.faulty_pool
+    return f"let the Services share the node's address (metallb.io/allow-shared-ip): {SHARE_OR_ADD}", ""
 
 
 def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -350,7 +412,10 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
         for pool in stage:
             shortage = _explain_blocked_pool(pool, request, table) or _explain_shortage(pool, request.family)
             considered.append((pool.name, shortage))
-    hint, faulty = _find_remedy(pools, [*(pool for _, pool in matching), *unrestricted], request)
+    usable = [*(pool for _, pool in matching), *unrestricted]
+    hint, faulty = _find_remedy(pools, usable, request)
+    if of_node := _refuse_node_entries(usable, request, table):
+        hint, faulty = _advise_on_node_entry(of_node)
     return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
 
 

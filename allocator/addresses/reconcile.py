@@ -35,6 +35,7 @@ from allocator.addresses.status_write import (
 from allocator.events import ReportedEvents, ServiceEvent
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, valid_addresses
+from crier.kube.model.node_entries import NodeEntry, keep_lost_entries
 from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -132,8 +133,15 @@ class Allocator:
         self._pending.clear_cache()
 
     def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
-        """Replace the addresses of nodes and other hosts.  No Service gets such an address from now on."""
+        """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""
         self._state.has_new_capacity |= self.table.set_node_addresses(node_addresses)
+
+    def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
+        """Replace the nodes' addresses that the present pools offer on purpose, so that Services get them."""
+        entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
+        for address in self.table.set_node_entries(entries):
+            self._to_recheck.update(self.table.holders(address))
+            self._state.has_new_capacity = True
 
     def set_suspects(
         self,

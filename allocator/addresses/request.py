@@ -58,6 +58,8 @@ class AddressRequest:
     pool: str = ""
     """The pool that the Service names, or ""."""
     ports: frozenset[ServicePort] = frozenset()
+    listed_ports: tuple[ServicePort, ...] = ()
+    """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
     """The Service's first TCP ports.  They show whether it is in front of the API server."""
     key: SharingKey = NO_KEY
@@ -153,6 +155,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         external=tuple(valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
         pool=service.annotation(names.ADDRESS_POOL),
         ports=ports_of(service),
+        listed_ports=service.ports or service.unshared_ports,
         tcp_ports=service.tcp_ports,
         key=sharing_key(service),
         warnings=useless_annotations(service),

@@ -26,6 +26,7 @@ from allocator.addresses.sharing import HolderIndex, name_some
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, family_of_all, quoted
 from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.node_entries import NodeEntry
 from crier.kube.model.other_hosts import AddressUser, OtherHost
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import ServicePort
@@ -116,6 +117,8 @@ class AllocationTable:
         is in front of the API server.
         """
         match self.avoided.hosts.get(address):
+            case _ if address in self.avoided.node_entries:
+                pass  # `NodeEntry.find_obstacle` decides, by the Service's ports
             case NodeAddress(is_former=True) as node:
                 return f'"{address}" was an address of {node} a few minutes ago, and may return there'
             case OtherHost() as host if self._is_api_server_vip(address, host, tcp_ports):
@@ -317,6 +320,11 @@ class AllocationTable:
         before, self.avoided.hosts = self.avoided.hosts, node_addresses
         self._update_changed(before, node_addresses)
         return not before.items() <= node_addresses.items()
+
+    def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> set[Address]:
+        """Replace the nodes' addresses that pools offer.  Return the addresses whose entry has changed."""
+        before, self.avoided.node_entries = self.avoided.node_entries, entries
+        return self._update_changed(before, entries)
 
     def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
         """Replace the addresses at which ARP probes have found a host.  Return those that have changed."""

@@ -174,10 +174,10 @@ def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Itera
 
 
 def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[ConfigFinding]:
-    """Find pools that contain addresses of nodes, and CIDRs such as 192.0.2.7/24 (starts at 192.0.2.0)."""
+    """Find ranges that cover addresses of nodes, and CIDRs such as 192.0.2.7/24 (starts at 192.0.2.0)."""
     node_in_pool: dict[str, str] = {}
     for address, node in find_node_addresses(objects.nodes, ()).items():
-        if found := pools.containing(address):
+        if (found := pools.containing(address)) and not pools.has_single_entry(address):
             node_in_pool.setdefault(found.name, f"{address} of {node}")
     for pool in objects.pools:
         explanations = [
@@ -188,7 +188,8 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
         if pool.name in node_in_pool:
             explanations.append(
                 f"spec.addresses: the pool contains {node_in_pool[pool.name]}.  Crier gives no Service a "
-                "node's address.  If this is the nodes' subnet, leave out its network and broadcast address"
+                "node's address, unless an entry is exactly that address.  "
+                "If this is the nodes' subnet, leave out its network and broadcast address"
             )
         for explanation in explanations:
             yield ConfigFinding(

@@ -29,7 +29,7 @@ from crier.ops.text import format_age, some
 
 def judge(observed: Observations) -> Verdict:
     """Return the health of a VIP, with its evidence or its cause."""
-    verdict = _judge_path(observed)
+    verdict = observed.serving_node_verdict or _judge_path(observed)
     return judge_serving_nodes(observed, verdict) if verdict.health == "ok" else verdict
 
 

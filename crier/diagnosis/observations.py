@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.verdict import Verdict
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.node_addresses import NodeAddress
 from crier.ops.remedies import Remedy, shell
@@ -47,6 +48,10 @@ class Observations:
     """The nodes whose speakers have returned their `/status`, even if it does not list this VIP."""
     node_with_address: NodeAddress | None = None
     """The node that has the VIP as one of its own addresses, which is a conflict."""
+    serving_node: str = ""
+    """The node whose own address the VIP is on purpose, because a pool names exactly that address."""
+    serving_node_verdict: Verdict | None = None
+    """Whether packets reach `serving_node` (`node_entries.py`); None if there is no such node."""
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""
     nodes_without_speaker: Mapping[str, str] = field(default_factory=dict)

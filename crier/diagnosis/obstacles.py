@@ -18,7 +18,7 @@ from typing import Final
 
 from crier.diagnosis.finding import Finding, named
 from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
-from crier.election.reasons import Limit, NotAnnounceable, UsedByNode
+from crier.election.reasons import Limit, NotAnnounceable, ServedByNode, UsedByNode
 from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
@@ -110,11 +110,13 @@ def describe_obstacle(why: str, remedy: Fix | Remedy) -> HinderedServices:
 
 
 def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
-    """Return why a Service has no candidate node in layer 2; None if it has one.
+    """Return why a Service has no candidate node in layer 2; None if it has one or needs none.
 
     If the cluster has BGP peers (`has_bgp`), a missing advertisement is probably a BGPAdvertisement.
     """
     objection = decision.objection
+    if isinstance(objection, ServedByNode):
+        return None
     if objection is L2Objection.NO_CANDIDATE and decision.excluded:
         return _explain_nodes(decision.excluded)
     if objection is L2Objection.NO_ADVERTISEMENT and has_bgp:

@@ -29,7 +29,7 @@ def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
     unchanged.
     """
     owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
-    for node in sorted({*owners, *observed.announced_by}):
+    for node in sorted({*owners, *observed.announced_by, observed.serving_node} - {""}):
         if fault := _find_node_fault(observed, node):
             return fault
     return verdict
@@ -38,8 +38,9 @@ def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
 def _find_node_fault(observed: Observations, node: str) -> Verdict | None:
     """Return the verdict if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
-    to_vip = [each for each in observed.connections.get(node, ()) if each.address == observed.address]
-    pods = [each for each in observed.connections.get(node, ()) if each.node]
+    tried = observed.connections.get(node, ())
+    to_vip = [each for each in tried if each.address == observed.address and not each.node]
+    pods = [each for each in tried if each.node]  # with hostNetwork, a pod's address can be the VIP
     failed = [each for each in to_vip if each.error]
     if failed and problem:
         return unhealthy(

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.lines import NodeLine
-from crier.diagnosis.vips import VipLine
+from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidate_list import Candidates, Tiers
 from crier.election.cluster_state import group_by_service
 from crier.election.pod_nodes import PodNodes
@@ -185,6 +185,7 @@ def uneven_vips(
     owners = {
         vip.address: vip.owner
         for vip in vips
+        if NODE_PROTOCOL not in vip.protocols
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     leaving = {name for name, node in cluster.nodes.items() if node.leaving}

@@ -21,6 +21,7 @@ from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.health import judge
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.legacy_messages import read_fix, read_remedy
+from crier.diagnosis.node_entries import judge_entry
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.obstacles import BGP_FIXES, Fix, add_command, explain_endpoints
 from crier.diagnosis.overwritten import find_overwritten
@@ -42,10 +43,13 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.network_policy import is_within
 from crier.kube.model.node_addresses import find_node_addresses
+from crier.kube.model.node_entries import NodeEntry, find_node_entries
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.states import ServiceStatus
 from crier.ops.text import some
 
+NODE_PROTOCOL: Final = "node"
+"""In `VipLine.protocols`: the address is a node's own, so that its kernel replies to ARP and NDP."""
 TOLERATED_SKEW: Final = 10.0
 """Seconds by which a node's clock may differ from this machine's before its timestamps are corrected."""
 
@@ -75,7 +79,7 @@ class VipLine:
     services: tuple[str, ...]
     pool: str
     protocols: tuple[str, ...]
-    """The protocols that announce the VIP now: `layer2`, `bgp` or both."""
+    """The protocols that announce the VIP now: `layer2`, `bgp` or both; `node` for a node's own address."""
     owner: str
     """The node that should get the packets in layer 2; "" if there is none."""
     answering: tuple[str, ...]
@@ -141,6 +145,7 @@ class _Observer:
         self._overwritten = find_overwritten(cluster, self._index)
         self._holders = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
         self._reports = _read_reports(cluster)
+        self._node_entries = read_node_entries(cluster, self._index)
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
         self._obstacles = _read_obstacles(cluster)
@@ -172,6 +177,7 @@ class _Observer:
         route_faults = self._receivers.problems(peers, vip) if peers else {}
         pool = _find_pool(cluster, self._index, address, services)
         reports = self._reports.get(vip, {})
+        entry = self._node_entries.get(address) if address else None
         return Observations(
             address=vip,
             services=tuple(services),
@@ -180,6 +186,8 @@ class _Observer:
             reports=reports,
             reporting_nodes=self._kube_proxies.keys(),
             node_with_address=self._holders.get(address) if address else None,
+            serving_node=entry.node if entry else "",
+            serving_node_verdict=judge_entry(cluster, entry, services, self._slices) if entry else None,
             routers=self._routers,
             nodes_without_speaker=self._nodes_without_speaker,
             arp_proxies=self._arp_proxies,
@@ -407,10 +415,12 @@ def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
 def _vip_line(observed: Observations, layer2: Sequence[str], verdict: Verdict) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = observed.reports.values()
-    owner = _find_owner(observed, layer2)
+    owner = observed.serving_node or _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
     protocols = []
-    if candidates or layer2:
+    if observed.serving_node:
+        protocols.append(NODE_PROTOCOL)
+    elif candidates or layer2:
         protocols.append("layer2")
     if observed.announced_by or observed.route_faults:
         protocols.append("bgp")
@@ -446,6 +456,11 @@ def _find_owner(observed: Observations, layer2: Sequence[str]) -> str:
 def pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of what is valid in the pools."""
     return PoolIndex(cluster.dynamic_pools.resolve(read_pools(cluster.pools.values())[0]))
+
+
+def read_node_entries(cluster: ClusterState, pools: PoolIndex) -> dict[Address, NodeEntry]:
+    """Return the nodes' own addresses that the pools offer on purpose."""
+    return find_node_entries(pools, cluster.nodes.values(), cluster.node_leases, cluster.peers)
 
 
 def _find_pool(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Self, TypeAlias
+from typing import ClassVar, Self, TypeAlias
 
 from msgspec import Struct
 
@@ -12,7 +12,7 @@ from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.addresses import Address
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.other_hosts import AddressUser
-from crier.kube.model.pool import Pool
+from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import Service
 
 
@@ -60,13 +60,26 @@ class UsedByNode(Struct, frozen=True):
         return f"{self.address} is an address of {self.user}"
 
 
+@dataclass(frozen=True, slots=True)
+class ServedByNode:
+    """The reason why a Service needs no announcement: its pool offers a node's own address on purpose."""
+
+    nodes: tuple[str, ...]
+    """The node of each of the Service's addresses."""
+    reason: ClassVar[str] = "nodeAddress"
+
+    @property
+    def text(self) -> str:
+        return f"it has the own address of node {self.nodes[0]}, whose kernel replies to ARP and NDP"
+
+
 class Limit(Reason):
     """Reasons why a Service is not announced although nothing is wrong with it."""
 
     TOO_MANY_VIPS = "notOwner", "its namespace has more addresses than the speakers can handle"
 
 
-Obstacle: TypeAlias = NotAnnounceable | UsedByNode | Limit
+Obstacle: TypeAlias = NotAnnounceable | UsedByNode | ServedByNode | Limit
 
 
 def locate_pool(
@@ -77,6 +90,7 @@ def locate_pool(
 ) -> tuple[tuple[Address, ...], Pool] | Obstacle:
     """Return the Service's addresses and the pool that has them all, or why it cannot be announced.
 
+    Omits a node's own address that the pool offers on purpose (`crier/kube/model/node_entries.py`).
     The order of the checks is MetalLB's, so that the reasons are the same.
     """
     if (service.load_balancer_class or "") != lb_class:
@@ -93,15 +107,21 @@ def locate_pool(
     pool = configuration.pools.locate_all(ips)
     if pool is None:
         return NotAnnounceable.NOT_IN_POOL
-    return _find_node_address(ips, node_addresses) or (ips, pool)
-
-
-def _find_node_address(
-    ips: tuple[Address, ...], node_addresses: Mapping[Address, AddressUser]
-) -> UsedByNode | None:
     if not node_addresses:  # saves hashing each address
-        return None
+        return ips, pool
+    serving_nodes: dict[Address, str] = {}
     for ip in ips:
-        if ip in node_addresses:
-            return UsedByNode(ip, node_addresses[ip])
-    return None
+        if (user := node_addresses.get(ip)) is None:
+            continue
+        if not (node := find_serving_node(ip, user, configuration.pools)):
+            return UsedByNode(ip, user)
+        serving_nodes[ip] = node
+    to_announce = tuple(ip for ip in ips if ip not in serving_nodes)
+    return (to_announce, pool) if to_announce else ServedByNode(tuple(serving_nodes.values()))
+
+
+def find_serving_node(address: Address, user: AddressUser, pools: PoolIndex) -> str:
+    """Return the node whose kubelet reports the address, if a pool names exactly that address; else ""."""
+    if isinstance(user, NodeAddress) and user.is_main and pools.has_single_entry(address):
+        return user.node
+    return ""

@@ -24,13 +24,14 @@ from crier.diagnosis.conflicts import DUPLICATES_CHECK
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.history import moves
+from crier.diagnosis.node_entries import describe_entry
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
 from crier.diagnosis.refused import explain_refused, find_refused, may_concern
 from crier.diagnosis.survey import Survey
-from crier.diagnosis.vips import VipLine, explain_obstacle, find_skip_reason
+from crier.diagnosis.vips import NODE_PROTOCOL, VipLine, explain_obstacle, find_skip_reason
 from crier.election.candidates import L2Objection, ServiceDecision
 from crier.election.own_addresses import find_own_addresses
-from crier.election.reasons import NotAnnounceable
+from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import Connection, ServicePlacement
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
@@ -172,6 +173,7 @@ class ServicePath:
                 yield replace(fault, severity="warning", check=StepName.CONFIGURATION)
         if self.addresses:
             yield self._explain_endpoints()
+            yield from self._explain_node_addresses()
             yield from self._explain_layer2()
             yield from self._explain_bgp()
             yield from self._explain_owner()
@@ -237,9 +239,22 @@ class ServicePath:
         where = f" on {nodes}" if nodes else ""
         return step(StepName.ENDPOINTS, "ok", f"{count_pods(ready)} ready or serving{where}")
 
+    def _explain_node_addresses(self) -> Iterator[Finding]:
+        """Yield a step for each address that is a node's own, which no speaker announces."""
+        for vip, verdict in self.verdicts:
+            if NODE_PROTOCOL not in vip.protocols:
+                continue
+            text = f"{vip.address}: {describe_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
+            yield step(StepName.ANSWER, "ok", text)
+            if verdict.cause and vip.health != "unserved":
+                severity: Severity = "error" if verdict.cause.severity == "error" else "warning"
+                yield replace(verdict.cause, check=StepName.ANSWER, severity=severity)
+
     def _explain_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
+        if isinstance(decision.objection, ServedByNode):
+            return
         has_obstacle = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
         if (candidates := decision.candidates) and not has_obstacle:
             yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
@@ -447,9 +462,8 @@ class ServicePath:
             text = f"{vip.address}: {node} has not tested its ports: {speaker.test_error}"
             next_step = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
             yield step(StepName.PORT, "hint", text, next_step, grade="possible")
-        tried = [
-            each for each in (speaker.why.connections if speaker.why else ()) if each.address == vip.address
-        ]
+        connections = speaker.why.connections if speaker.why else ()
+        tried = [each for each in connections if each.address == vip.address and not each.node]
         if served := _describe_served(tried):
             yield step(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
         yield from self._describe_skipped(node, tried)

@@ -53,12 +53,17 @@ class Frontend:
     """`tcp` or `udp`."""
     port: int
     backends: tuple[Backend, ...]
+    is_node_address: bool = False
+    """True if the VIP is a node's own address.  Then no packet for it is dropped."""
 
 
 def plan(services: Iterable[Object], slices: Iterable[Object], node: str) -> tuple[Frontend, ...]:
     """Return the ports of all VIPs, with the backends that `node` must use for each."""
     by_service: dict[tuple[str, str], list[Object]] = {}
+    node_addresses: set[str] = set()  # the lab's web servers listen on the addresses of their nodes
     for endpoint_slice in slices:
+        for endpoint in endpoint_slice.get("endpoints") or []:
+            node_addresses.update(endpoint["addresses"])
         metadata = endpoint_slice["metadata"]
         owner = (metadata.get("namespace", ""), metadata.get("labels", {}).get(SERVICE_LABEL, ""))
         by_service.setdefault(owner, []).append(endpoint_slice)
@@ -74,7 +79,8 @@ def plan(services: Iterable[Object], slices: Iterable[Object], node: str) -> tup
                 protocol = port.get("protocol", "TCP").lower()
                 if protocol in ("tcp", "udp"):
                     backends = _backends(spec, endpoint_slices, port, address.version, node)
-                    frontends.append(Frontend(address, protocol, port["port"], backends))
+                    is_of_node = str(address) in node_addresses
+                    frontends.append(Frontend(address, protocol, port["port"], backends, is_of_node))
     return tuple(
         sorted(
             frontends,
@@ -127,7 +133,7 @@ def render(frontends: Iterable[Frontend]) -> str:
 
 def _render_family(family: str, frontends: list[Frontend]) -> str:
     rules = "".join(f"    {_dnat(family, frontend)}\n" for frontend in frontends if frontend.backends)
-    vips = ", ".join(sorted({str(frontend.address) for frontend in frontends}))
+    vips = ", ".join(sorted({str(each.address) for each in frontends if not each.is_node_address}))
     # After destination NAT, only packets without a backend still have a VIP as their destination.
     stray = f"    {family} daddr {{ {vips} }} drop\n" if vips else ""
     pods = POD_NETWORKS[family == "ip6"]  # pods need no masquerading, as with --cluster-cidr

@@ -12,6 +12,8 @@ loadBalancerClass: ""
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
 #   ipAddressPools: {lan: {addresses: [0.0.0.0/32, "::200-::250"]}}   # from the router: docs/dynamic-pools.md
 #   l2Advertisements: {lan: {}}
+# A server without a spare address offers its own, and needs no advertisement (docs/node-address.md):
+#   ipAddressPools: {server: {addresses: [192.0.2.11/32]}}
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}

@@ -38,7 +38,7 @@ class FeatureSet:
         """Load the features that the settings, the pools or this speaker's Lease now call for."""
         settings, watches = self._context.settings, self._context.watches
         lease = watches.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
-        situation = Situation(settings, watches.pools.objects.values(), lease)
+        situation = Situation(settings, watches.pools.objects.values(), lease, watches.has_node_entries)
         for entry in feature_list.FEATURES:
             if entry not in self._loaded and entry.is_configured(situation):
                 self._load(entry)

@@ -3,6 +3,7 @@
     persistence/        connection persistence and `--balance`: a BPF program keeps each flow on its node
     symmetric_routing/  sends the replies from a pool through its gateway (`crier.dev/gateways`)
     egress/             SNATs pods to their Service's address (`--egress`).  It needs the two above.
+    node_entries/       reports what the controller must know before Services get a node's own address
     pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
     dynamic_pools/      follows the addresses that pools get from the LAN
     lan_prefix/         finds the LAN's IPv6 prefix for pools like `::200-::250`.  It needs dynamic_pools.

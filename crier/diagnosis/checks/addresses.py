@@ -77,6 +77,8 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
+        if node_address.is_main and survey.pool_index.has_single_entry(address):
+            continue  # the pool offers the node's address on purpose
         if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"
             yield Finding(

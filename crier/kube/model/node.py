@@ -42,7 +42,16 @@ class _AddressWire(msgspec.Struct, frozen=True, gc=False):
     address: str = ""
 
 
-class _StatusWire(msgspec.Struct, frozen=True):
+class _PortWire(msgspec.Struct, frozen=True, gc=False):
+    port: int = msgspec.field(default=0, name="Port")
+
+
+class _DaemonEndpointsWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
+    kubelet_endpoint: _PortWire | None = None
+
+
+class _StatusWire(msgspec.Struct, frozen=True, rename="camel"):
+    daemon_endpoints: _DaemonEndpointsWire | None = None
     conditions: tuple[_ConditionWire, ...] | None = None
     addresses: tuple[_AddressWire, ...] | None = None
 
@@ -87,6 +96,8 @@ class Node:
     """The networks from which its pods get their addresses, one for each family."""
     pod_next_hops: tuple[str, ...] = ()
     """The addresses by which Calico routes to its pods.  They are known even if the node has no speaker."""
+    kubelet_port: int = 0
+    """The TCP port of the kubelet's API; 0 if it is unknown."""
 
     def drains(self, address: str) -> bool:
         """Return True if the node must hand over this VIP. `address` is the text of `str(ip_address())`."""
@@ -104,6 +115,7 @@ class Node:
         conditions = {condition.type: condition.status for condition in status.conditions or ()}
         is_ready = conditions.get("Ready", "True") == "True"
         drained, fault = parse_drain((meta.annotations or {}).get(DRAIN_ANNOTATION, ""))
+        kubelet = status.daemon_endpoints.kubelet_endpoint if status.daemon_endpoints else None
         return cls(
             name=meta.name,
             uid=meta.uid or "",
@@ -117,6 +129,7 @@ class Node:
             pressures=tuple(kind for kind in PRESSURES if conditions.get(kind) == "True"),
             taints=spec.taints or (),
             pod_ranges=spec.pod_ranges or (),
+            kubelet_port=kubelet.port if kubelet else 0,
             pod_next_hops=_read_next_hops(meta.annotations or {}),
             leaving=bool(spec.unschedulable) or meta.deletion_timestamp is not None or not is_ready,
         )

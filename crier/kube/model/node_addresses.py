@@ -1,4 +1,6 @@
-"""Finds the addresses that the nodes themselves have.  No Service may get one of them.
+"""Finds the addresses that the nodes themselves have.  No speaker announces one of them.
+
+A Service gets such an address only if a pool names exactly that address (`node_entries.py`).
 
 The kubelet reports some of them in Node.status.addresses.  It does not report those of a second interface, or
 an address that kube-vip or keepalived manages.  So each speaker (Crier's pod on a node) publishes the

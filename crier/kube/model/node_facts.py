@@ -45,6 +45,8 @@ CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 """Annotation with addresses of other nodes that this speaker has found in use on the LAN."""
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
+NODE_ENTRY_REPORT_ANNOTATION: Final = "crier.dev/node-entry-report"
+"""While a pool offers a node's own address: the speaker's report for that; see `node_entries.py`."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 """Annotation with the node's source ports; see `egress_ports.py`.  It needs `--egress`."""
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
@@ -67,6 +69,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Addresses that another node has published, and that this speaker has found in use on the LAN."""
     other_hosts: str = ""
     """Value of `OTHER_HOSTS_ANNOTATION`."""
+    node_entry_report: str = ""
+    """Value of `NODE_ENTRY_REPORT_ANNOTATION`."""
     taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
     """The addresses for which another host has replied to this speaker's ARP probes."""
     node_macs: Mapping[str, str] = field(default_factory=dict, hash=False)
@@ -94,6 +98,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             former=_parse_former(annotations.get(FORMER_ADDRESSES_ANNOTATION, "")),
             confirmed=parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
             other_hosts=annotations.get(OTHER_HOSTS_ANNOTATION, ""),
+            node_entry_report=annotations.get(NODE_ENTRY_REPORT_ANNOTATION, ""),
             taken=parse_taken(annotations.get(TAKEN_ANNOTATION, ""), node_macs),
             node_macs=node_macs,
             egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),

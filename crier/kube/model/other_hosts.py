@@ -116,6 +116,12 @@ def find_other_hosts(
     return _read_reports(leases)[0] | _find_peers(peers)
 
 
+def find_api_ports(leases: Iterable[NodeFacts], address: Address) -> set[int]:
+    """Return the TCP ports at which speakers know an API server on this address, even if it is a gateway."""
+    entries = (entry for text in {lease.other_hosts for lease in leases} for entry in _parse(text))
+    return {port for each, host in entries if each == address for port in host.ports}
+
+
 def find_confirmed_hosts(
     leases: Collection[NodeFacts], peers: Iterable[BgpPeerObject]
 ) -> dict[Address, OtherHost]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import bisect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Address, IPv6Address, IPv6Network
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_network
 from typing import Final, TypeAlias
 
 import msgspec
@@ -256,6 +256,11 @@ class PoolIndex:
     def find_suffix(self, address: Address) -> Pool | None:
         """Return the pool whose suffixes contain the last 64 bits of the address, or None."""
         return next((pool for pool in self.pools.values() if pool.has_suffix_of(address)), None)
+
+    def has_single_entry(self, address: Address) -> bool:
+        """Return whether an entry of a pool's `spec.addresses` is exactly this address, as `192.0.2.7/32`."""
+        pool = self.locate(address)
+        return pool is not None and (ip_network(address),) in pool.items
 
     def overlaps(self, network: Network) -> bool:
         """Return whether a pool contains an address of this network."""

@@ -143,6 +143,9 @@ class Service(Namespaced):
     """Their networks.  Speakers have only the first ones, and the controller has none."""
     selector: Mapping[str, str] = field(default=NO_LABELS)
     ports: tuple[ServicePort, ...] = ()
+    unshared_ports: tuple[ServicePort, ...] = ()
+    """`decode_for_controller` puts the ports here instead if the Service does not share its address.  Then
+    they only decide whether the Service may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
     """The numbers of its first TCP ports.  They show whether it is meant for the API server."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
@@ -245,15 +248,16 @@ class Service(Namespaced):
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not found.is_load_balancer:
             return replace(found, external_ips=external_ips, annotations=annotations or NO_LABELS)
+        ports = _share_ports(spec)[: MAX_SHARED_PORTS + 1]
+        may_share = bool(notes.read(annotations, notes.ALLOW_SHARED_IP))
         return replace(
             found,
             load_balancer_ip=notes.shorten(spec.load_balancer_ip or ""),
             external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
             # Only Services that share an address may not have the same ports.
-            ports=_share_ports(spec)[: MAX_SHARED_PORTS + 1]
-            if notes.read(annotations, notes.ALLOW_SHARED_IP)
-            else (),
+            ports=ports if may_share else (),
+            unshared_ports=() if may_share else ports,
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
             annotations=annotations or NO_LABELS,

@@ -21,6 +21,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.errors import find_object
 from crier.kube.model.node_addresses import find_node_addresses
+from crier.kube.model.node_entries import find_node_entries
 from crier.kube.model.other_hosts import AddressUser, find_other_hosts
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
@@ -81,6 +82,7 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     allocator.set_node_addresses(
         {**find_other_hosts((), objects.peers), **find_node_addresses(objects.nodes, ())}
     )
+    allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
     allocator.set_suspects(find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {})
     return allocator
 

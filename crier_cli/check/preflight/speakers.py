@@ -20,7 +20,7 @@ from crier.election.candidates import (
     serving_endpoints,
 )
 from crier.election.cluster_state import ClusterView, Configuration, addresses, group_by_service
-from crier.election.reasons import NotAnnounceable
+from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier_cli.check.preflight.announcements import Announcement, Route
@@ -157,6 +157,8 @@ class CrierSpeakers:
         if key not in layer2.services:
             return ()
         decision = layer2.decisions[key]
+        if isinstance(decision.objection, ServedByNode):  # the node's kernel responds
+            return tuple(dict.fromkeys(decision.objection.nodes))
         candidates = decision.candidates
         # One node responds for a shared address.  The speakers take it from the first Service's candidates.
         for address in decision.addresses:

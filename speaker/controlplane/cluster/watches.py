@@ -13,6 +13,7 @@ import trio
 from msgspec import Struct
 
 from crier.election.cluster_state import ChangeSet, ClusterView, Configuration
+from crier.election.reasons import find_serving_node
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.addresses import Address
@@ -108,6 +109,8 @@ class Watches:
         self.claimed_addresses: Mapping[Address, AddressUser] = {}
         """The addresses that lie in a pool, and that a speaker claims for its node or another host."""
         self._node_addresses: dict[Address, AddressUser] = {}
+        self.has_node_entries = False
+        """True if an entry of a pool is exactly the own address of some node."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._records: frozenset[NodeFacts] = frozenset()
 
@@ -265,6 +268,10 @@ class Watches:
             self.claimed_addresses, self._node_addresses = (
                 {each: user for each, user in found.items() if configuration.pools.containing(each)}
                 for found in (claimed, confirmed)
+            )
+            self.has_node_entries = any(
+                find_serving_node(address, user, configuration.pools)
+                for address, user in self._node_addresses.items()
             )
 
     def find_services(self, keys: Iterable[str]) -> Iterator[Service]:

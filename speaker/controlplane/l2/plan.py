@@ -343,7 +343,8 @@ class L2Planner:
                     PlannedService(service, slices, placed_on, texts, None, ips, self._ads[ads], tuple(vips))
                 )
             objection = L2Objection.NO_ADVERTISEMENT
-        texts = canonical_texts(addresses(service) or ())
+        # `located` omits a node's own address, which the BPF program and egress must leave alone.
+        texts = canonical_texts(located[0] if isinstance(located, tuple) else addresses(service) or ())
         return PlannedService(service, slices, placed_on, texts, objection)
 
     def _assign_groups(self, planned: PlannedService) -> PlannedService:

@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from crier import __version__
+from crier.election.reasons import ServedByNode
 from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
@@ -125,6 +126,7 @@ class Documents:
         if planned is not None:
             statuses = [each for each in self._dataplane.vip_statuses if each.address in planned.addresses]
             gets_packets = any(each.answering and not each.stand_in_for for each in statuses)
+            gets_packets |= isinstance(planned.objection, ServedByNode) and node in planned.objection.nodes
             # Run both tests at once.  In sequence, they could exceed the server's time limit for a request.
             async with trio.open_nursery() as nursery:
                 if self._settings.self_check_interval:

@@ -16,7 +16,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from crier.election.reasons import Obstacle
+from crier.election.reasons import Obstacle, ServedByNode
 from crier.inspect.lan_document import MAX_TARGETS, SYNS, ClientFlows, LanConnection, LanDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
@@ -73,8 +73,8 @@ class LanCheck:
 
 def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:
     """Return what to test.  If that is too much, each node gets at least the first port."""
-    if isinstance(planned.objection, Obstacle):  # then its addresses need not be of a pool
-        return []
+    if isinstance(planned.objection, Obstacle) and not isinstance(planned.objection, ServedByNode):
+        return []  # its addresses need not be of a pool
     ports = [port.port for port in planned.service.ports if port.protocol == "TCP"]
     combinations = product(ports, planned.addresses, dict.fromkeys(nodes))
     return [LanConnection(node, address, port) for port, address, node in islice(combinations, MAX_TARGETS)]

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 import trio
@@ -18,6 +18,7 @@ from crier.kube import resources
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION
+from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION as ENTRY_REPORT
 from crier.kube.model.node_report import ANNOTATION as REPORT_ANNOTATION
 from crier.ops.pacing import Wakeup
 from speaker import feature_list
@@ -27,6 +28,7 @@ from speaker.controlplane.pages.lan_check import SERVE_HERE_TTL
 from speaker.features.egress import cleanup
 from speaker.features.egress import feature as egress
 from speaker.features.egress.lease import ClaimsWriter
+from speaker.features.node_entries import feature as node_entries
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.persistence.kernel import leftovers
 from speaker.features.persistence.kernel.layout import Signal
@@ -221,6 +223,19 @@ async def test_pod_failover(cluster, monkeypatch):
         handle_members=[NodeReportWriter.update],
         handle_speaker_pods=[NodeReportWriter.update],
     )
+
+
+async def test_node_entries(cluster, monkeypatch):
+    mode = AsyncMock(return_value="ipvs")
+    monkeypatch.setattr(node_entries, "kube_proxy_mode", mode)
+    address = {"type": "InternalIP", "address": "192.0.2.1"}
+    await cluster.set_status(resources.NODES, "iris1", None, {"addresses": [address]})
+    async with after_each_input(cluster) as speaker:
+        assert not any(isinstance(each, node_entries.NodeEntries) for each in speaker.program.features)
+        await cluster.make_pool("server", "192.0.2.1/32")
+        await until(lambda: read_lease(cluster), lambda found: found.get(ENTRY_REPORT) == "gossip=7946,ipvs")
+        await cluster.api.delete(resources.IP_ADDRESS_POOLS, "server", namespace=SPACE)
+        await until(lambda: read_lease(cluster), lambda found: not found.get(ENTRY_REPORT))
 
 
 async def test_the_core_works_if_no_feature_is_installed(cluster, monkeypatch):

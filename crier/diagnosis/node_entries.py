@@ -1,0 +1,75 @@
+"""Judges whether clients reach a Service that has a node's own address from its pool.
+
+A pool entry that is exactly a node's address is a *node entry* (`crier/kube/model/node_entries.py`).  The
+node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) announces the address.  So the
+evidence is that the node runs, and that it has a ready pod to forward to.  `vips.py` calls this module, and
+`health.py` then judges the node's kube-proxy as for any other address.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.obstacles import explain_endpoints
+from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
+from crier.election.candidates import find_only_nodes, serving_endpoints
+from crier.inspect.cluster import ClusterState
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.node_entries import NodeEntry
+from crier.kube.model.service import Service
+from crier.ops.remedies import Remedy, edit, edit_service, shell
+
+
+def describe_entry(node: str) -> str:
+    """Return what a user must know about a Service on a node's address."""
+    return f"the own address of {node}, so there is no failover"
+
+
+def judge_entry(
+    cluster: ClusterState,
+    entry: NodeEntry,
+    services: Iterable[str],
+    slices: Mapping[str, Sequence[EndpointSlice]],
+) -> Verdict:
+    """Return whether packets for a node's address reach that node, and whether it has pods for them.
+
+    `services`: the Services with the address, as `namespace/name`.  `slices`: the EndpointSlices by Service.
+    """
+    node = entry.node
+    if entry.danger:
+        remedy = Remedy("remove it from the pool", edit("ipaddresspools", cluster.namespace))
+        return unhealthy("conflict", Finding("error", entry.describe(entry.danger), remedy, grade="seen"))
+    inspect_node = Remedy("check its power, network and speaker", shell("kubectl", "describe", "node", node))
+    has_speaker = node in cluster.documents
+    if not has_speaker and not cluster.nodes[node].ready:
+        text = f"{node} is not ready, and no other node can take over its own address"
+        return unhealthy("unanswered", symptom_finding(text, inspect_node, Symptom.NO_ARP_REPLY, node))
+    if "endpointslices" not in cluster.read_errors and cluster.slices:
+        for key in services:
+            if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
+                return Verdict("unserved", fault.text, fault, is_obstacle=True)
+    if not has_speaker:
+        text = f"it is the own address of {node}, whose speaker did not respond"
+        return unhealthy("unknown", symptom_finding(text, inspect_node, Symptom.NONE, node))
+    if entry.missing_evidence:
+        return unhealthy("unknown", symptom_finding(entry.describe(entry.missing_evidence), inspect_node))
+    return Verdict("ok", describe_entry(node), evidence=f"{node} runs, and its kubelet reports the address")
+
+
+def _find_missing_pod(
+    cluster: ClusterState, service: Service, slices: Sequence[EndpointSlice], node: str
+) -> Finding | None:
+    """Return why the node has no pod to which it can forward the Service's connections; else None."""
+    if not any(serving_endpoints(slices)):
+        return explain_endpoints(service, slices, cluster.nodes)
+    nodes_with_pods = find_only_nodes(service, slices)
+    if nodes_with_pods is None or node in nodes_with_pods:
+        return None
+    return Finding(
+        "error",
+        f"{service.key} has externalTrafficPolicy Local, but no ready pod on {node}, whose address it has",
+        Remedy(f"run a pod on {node}, or set externalTrafficPolicy to Cluster", edit_service(service.key)),
+        named("Service", service.key),
+        grade="follows",
+    )

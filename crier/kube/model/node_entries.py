@@ -1,0 +1,228 @@
+"""Decides whether Services may use a node's own address, and on which ports.  Does no I/O.
+
+A *node entry* is an entry of an IPAddressPool that is exactly one address, which a kubelet reports for its
+node.  Crier's controller gives that address to Services, but the address stays the node's: its kernel replies
+to ARP and NDP, and its kube-proxy forwards the Services' ports.  No speaker (Crier's pod on a node) announces
+the address, so there is no failover.
+
+kube-proxy takes a Service's ports away from the node's own programs.  So a Service may have no *protected*
+port, through which the node is managed.  Each speaker reports the facts for that decision that the API
+lacks, in an annotation of its Lease.  The controller and the command `crier` call `find_node_entries`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import parse_annotation
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.other_hosts import OtherHost, Role, find_api_ports, find_other_hosts
+from crier.kube.model.pool import PoolIndex
+from crier.kube.model.service import MAX_SHARED_PORTS, ServicePort
+from crier.ops.text import some
+
+DEFAULT_GOSSIP_PORT: Final = 7946
+MAX_GATEWAYS: Final = 8
+MAX_REPORT_LENGTH: Final = 400
+"""Number of characters of a speaker's annotation that are read."""
+WELL_KNOWN_TCP_PORTS: Final = {
+    22: "SSH",
+    2379: "etcd",
+    2380: "etcd",
+    6443: "the API server",
+    10250: "the kubelet",
+}
+"""The TCP ports that are protected on every node, each with its program."""
+
+
+class SpeakerReport(NamedTuple):
+    """What a speaker reports about its node.  `str()` returns the annotation, such as `gossip=7946,ipvs`."""
+
+    gossip_port: int = DEFAULT_GOSSIP_PORT
+    """The TCP and UDP port on which the speakers talk to each other."""
+    has_ipvs: bool = False
+    """True if the node's kube-proxy runs in IPVS mode."""
+    default_gateways: tuple[Address, ...] = ()
+    """The node's default gateways.  Other routes do not count: many network plugins route the pods of each
+    node through that node's address."""
+
+    def __str__(self) -> str:
+        words = [f"gossip={self.gossip_port}"]
+        if self.has_ipvs:
+            words.append("ipvs")
+        if self.default_gateways:
+            words.append(f"gateways={' '.join(map(str, self.default_gateways[:MAX_GATEWAYS]))}")
+        return ",".join(words)
+
+    @classmethod
+    def parse(cls, text: str) -> SpeakerReport | None:
+        """Return the report in an annotation; None if the annotation is empty or invalid."""
+        values = dict(word.partition("=")[::2] for word in text[:MAX_REPORT_LENGTH].split(","))
+        port = values.get("gossip", "")
+        if not (port.isascii() and port.isdigit()):
+            return None
+        return cls(int(port), "ipvs" in values, tuple(valid_addresses(values.get("gateways", "").split())))
+
+
+@dataclass(frozen=True, slots=True)
+class NodeEntry:
+    """A node's address that a pool offers to Services, and the limits of its use."""
+
+    address: Address
+    node: str
+    protected_ports: Mapping[ServicePort, str] = field(default_factory=dict, hash=False)
+    """The ports that no Service may have, each with the program that needs it."""
+    danger: str = ""
+    """Why no Service may have the address; "" if Services may.  Completes "it is an address of NODE, ..."."""
+    missing_evidence: str = ""
+    """Why no further Service gets the address, in the same form.  A Service that has the address keeps it,
+    for example while MetalLB's speaker still runs on the node."""
+
+    def find_obstacle(self, ports: Collection[ServicePort], *, is_new: bool) -> str:
+        """Return why a Service with these ports may not get the address (`is_new`) or keep it; else ""."""
+        reason = self.danger or self._find_port_conflict(ports) or (self.missing_evidence if is_new else "")
+        return self.describe(reason) if reason else ""
+
+    def describe(self, reason: str) -> str:
+        """Return the whole sentence for `danger`, `missing_evidence` or a conflict of ports."""
+        return f'"{self.address}" is an address of node {self.node}, {reason}'
+
+    def _find_port_conflict(self, ports: Collection[ServicePort]) -> str:
+        if len(ports) > MAX_SHARED_PORTS:  # the controller has not read the further ports
+            return f"where a Service can have at most {MAX_SHARED_PORTS} ports"
+        for port in ports:
+            if program := self.protected_ports.get(ServicePort(port.protocol, port.port)):
+                return f"which needs port {port} for {program}"
+        return ""
+
+
+def find_node_entries(
+    pools: PoolIndex,
+    nodes: Collection[Node],
+    leases: Collection[NodeFacts] | None,
+    peers: Iterable[BgpPeerObject] = (),
+) -> dict[Address, NodeEntry]:
+    """Return the node entries of all pools, by address.
+
+    `leases`: the speakers' Leases.  None predicts the result for a cluster in which Crier does not run yet,
+    as if all speakers had reported the defaults.
+    """
+    owners = {
+        address: node
+        for node in sorted(nodes, key=lambda node: node.name, reverse=True)
+        for address in _list_addresses(node)
+        if pools.has_single_entry(address)
+    }
+    if not owners:
+        return {}
+    cluster = _Cluster(nodes, leases, peers)
+    return {address: cluster.judge(address, node) for address, node in owners.items()}
+
+
+def keep_lost_entries(
+    before: Mapping[Address, NodeEntry], present: Mapping[Address, NodeEntry], pools: PoolIndex
+) -> dict[Address, NodeEntry]:
+    """Return the present entries, and those earlier entries whose address no Node reports any more.
+
+    Such an address must not become an ordinary address of its pool, which the speakers announce.  The machine
+    may only have left the cluster, or a DHCP server may have given the address to another host.
+    """
+    danger = "but the node no longer reports it; remove it from the pool"
+    lost = {
+        address: replace(entry, danger=danger)
+        for address, entry in before.items()
+        if pools.has_single_entry(address)
+    }
+    return lost | dict(present)
+
+
+class _Cluster:
+    """The facts about all nodes by which each node entry is judged."""
+
+    def __init__(
+        self, nodes: Collection[Node], leases: Collection[NodeFacts] | None, peers: Iterable[BgpPeerObject]
+    ) -> None:
+        self._nodes = nodes
+        self._is_prediction = leases is None
+        self._leases = {lease.node: lease for lease in leases or ()}
+        self._other_hosts = find_other_hosts(self._leases.values(), peers)
+        reports = {node: SpeakerReport.parse(lease.node_entry_report) for node, lease in self._leases.items()}
+        self._reports = {node: report for node, report in reports.items() if report is not None}
+        self._ipvs_nodes = sorted(node for node, report in self._reports.items() if report.has_ipvs)
+
+    def judge(self, address: Address, node: Node) -> NodeEntry:
+        """Return the entry for an address that the kubelet of `node` reports."""
+        host = self._other_hosts.get(address)
+        report = self._reports.get(node.name, SpeakerReport())
+        return NodeEntry(
+            address,
+            node.name,
+            _list_protected_ports(node, report, find_api_ports(self._leases.values(), address)),
+            danger=self._find_danger(address, node, host),
+            missing_evidence="" if self._is_prediction else self._find_missing_evidence(address, node),
+        )
+
+    def _find_danger(self, address: Address, node: Node, host: OtherHost | None) -> str:
+        if any(address in report.default_gateways for report in self._reports.values()):
+            return "and the default gateway of other nodes"
+        if host is not None and host.role is Role.BGP_PEER:
+            return f"and of {host}"
+        if other_nodes := some(sorted(set(self._find_nodes_with(address)) - {node.name})):
+            return f"but it floats: {other_nodes} has it, too, or had it a few minutes ago"
+        if host is not None and not _is_first_address(address, node):
+            return f"but it is a floating address of {host}"
+        if self._ipvs_nodes and len(self._nodes) > 1:
+            return (
+                f"and kube-proxy's IPVS mode (on {some(self._ipvs_nodes)}) would put it on the other nodes, "
+                f"which then could not reach {node.name}; use the mode iptables or nftables"
+            )
+        return ""
+
+    def _find_nodes_with(self, address: Address) -> Iterator[str]:
+        """Yield the nodes that have the address or have lost it lately, by their kubelets and speakers."""
+        yield from (node.name for node in self._nodes if address in _list_addresses(node))
+        for name, lease in self._leases.items():
+            if address in lease.former or address in parse_annotation(lease.node_addresses):
+                yield name
+
+    def _find_missing_evidence(self, address: Address, node: Node) -> str:
+        if node.name not in self._reports:
+            return "whose speaker has not reported its ports yet; it may be down, or of an earlier version"
+        # A cloud reports an ExternalIP that it translates (1:1 NAT), so no packet arrives with that address.
+        is_external = address not in valid_addresses(node.internal_ips)
+        if is_external and address not in parse_annotation(self._leases[node.name].node_addresses):
+            return "but none of its interfaces has it; behind NAT, put the node's InternalIP into the pool"
+        return ""
+
+
+def _list_addresses(node: Node) -> list[Address]:
+    return list(valid_addresses((*node.internal_ips, *node.external_ips)))
+
+
+def _is_first_address(address: Address, node: Node) -> bool:
+    """Return whether the address is the node's first InternalIP or first ExternalIP of its IP version.
+
+    A kubelet may also list the addresses that kube-vip or keepalived has added to an interface.
+    """
+    for texts in (node.internal_ips, node.external_ips):
+        same_version = [each for each in valid_addresses(texts) if each.version == address.version]
+        if same_version[:1] == [address]:
+            return True
+    return False
+
+
+def _list_protected_ports(
+    node: Node, report: SpeakerReport, api_ports: Iterable[int]
+) -> dict[ServicePort, str]:
+    tcp_ports = WELL_KNOWN_TCP_PORTS | dict.fromkeys(api_ports, "the API server")
+    if node.kubelet_port:
+        tcp_ports[node.kubelet_port] = "the kubelet"
+    protected = {ServicePort("TCP", port): program for port, program in tcp_ports.items()}
+    for protocol in ("TCP", "UDP"):
+        protected[ServicePort(protocol, report.gossip_port)] = "the gossip of Crier's speakers"
+    return protected

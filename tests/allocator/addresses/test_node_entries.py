@@ -1,0 +1,120 @@
+"""Tests the controller with a pool entry that is exactly a node's own address."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+from crier.kube import resources
+from crier.kube.model.annotations import UNTRIED_ANNOTATION
+from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION, record_document
+from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
+
+OWN = "192.0.2.11"
+SHARED = {"metallb.io/allow-shared-ip": "server"}
+
+
+async def add_node(cluster, name, address):
+    body = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}
+    await cluster.api.create(resources.NODES, body)
+    status = {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
+    await cluster.api.patch(resources.NODES, name, status, subresource="status")
+
+
+async def report(cluster, text="gossip=7946"):
+    body = record_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
+    await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
+
+
+@asynccontextmanager
+async def open_server(*entries, text="gossip=7946"):
+    """Run a controller for one node, whose speaker has reported `text`."""
+    async with open_cluster() as cluster:
+        await add_node(cluster, "a", OWN)
+        await report(cluster, text)
+        async with open_controller(cluster):
+            await cluster.add_pool("server", *(entries or [f"{OWN}/32"]))
+            yield cluster
+
+
+async def until_refused(cluster, name, why):
+    await until(lambda: cluster.events_with("AllocationFailed"), lambda found: why in str(found))
+    await until(lambda: not cluster.ips(name))
+
+
+def ports(*numbers, protocol="TCP"):
+    return [{"name": f"p{number}", "port": number, "protocol": protocol} for number in numbers]
+
+
+@on_virtual_clock
+async def test_services_share_the_address_without_a_probe_or_a_warning():
+    async with open_server() as cluster:
+        await cluster.serve("web", annotations=SHARED)
+        await cluster.serve("dns", annotations=SHARED, ports=ports(22, protocol="UDP"), load_balancer_ip=OWN)
+        assert cluster.ips("web") == cluster.ips("dns") == [OWN]
+        await cluster.rest()
+        assert UNTRIED_ANNOTATION.encode() not in await cluster.api.get(
+            resources.SERVICES, "web", namespace="default"
+        )
+        assert not cluster.events_with("SuspectAddressAssigned")
+        await cluster.add_service("third", ports=ports(81))
+        await until_refused(cluster, "third", "default/")
+
+
+@on_virtual_clock
+async def test_a_range_skips_the_node():
+    async with open_server("192.0.2.11-192.0.2.12") as cluster:
+        await cluster.serve("first")
+        await cluster.add_service("second", load_balancer_ip=OWN)
+        await until_refused(cluster, "second", "is an address of node a")
+        assert cluster.ips("first") == ["192.0.2.12"]
+
+
+@pytest.mark.parametrize(
+    ("forbidden", "why"),
+    [
+        (ports(*range(100, 130), 22), "needs port TCP/22 for SSH"),
+        (ports(7000, protocol="UDP"), "needs port UDP/7000 for the gossip"),
+    ],
+)
+@on_virtual_clock
+async def test_a_protected_port_takes_the_address_away_until_it_is_removed(forbidden, why):
+    async with open_server(text="gossip=7000") as cluster:
+        await cluster.serve("web")
+        await cluster.patch_service("web", {"spec": {"ports": forbidden}})
+        await until_refused(cluster, "web", why)
+        await cluster.patch_service("web", {"spec": {"ports": ports(80)}})
+        await until(lambda: cluster.ips("web") == [OWN])
+
+
+@on_virtual_clock
+async def test_a_service_waits_for_the_speaker_but_keeps_the_address_without_it():
+    async with open_server(text="") as cluster:
+        await cluster.add_service("web")
+        await until_refused(cluster, "web", "whose speaker has not reported")
+        await report(cluster)
+        await until(lambda: cluster.ips("web") == [OWN])
+        await report(cluster, "")
+        await cluster.rest()
+        assert cluster.ips("web") == [OWN]
+
+
+@on_virtual_clock
+async def test_ipvs_is_refused_once_there_is_a_second_node():
+    async with open_server(text="gossip=7946,ipvs") as cluster:
+        await cluster.serve("web")
+        await add_node(cluster, "b", "192.0.2.12")
+        await until_refused(cluster, "web", "IPVS mode (on a) would put it on the other nodes")
+
+
+@on_virtual_clock
+async def test_the_address_of_a_deleted_node_does_not_become_a_free_one():
+    async with open_server() as cluster:
+        await cluster.serve("web")
+        await cluster.api.delete(resources.NODES, "a")
+        await until_refused(cluster, "web", "the node no longer reports it")
+        await add_node(cluster, "a", OWN)
+        await until(lambda: cluster.ips("web") == [OWN])

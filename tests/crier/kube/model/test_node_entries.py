@@ -1,0 +1,93 @@
+"""Tests which own addresses of nodes a pool may offer, and on which ports."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from ipaddress import ip_address
+
+import pytest
+
+from crier.kube.model.node import Node
+from crier.kube.model.node_entries import SpeakerReport, find_node_entries
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.pool import PoolIndex, read_pools
+from crier.kube.model.service import MAX_SHARED_PORTS, ServicePort
+from tests.speaker.controlplane.builders import pool_object
+
+OWN, OWN6 = "192.0.2.11", "2001:db8::11"
+NODE = Node(name="a", internal_ips=(OWN, OWN6))
+LEASE = NodeFacts(node="a", node_entry_report="gossip=7946")
+
+
+def find(*entries, nodes=(NODE,), leases=(LEASE,)):
+    pools = PoolIndex(read_pools([pool_object("server", *entries)])[0])
+    return find_node_entries(pools, nodes, leases)
+
+
+def obstacle(*ports, **cluster):
+    return find(f"{OWN}/32", **cluster)[ip_address(OWN)].find_obstacle(ports, is_new=True)
+
+
+def test_only_an_entry_of_exactly_one_address_counts():
+    assert [str(each) for each in find(f"{OWN}-{OWN}", f"{OWN6}/128")] == [OWN, OWN6]
+    assert not find(f"{OWN}-192.0.2.12", "2001:db8::/64", "192.0.2.50/32")
+
+
+def test_an_address_that_only_a_speaker_reports_does_not_count():
+    assert not find("192.0.2.5/32", leases=[replace(LEASE, node_addresses="192.0.2.5=eth0")])
+
+
+def test_the_ports_of_kubelet_and_api_server_are_those_in_use():
+    status = {
+        "addresses": [{"type": "InternalIP", "address": OWN}],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": 11250}},
+    }
+    cluster = {
+        "nodes": [Node.decode(json.dumps({"metadata": {"name": "a"}, "status": status}).encode())],
+        "leases": [replace(LEASE, other_hosts=f"{OWN}=api:8443,10.96.0.1=api:443")],
+    }
+    assert obstacle(ServicePort("TCP", 11250, "name"), **cluster).endswith("TCP/11250 for the kubelet")
+    assert obstacle(ServicePort("TCP", 8443), **cluster).endswith("TCP/8443 for the API server")
+    assert not obstacle(ServicePort("TCP", 443), ServicePort("SCTP", 22), **cluster)
+
+
+def test_ports_that_were_not_read_are_not_taken_for_harmless():
+    assert "at most" in obstacle(*(ServicePort("UDP", 20000 + n) for n in range(MAX_SHARED_PORTS + 1)))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "why"),
+    [
+        ({"leases": [LEASE, NodeFacts(node="b", node_entry_report=f"gossip=1,gateways={OWN}")]}, "gateway"),
+        ({"nodes": [NODE, replace(NODE, name="b")]}, "it floats: b"),
+        ({"leases": [LEASE, NodeFacts(node="b", former={ip_address(OWN): 1.0})]}, "it floats: b"),
+        (
+            {
+                "nodes": [replace(NODE, internal_ips=("192.0.2.10", OWN))],
+                "leases": [replace(LEASE, other_hosts=f"{OWN}=api:6443")],
+            },
+            "floating address of the API server",
+        ),
+        ({"nodes": [Node(name="a", external_ips=(OWN,))]}, "none of its interfaces has it"),
+    ],
+)
+def test_addresses_that_are_refused(cluster, why):
+    assert why in obstacle(**cluster)
+
+
+def test_the_next_hop_of_its_own_pods_is_offered_and_its_api_port_stays_protected():
+    leases = [LEASE, NodeFacts(node="b", other_hosts=f"{OWN}=gateway,{OWN}=api:8443")]
+    assert not obstacle(ServicePort("TCP", 80), leases=leases)
+    assert "the API server" in obstacle(ServicePort("TCP", 8443), leases=leases)
+
+
+def test_an_external_address_on_an_interface_is_offered():
+    lease = replace(LEASE, node_addresses=f"{OWN}=eth1")
+    assert not obstacle(nodes=[Node(name="a", external_ips=(OWN,))], leases=[lease])
+
+
+def test_the_annotation():
+    report = SpeakerReport(7000, has_ipvs=True, default_gateways=(ip_address(OWN), ip_address(OWN6)))
+    assert SpeakerReport.parse(str(report)) == report
+    assert not any(map(SpeakerReport.parse, ["", "ipvs", "gossip=", "gossip=-1", "gossip=²"]))

@@ -1,0 +1,93 @@
+"""Serves a dual-stack Service on a node's own addresses with the real programs, and then rolls them back."""
+
+from __future__ import annotations
+
+import signal
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+from lab.cluster import Cluster, ClusterSettings
+from lab.faults.stage import Stage
+from lab.host import netns, run_directory
+from lab.services import parse_services
+from tests.e2e.lab import remove_cluster
+from tests.e2e.migration import releases
+from tests.tools.waiting import PATIENCE, until
+
+pytestmark = pytest.mark.system
+
+RELEASE_WITHOUT_THE_FEATURE = "a0bf7c2"
+NODE_PORT = 8087
+"""A port on which the node itself listens: that of the lab's backend."""
+
+
+def crier(stage: Stage, words: str) -> str:
+    program, kubeconfig = (
+        Path(sys.executable).with_name("crier"),
+        stage.cluster.run.directory / "kubeconfig-nodes",
+    )
+    return stage.run(
+        "control-plane", f"env KUBECONFIG={kubeconfig} COLUMNS=200 {program} {words} --timeout 30"
+    )
+
+
+async def check_served_by_node(stage: Stage, addresses: list[str]) -> None:
+    """Check that the Service and the node's own port work, and that no speaker has one of the addresses."""
+    await until(lambda: stage.addresses("dual") == addresses and stage.serves("dual"))
+    for host in (stage.lan.client, stage.lan.nodes["node-2"]):
+        for address in addresses:
+            netns.inside(
+                host.netns, lambda to=address: socket.create_connection((to, NODE_PORT), PATIENCE).close()
+            )
+    for name in stage.lan.nodes:
+        status = await stage.cluster.status(name)
+        assert status is not None
+        assert not {vip["address"] for vip in status["vips"]} & {*addresses}
+
+
+async def replace_controller(stage: Stage) -> None:
+    """Restart the controller, and wait until the new one has given a Service an address."""
+    controller = stage.process("controller")
+    controller.expected = True
+    controller.send(signal.SIGTERM)
+    await controller.wait(PATIENCE)
+    await stage.cluster.start_controller()
+    spec = {"type": "LoadBalancer", "ports": [{"port": 80}]}
+    stage.create("service", {"metadata": {"name": "later"}, "spec": spec})
+    await until(lambda: stage.addresses("later"))
+
+
+async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
+    cluster = Cluster(run_directory.create(), ClusterSettings(2, parse_services("dual"), gossip_port=7000))
+    try:
+        await cluster.start(lambda _: None)
+        stage, node = Stage(cluster), cluster.lan.nodes["node-1"]
+        addresses, service = [str(node.ipv4), str(node.ipv6)], stage.path("service/dual")
+        spec = {"addresses": [f"{node.ipv4}/32", f"{node.ipv6}/128"], "autoAssign": False}
+        stage.create("pool", {"metadata": {"name": "server"}, "spec": spec})
+        stage.create("l2advertisement", {"metadata": {"name": "all"}, "spec": {}})
+        stage.api.merge(service, {"metadata": {"annotations": {"metallb.io/address-pool": "server"}}})
+        await check_served_by_node(stage, addresses)
+        why = await trio.to_thread.run_sync(crier, stage, "why dual -o wide")
+        assert "the own address of node-1, so there is no failover" in why
+        assert "port 80 on node-1 answers other nodes over the LAN" in why
+
+        ports = stage.object("service/dual")["spec"]["ports"]
+        gossip = {"name": "gossip", "protocol": "UDP", "port": 7000}
+        stage.api.merge(service, {"spec": {"ports": [*ports, gossip]}})
+        await until(lambda: not stage.addresses("dual"))
+        stage.api.merge(service, {"spec": {"ports": ports}})
+        await check_served_by_node(stage, addresses)
+
+        cluster.programs = releases.programs(RELEASE_WITHOUT_THE_FEATURE, tmp_path)
+        await stage.replace_speaker("node-2")
+        await check_served_by_node(stage, addresses)
+        await replace_controller(stage)
+        await stage.replace_speaker("node-1")
+        await check_served_by_node(stage, addresses)
+    finally:
+        remove_cluster(cluster)
