@@ -60,8 +60,7 @@ class UsedByNode(Struct, frozen=True):
         return f"{self.address} is an address of {self.user}"
 
 
-@dataclass(frozen=True, slots=True)
-class ServedByNode:
+class ServedByNode(Struct, frozen=True):
     """The reason why a Service needs no announcement: its pool offers a node's own address on purpose."""
 
     nodes: tuple[str, ...]
