@@ -74,13 +74,10 @@ class DhcpLeases:
             if problem := self._find_problem(lease, table, now):
                 self.problems |= dict.fromkeys(users, f"{problem} (MAC address {lease.mac})")
         self._add_leases(waiting, table, cluster_id, now)
-        holders = (
-            service
-            for each in self.leases.values()
-            if each.grant
-            for service in table.holders(each.grant.address)
-        )
-        self._untried = {address for service in holders for address in allocator.trials.addresses(service)}
+        self._untried = set()
+        for grant in filter(None, (lease.grant for lease in self.leases.values())):
+            for service in table.holders(grant.address):
+                self._untried.update(allocator.trials.addresses(service))
 
     def _revise(self, lease: WantedLease, now: float, **changes: object) -> WantedLease:
         """Return the lease with a new revision, which makes all earlier results obsolete."""
@@ -166,6 +163,7 @@ class DhcpLeases:
                     *key, service, _make_mac(cluster_id, key.client), _make_host_name(service)
                 )
                 self.leases[key] = self._revise(lease, now)
+                self.next_at = min(self.next_at, now + REPORT_TIMEOUT)
                 in_pool[pool.name] += 1
                 in_namespace[pool.name, namespace] += 1
 

@@ -76,10 +76,11 @@ class Dhcp(Feature):
         links = {
             name: link for name, (pool, link) in pools.items() if pool.uses_dhcp and self._is_client(name)
         }
-        # The leases of a deleted pool must still be released.
-        leased = {lease.pool for lease in self._dynamic_pools.state.leases}
-        deleted = leased - {pool.name for pool in self._context.watches.pools.objects.values()}
-        self._links = links = links | {name: link for name, link in self._links.items() if name in deleted}
+        # The leases of a pool that was deleted, or no longer uses DHCP, must still be released.
+        with_leases = {lease.pool for lease in self._dynamic_pools.state.leases}
+        with_dhcp = {pool.name for pool in self._context.watches.pools.objects.values() if pool.uses_dhcp}
+        links |= {name: self._links[name] for name in (with_leases - with_dhcp) & self._links.keys()}
+        self._links = links
         leases = defaultdict[LanLink, list[WantedLease]](list)
         for lease in self._dynamic_pools.state.leases:
             if lease.pool in links:

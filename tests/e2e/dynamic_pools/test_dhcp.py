@@ -76,7 +76,7 @@ async def test_a_service_keeps_its_lease_until_it_is_deleted(kind):
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["dnsmasq", "kea", "isc", "udhcpd"])
-async def test_a_service_keeps_its_address_while_the_server_is_down_and_after_it_has_forgotten(kind):
+async def test_a_lease_outlasts_a_server_that_is_down_and_forgets_and_ends_with_the_pool(kind):
     async with open_home(2) as home:
         server = DhcpServer(home, kind)
         await server.start()
@@ -97,6 +97,10 @@ async def test_a_service_keeps_its_address_while_the_server_is_down_and_after_it
         await server.start(forgets=True)
         await wait_for_renewal(server, address)
         await home.wait_until_served("shop", address)
+
+        (lease,) = (each for each in read_leases(home) if each["service"] == "default/shop")
+        home.api.merge(home.path("pool/home"), {"spec": {"addresses": ["172.30.0.60/32"]}})
+        await until(lambda: server.has_released(address, lease["mac"]))
 
 
 @pytest.mark.long
