@@ -39,6 +39,7 @@ from crier.kube.model.egress import EgressMistake
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
+from crier.kube.model.node_entries import find_node_entries
 from crier.kube.model.pool import Pool, PoolIndex, read_pools
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
@@ -295,6 +296,8 @@ class Checker:
             if isinstance(meta[field], dict):  # the API server reads an empty value as ""
                 meta[field] = {key: "" if value is None else value for key, value in meta[field].items()}
         document = {"metadata": meta, "spec": given.get("spec")}
+        if resource is api.NODES:  # the output of `kubectl get nodes -o yaml` has their addresses
+            document["status"] = given.get("status")
         is_old = resource is api.BGP_PEERS and given.get("apiVersion") == conversion.OLD
         if is_old and isinstance(document["spec"], dict):
             return conversion.convert(given | document, conversion.NEW)
@@ -371,6 +374,7 @@ class Checker:
         """Allocate addresses to the Services that request an address or a pool, and report each refusal."""
         table = AllocationTable()
         table.configure(map(_assume_lan, pools) if pools else (_EVERY_ADDRESS,))
+        table.set_node_entries(find_node_entries(table.pools, self._decoded(api.NODES), None))
         sources = self._sources[api.SERVICES].values()
         requests = [(self._read_request(each, table, bool(pools)), each) for each in sources]
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):

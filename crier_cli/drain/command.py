@@ -16,10 +16,12 @@ from functools import partial
 from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.diagnosis.vips import NODE_PROTOCOL, vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
+from crier.ops.text import some
 from crier_cli.common.address_query import check_interface
 from crier_cli.common.cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
 from crier_cli.common.command import Command, Exit, parse_seconds, run_subcommand, subcommand_parser
@@ -91,6 +93,7 @@ async def run(command: Command) -> Exit:
     if not command.options.force:
         check_speakers(cluster)
     result = await _Drain(command, cluster, node).run()
+    _warn_of_own_addresses(cluster, node)
     status = Exit.WRONG
     if result.complete:
         connections, status = await report_connections(command, cluster, node)
@@ -105,6 +108,14 @@ async def run(command: Command) -> Exit:
             "away, and clients lose them."
         )
     return status
+
+
+def _warn_of_own_addresses(cluster: ClusterState, node: str) -> None:
+    """Name the Services that have the node's own address, because no other node can take that over."""
+    for vip in vip_lines(cluster):
+        if NODE_PROTOCOL in vip.protocols and vip.owner == node:
+            text = f"{some(vip.services)} stays on {node}, because {vip.address} is that node's own address"
+            Output(sys.stderr).say(f"warning: {text}")
 
 
 async def report_connections(command: Command, cluster: ClusterState, node: str) -> tuple[int | None, Exit]:

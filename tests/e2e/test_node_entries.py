@@ -76,6 +76,9 @@ async def test_a_service_on_the_addresses_of_a_node(tmp_path: Path) -> None:
         assert "the own address of node-1, so there is no failover" in why
         assert "port 80 on node-1 answers other nodes over the LAN" in why
 
+        pools = await trio.to_thread.run_sync(crier, stage, "pools")
+        assert "all ports but TCP/22, " in pools
+
         ports = stage.object("service/dual")["spec"]["ports"]
         gossip = {"name": "gossip", "protocol": "UDP", "port": 7000}
         stage.api.merge(service, {"spec": {"ports": [*ports, gossip]}})

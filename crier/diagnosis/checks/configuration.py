@@ -16,6 +16,7 @@ from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.obstacles import Fix, add_command
 from crier.diagnosis.refused import explain_refused, find_refused
 from crier.diagnosis.survey import Survey, check
+from crier.diagnosis.vips import read_node_entries
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
 from crier.kube.model.common_mistakes import (
@@ -74,11 +75,13 @@ def pools(survey: Survey) -> Iterator[Finding]:
     elif not survey.pools:
         text = "there is no IPAddressPool, so no Service gets an address"
         yield Finding("hint", text, Remedy("create an IPAddressPool"), grade="follows")
+    of_nodes = _find_pools_of_node_addresses(survey)
     for pool in survey.pools:
         about, command = f"IPAddressPool {pool.name}", edit("ipaddresspool", survey.namespace, pool.name)
         for mistake in filter(None, map(misaligned_cidr, pool.addresses)):
             yield Finding("hint", mistake, Remedy("correct it", command), grade="follows", about=about)
-        if full := [family.name for family in pool.families if not family.available]:
+        full = [family.name for family in pool.families if not family.available]
+        if full and pool.name not in of_nodes:
             what = "address" if len(full) == len(pool.families) else f"{full[0]} address"
             yield Finding(
                 "warning",
@@ -89,12 +92,28 @@ def pools(survey: Survey) -> Iterator[Finding]:
             )
 
 
+def _find_pools_of_node_addresses(survey: Survey) -> set[str]:
+    """Return the pools that offer nothing but the own addresses of nodes.
+
+    Such a pool is meant to be full, and needs no advertisement.
+    """
+    entries = read_node_entries(survey.cluster, survey.pool_index)
+    return {
+        name
+        for name, pool in survey.pool_index.pools.items()
+        if pool.networks and all(each.num_addresses == 1 and each[0] in entries for each in pool.networks)
+    }
+
+
 @check("advertisements", needs=["ipaddresspools", "l2advertisements", "bgpadvertisements"])
 def advertisements(survey: Survey) -> Iterator[Finding]:
     """Report pools that no L2Advertisement selects, if the cluster has no BGPAdvertisement."""
     cluster, pools_in_use = survey.cluster, {vip.pool for vip in survey.vips}
     layer2 = read_l2_advertisements(cluster.l2_advertisements)[0]
+    of_nodes = _find_pools_of_node_addresses(survey)
     for name, pool in sorted(survey.pool_index.pools.items()):
+        if name in of_nodes:
+            continue
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
             remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"

@@ -7,6 +7,7 @@ from dataclasses import replace
 from crier.diagnosis.vips import vip_lines
 from crier.election.reasons import ServedByNode
 from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.pool import Counters
 from crier.kube.model.service import ServicePort
 from crier_cli.common.election import elect
 from crier_cli.why.command import explain
@@ -68,3 +69,14 @@ def test_a_migration_keeps_the_address_unless_a_port_is_protected():
     (change,) = preflight(replace(web, ports=(ServicePort("TCP", 22),)), **cluster_objects).changes
     assert change.change == "loses"
     assert "TCP/22 for SSH" in change.why
+
+
+def test_a_pool_of_only_a_node_address_is_meant_to_be_full_and_unadvertised():
+    def is_reported(address):
+        pool = replace(pool_object("server", f"{address}/32"), counters=Counters(1, 0, 0, 0))
+        return any("no free" in check.text for check in examine(replace(server(), pools={"server": pool})))
+
+    alone = replace(server(), pools={"server": pool_object("server", f"{OWN}/32")}, l2_advertisements=())
+    assert not any("no advertisement" in check.text for check in examine(alone))
+    assert not is_reported(OWN)
+    assert is_reported("192.0.2.50")

@@ -373,3 +373,11 @@ def test_each_annotation_is_known_on_each_kind(name: str) -> None:
 )
 def test_an_annotation_without_effect_is_named(kind: str, key: str, value: str, has_effect: bool) -> None:
     assert len(annotated(kind, key, value)) == (not has_effect)
+
+
+def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
+    node = ours("Node", "", version="v1") + "status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}\n"
+    files = node + ours("IPAddressPool", "addresses: [192.0.2.1/32]") + ours("L2Advertisement", "")
+    assert not check(files + service("web", ONE))
+    (found,) = check(files + service("git", ONE).replace("port: 80", "port: 22"))
+    assert "needs port TCP/22 for SSH" in found.cause
