@@ -4,8 +4,9 @@
 
 # The base image only builds: no file of it gets into the result.  docs/building.md says how to pin its digest.
 ARG BASE=debian:bookworm-slim
+ARG BUILDPLATFORM
 # This stage runs on the builder's architecture, and only unpacks the packages of the target's. So it needs no QEMU.
-# Docker's legacy builder defines neither BUILDPLATFORM nor TARGETARCH; hack/deliver.py passes the latter.
+# Docker's legacy builder and buildah 1.28 do not define BUILDPLATFORM and TARGETARCH; the scripts in hack/ pass them.
 FROM --platform=${BUILDPLATFORM:-linux} ${BASE} AS build
 RUN apt-get -q update \
     && apt-get -q install -y --no-install-recommends ca-certificates python3 python3-pip python3-setuptools

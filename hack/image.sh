@@ -35,6 +35,7 @@ rm -rf "$base"
 
 echo "image: the Dockerfile"
 image bud --isolation chroot --network host --pull-never --target crier -t crier:test ${2:+"--platform=linux/$2"} \
+    --build-arg "BUILDPLATFORM=linux/$(dpkg --print-architecture)" ${2:+--build-arg "TARGETARCH=$2"} \
     --build-arg "SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)" . >"$scratch/log" 2>&1 || { tail -n 20 "$scratch/log" >&2; die "the build failed"; }
 grep ' STEP ' "$scratch/log"
 echo "$(image inspect --type image --format 'image: {{.OCIv1.Architecture}}, user {{.OCIv1.Config.User}}, command {{.OCIv1.Config.Cmd}}' crier:test)"

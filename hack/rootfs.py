@@ -34,6 +34,11 @@ GLIBC: Final = (17, 28, 34)
 """Minor versions of glibc 2 in the names of wheels that run on Debian 12."""
 SITE: Final = Path("usr/lib/python3/dist-packages")
 OURS: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
+OPTIMIZED: Final = (
+    "bgp_lite", "crier", "memberlist",
+    "speaker/controlplane", "speaker/dataplane", "speaker/features", "speaker/ipc",
+)  # fmt: skip
+"""Crier's folders that lose their docstrings, because each node runs them.  `--help` needs some others."""
 
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",
@@ -136,6 +141,8 @@ def build(root: Path, arch: str, cache: Path, scratch: Path) -> None:
     run(sys.executable, str(CHECKOUT / "hack" / "sbom.py"), str(root), "--out", str(sbom))
     for name in OURS:
         compile_in(root, SITE / name)
+    for name in OPTIMIZED:
+        compile_optimized(root, SITE / name)
     finish(root)
 
 
@@ -154,10 +161,7 @@ def make_base(root: Path, arch: str, cache: Path) -> None:
     wheels(root / SITE, MACHINES[arch], cache / "pip")
     prune(root)
     for part in (Path("usr/lib/python3.11"), SITE):
-        # Without docstrings and assertions (-OO), libraries take less memory.  Crier's modules keep both.
-        compile_in(root, part, optimize=2)
-        for file in list((root / part).rglob("*.opt-2.pyc")):
-            file.rename(file.with_name(file.name.replace(".opt-2", "")))
+        compile_optimized(root, part)
 
 
 def run(*command: str, cwd: Path | None = None) -> str:
@@ -300,6 +304,13 @@ def compile_in(root: Path, part: Path, optimize: int = 0) -> None:
         sys.executable, "-E", "-X", "no_debug_ranges", "-m", "compileall", "-qq", "-j0", f"-o{optimize}",
         "-s", str(root), "--invalidation-mode", "unchecked-hash", str(root / part),
     )  # fmt: skip
+
+
+def compile_optimized(root: Path, part: Path) -> None:
+    """Compile modules without docstrings and assertions (-OO), so that they take less memory."""
+    compile_in(root, part, optimize=2)
+    for file in list((root / part).rglob("*.opt-2.pyc")):
+        file.replace(file.with_name(file.name.replace(".opt-2", "")))
 
 
 def finish(root: Path) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from importlib import import_module
 from typing import Final
 
-from crier.ops import capabilities
+from crier.ops import capabilities, heap
 from crier.ops.capabilities import Capability
 from crier.ops.http import early_port
 from crier.ops.settings.flags import flag_names
@@ -74,6 +74,7 @@ def main() -> None:
     except OSError as problem:
         sys.stderr.write(f"{PROGRAM}: packet sockets: {problem.strerror}; add the capability NET_RAW\n")
         raise SystemExit(1) from None
+    heap.limit_growth()
     early_port.listen(PROBES_HOST, settings.health_port)
     features = _load_features(settings)
     capabilities.drop(Capability.PERFMON)  # only the BPF verifier needs it

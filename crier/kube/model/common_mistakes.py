@@ -6,7 +6,6 @@ module that declares the valid annotations.
 
 from __future__ import annotations
 
-import difflib
 import heapq
 import re
 from collections.abc import Iterable, Iterator
@@ -102,6 +101,8 @@ def _explain_unknown(key: str) -> str:
 def find_meant(key: str, similarity: float = 0.6) -> str:
     """Return the declared annotation whose name without the prefix is nearest to that of `key`, or ""."""
     name = re.split("[/.]", key)[-1].lower()
+    import difflib  # only a mistake needs its memory
+
     similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1, cutoff=similarity)
     return names.BY_LOWER_CASE[similar[0]] if similar else ""
 

@@ -6,7 +6,6 @@ Examples are a flag that needs another flag, a misspelled environment variable, 
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -65,6 +64,8 @@ def _find_meant(variable: str, flags: list[Flag]) -> str:
         return ""
     spellings = {_simplify(flag.name): flag.env or flag.name for flag in flags}
     spellings |= {_simplify(flag.env.partition("_")[2]): flag.env for flag in flags if flag.env}
+    import difflib  # only a mistake needs its memory
+
     similar = difflib.get_close_matches(_simplify(found[2]), spellings, n=1, cutoff=_SIMILAR)
     return spellings[similar[0]] if similar else ""
 

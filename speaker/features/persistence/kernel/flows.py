@@ -40,11 +40,12 @@ _WORDS: Final = FLOW.size // 4
 _EXPIRES: Final = Flow(expires=1).pack().index(1) // 4
 """The place of `expires` among the 32-bit words of a flow."""
 _ADOPTED: Final = int(FlowFlag.ADOPTED)
+_SERVER_FIN, _CLIENT_FIN = int(FlowFlag.SERVER_FIN), int(FlowFlag.CLIENT_FIN)
+_REPLIED: Final = int(FlowFlag.ANSWERED)
 _CLOSED_FLAGS: Final = frozenset(
     flags
     for flags in range(2 * max(FlowFlag))
-    if FlowFlag.SERVER_FIN in FlowFlag(flags)
-    or (FlowFlag.CLIENT_FIN in FlowFlag(flags) and FlowFlag.ANSWERED not in FlowFlag(flags))
+    if flags & _SERVER_FIN or (flags & _CLIENT_FIN and not flags & _REPLIED)
 )
 """All combinations of flags that mean a closed connection: the last visible FIN has passed."""
 
