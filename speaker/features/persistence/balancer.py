@@ -7,8 +7,9 @@ which it polls by HTTP (`new_endpoints.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
 
 import trio
 
@@ -28,46 +29,83 @@ MAX_HEALTH_CHECKS: Final = 64
 """Largest number of such requests at one time."""
 
 
+class _ShareInputs(NamedTuple):
+    """All that the shares depend on."""
+
+    services_version: int
+    """Grows with each change of a Service or of the nodes that can change a share."""
+    serving: frozenset[str]
+    """The nodes that accept forwarded connections, as tests have shown."""
+    waiting: AbstractSet[ServiceOnNode]
+    """New endpoints that get no connections until their node's kube-proxy knows them."""
+
+
+class _TestInputs(NamedTuple):
+    """All that the ports depend on with which this node tests its peers."""
+
+    shares: _ShareInputs
+    address_is_ipv6: frozenset[bool]
+    """The IP versions of this node's addresses: True for IPv6, False for IPv4."""
+    owners: Mapping[str, str | None]
+    """The node that owns each VIP."""
+
+
 class Balancer:
-    """Plans each node's share of a Service's new connections, for `--balance`."""
+    """Decides each node's share of a Service's new connections, for `--balance`."""
 
     def __init__(self, dataplane: DataPlaneState, paths: Paths, changed: Callable[[], None]) -> None:
-        """Start without shares.  `changed` is called when `plan` would have another result."""
+        """Start without shares.
+
+        `paths` tests which peers accept forwarded connections.  `changed` is called when `plan` would have
+        another result.
+        """
         self._dataplane, self._paths, self._changed = dataplane, paths, changed
         self._planner = SharePlanner(dataplane.hello.node)
         self._new_endpoints = NewEndpoints()
-        self._deciding_plan: L2Plan | None = None
-        """The newest plan that has changed anything that the shares depend on."""
-        self._plan_inputs: tuple[object, ...] = ()
-        self._test_inputs: tuple[object, ...] = ()
+        self._services_version = 0
+        self._share_inputs: _ShareInputs | None = None
+        self._test_inputs: _TestInputs | None = None
+        """The inputs for which the shares and the test ports were computed last."""
         self._statuses: VipStatuses | None = None
         self._owners: dict[str, str | None] = {}
         self._checks_due = Wakeup()
 
-    def plan(self, plan: L2Plan, *, serves: bool) -> Shares:
+    def plan(self, l2_plan: L2Plan, *, serves: bool) -> Shares:
         """Return the shares of all ports.  `serves`: this node may get new connections itself."""
-        me = frozenset([self._dataplane.hello.node] if serves else [])
-        versions = frozenset(":" in each.address for each in self._dataplane.own_addresses)
+        if self._planner.read_plan(l2_plan):
+            self._services_version += 1
+        # New shares can make further endpoints wait, and new test ports can change which nodes serve.
+        # Neither result changes again without news from outside, so the loop ends after a few rounds.
+        while True:
+            inputs = self._read_share_inputs(serves=serves)
+            if inputs != self._share_inputs:
+                self._compute_shares(l2_plan, inputs)
+            elif not self._update_test_ports(inputs):
+                return self._planner.shares
+
+    def _read_share_inputs(self, *, serves: bool) -> _ShareInputs:
+        this_node = frozenset([self._dataplane.hello.node] if serves else [])
+        serving = this_node | self._paths.find_serving()
+        return _ShareInputs(self._services_version, serving, self._new_endpoints.waiting)
+
+    def _compute_shares(self, l2_plan: L2Plan, inputs: _ShareInputs) -> None:
+        self._share_inputs = inputs
+        self._planner.plan(l2_plan, inputs.serving, inputs.waiting)
+        self._new_endpoints.update(self._planner.find_health_check_ports().keys(), trio.current_time())
+        self._checks_due.set()
+
+    def _update_test_ports(self, shares: _ShareInputs) -> bool:
+        """Choose the Service ports with which `Paths` tests each peer.  Return False if nothing is new."""
         if self._statuses is not self._dataplane.vips:
             self._statuses = self._dataplane.vips
             self._owners = {status.address: status.owner for status in self._dataplane.vip_statuses}
-        if self._planner.read_plan(plan) or self._deciding_plan is None:
-            self._deciding_plan = plan
-        # A plan can name new ports to test and new endpoints to wait for, and these can change the plan.
-        while True:
-            test_inputs = self._plan_inputs, versions, self._owners
-            # The eligible nodes of a changed Service are known only after `SharePlanner.plan`.
-            is_planned = self._plan_inputs[:1] == (self._deciding_plan,)
-            if is_planned and self._test_inputs != test_inputs:
-                self._test_inputs = test_inputs
-                self._paths.set_ports(self._planner.find_test_ports(versions, self._owners))
-            serving = self._paths.find_serving() | me
-            if self._plan_inputs == (self._deciding_plan, serving, self._new_endpoints.waiting):
-                return self._planner.shares
-            self._plan_inputs = self._deciding_plan, serving, self._new_endpoints.waiting
-            self._planner.plan(plan, serving, self._new_endpoints.waiting)
-            self._new_endpoints.update(self._planner.find_health_check_ports().keys(), trio.current_time())
-            self._checks_due.set()
+        address_is_ipv6 = frozenset(":" in each.address for each in self._dataplane.own_addresses)
+        inputs = _TestInputs(shares, address_is_ipv6, self._owners)
+        if inputs == self._test_inputs:
+            return False
+        self._test_inputs = inputs
+        self._paths.set_ports(self._planner.find_test_ports(address_is_ipv6, self._owners))
+        return True
 
     def find_weights(self, service: str) -> Weights:
         """Return the nodes that get the connections of a Service, and their weights."""
