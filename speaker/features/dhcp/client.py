@@ -1,4 +1,9 @@
-"""Runs the DHCP leases of all Services on one interface, and spaces their messages.  Does no I/O."""
+"""Runs the DHCP leases of all Services on one interface, and spaces their messages.  Does no I/O.
+
+A pool with DHCP gets the VIP of each Service from the LAN's DHCP server, under a made-up MAC address
+(`chaddr`).  The controller lists the leases that it wants, `lease.py` is the state machine of one lease, and
+`transport.py` sends the messages.
+"""
 
 from __future__ import annotations
 
@@ -49,10 +54,10 @@ class DhcpClient:
 
     def handle_reply(self, reply: Reply, now: float) -> None:
         """Give a server's reply to the lease with its MAC address."""
+        # A server that offers one Service's address to another MAC address has forgotten the first lease.
+        # That Service must keep its address, so drop the offer and renew the forgotten lease.
         if reply.type is MessageType.OFFER and (holder := self._find_other_holder(reply)):
-            holder.renew_early(
-                now
-            )  # the server has forgotten the holder, whose Service must keep the address
+            holder.renew_early(now)
             return
         for (_, chaddr), lease in self.leases.items():
             if chaddr == reply.chaddr:

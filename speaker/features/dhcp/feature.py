@@ -1,7 +1,10 @@
-"""Makes this speaker the DHCP client for the Services of a pool, if it is the first speaker of the LAN.
+"""Runs the DHCP client that gets the VIPs of Services from the LAN, if this speaker is chosen for that.
 
-Each speaker's report says for which pools it has an interface.  Of these speakers, the first by name that
-gossip reaches is the client.  The owner of a VIP would not do, because a Service without endpoints has none.
+The controller lists the DHCP leases that it wants, and one speaker for each pool gets and renews them.  Each
+speaker says in its *LAN report*, an annotation of its Kubernetes Lease, for which pools it has an interface.
+Of these speakers, the first by node name that gossip reaches is the client.  The node that has the VIP would
+not do, because no node has the VIP of a Service without endpoints.
+
 A successor renews all leases that the controller lists, so nothing is handed over.
 """
 
@@ -35,7 +38,7 @@ class Dhcp(Feature):
         self._links: dict[str, LanLink] = {}
         """The interface of each pool whose client this speaker is."""
         self._results: dict[int, LeaseResult] = {}
-        """The reported results, by the revision of their lease."""
+        """The reported results, by their lease's revision: a number that the controller never uses twice."""
         dynamic_pools.follow(self._update)
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -108,6 +111,7 @@ class Dhcp(Feature):
         for transport in self._transports.values():
             for lease in transport.client.leases.values():
                 problem, revision = transport.error or lease.problem, lease.wanted.revision
+                # None: the first attempt is still under way.  "": the last attempt has succeeded.
                 if problem is None or lease.wanted.is_released:
                     continue
                 result = before.get(revision)

@@ -9,6 +9,9 @@ and because a Service should keep its address even if the server has forgotten t
 - It never gives up an address for which it has no replacement.
 
 One run through these steps is an *attempt*.  It ends with an ACK, or with a problem and a pause.
+
+The lease is for a Service's VIP.  `WantedLease` is the controller's order: the made-up MAC address, the known
+*grant* (address, server and lease time), and whether to release the lease or to decline an address.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class _Step(Enum):
 
 
 _AFTER_FAILURE: Final = {_Step.RENEW: _Step.RECLAIM, _Step.RECLAIM: _Step.DISCOVER}
+"""The step that follows a NAK or a timeout.  A failure of any other step ends the attempt."""
 
 
 class Lease:
@@ -82,6 +86,7 @@ class Lease:
         if wanted.revision == before.revision:
             return
         is_revived = before.is_released and not wanted.is_released
+        # The controller has a grant that this state machine has not seen, so another speaker has got it.
         is_from_other_speaker = wanted.grant not in (None, before.grant, self.grant)
         if is_revived or is_from_other_speaker:
             self.grant, self.problem = wanted.grant, None
@@ -137,6 +142,7 @@ class Lease:
 
     def handle_reply(self, reply: Reply, subnets: Collection[IPv4Network], now: float) -> None:
         """Process a reply for this lease's MAC address.  `subnets`: those of the interface, if it has any."""
+        # Without a transmission, the step has not begun, and no reply is expected.
         if reply.xid != self._xid or not self._transmissions:
             return
         request = self._build_message()
@@ -146,6 +152,7 @@ class Lease:
             if reply.type is MessageType.ACK and reply.address == request.address:
                 self._handle_ack(reply, now)
             elif reply.type is MessageType.NAK:
+                # A NAK in the step SELECT concerns the offered address, not the present one.
                 self._is_refused |= self._step is not _Step.SELECT
                 self._attempt_problem = f"the DHCP server {reply.server} refuses {request.address}"
                 self._fail_step(now)
@@ -164,6 +171,7 @@ class Lease:
             self._enter(_Step.SELECT, now)
 
     def _may_move(self, now: float) -> bool:
+        """Return whether the lease may give up its address for another one that a server offers."""
         return self._is_refused or (self._has_skipped_offer and now >= self._expires_at)
 
     def _handle_ack(self, ack: Reply, now: float) -> None:

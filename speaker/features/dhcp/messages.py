@@ -101,6 +101,7 @@ def encode(message: ClientMessage, node_mac: bytes) -> bytes:
     )  # fmt: skip
     bootp = (header + _encode_options(message)).ljust(_MIN_BOOTP, b"\0")
     udp = _UDP.pack(CLIENT_PORT, SERVER_PORT, _UDP.size + len(bootp)) + bootp
+    # 0x45: version 4, and a header of five words.  The TTL is 64, and the checksum is in bytes 10 and 11.
     ip = _IP.pack(0x45, _IP.size + len(udp), 0, 64, UDP, b"", _NO_ADDRESS, b"\xff" * 4)
     ip = ip[:10] + checksum(add_words(ip)) + ip[12:]
     return ethernet.BROADCAST + node_mac + ETH_P_IP.to_bytes(2) + ip + udp
@@ -135,7 +136,8 @@ def decode(frame: bytes) -> Reply:
     options: dict[int, bytes] = {}
     _read_options(bootp[_BOOTP.size :], options)
     overload = int.from_bytes(options.get(_Option.OVERLOAD, b""))
-    for bit, field in ((1, file), (2, sname)):  # further options may be in these fields
+    # option overload (RFC 2132 section 9.3): further options are in these fields
+    for bit, field in ((1, file), (2, sname)):
         if overload & bit:
             _read_options(field, options)
     kind, server = options.get(_Option.MESSAGE_TYPE, b""), options.get(_Option.SERVER, b"")

@@ -1,4 +1,8 @@
-"""Connects a `DhcpClient` with the clock, and with a packet socket on one interface."""
+"""Connects a `DhcpClient` with the clock, and with a packet socket on one interface.
+
+The client gets the VIPs of Services from the LAN's DHCP server, and does no I/O itself.  `feature.py` runs
+one `Transport` for each interface on which this speaker is the client.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Exchanges facts with the controller about dynamic pools, whose addresses come from the LAN.
+"""Connects the speaker with the controller for *dynamic pools*, whose addresses come from the LAN.
 
-It gives the speaker's planner the addresses that the controller has published.  In the other direction, it
-writes what other features have learned on the LAN into this node's Lease, as a `LanReport`.
+Such a pool uses DHCP, or has IPv6 *suffixes* that are appended to the LAN's prefix.  The features `dhcp` and
+`lan_prefix` learn the DHCP leases and the prefixes.  This module writes their results as a `LanReport` into
+this node's Kubernetes Lease.  The controller decides from all reports, and publishes a `DynamicState`, which
+this module watches and gives to the speaker's planner.
 """
 
 from __future__ import annotations
@@ -42,13 +44,17 @@ class DynamicPools(Feature):
         self._watch = DynamicStateWatch(context.api, context.settings.namespace, self._handle_state)
         self._writer = _ReportWriter(context)
         self._view: ClusterView | None = None
+        """The cluster's objects as of the last plan; None before the first."""
         self._addresses: object = None
+        """The published addresses that the planner has got last.  They are only compared for equality."""
         self._prefixes: Mapping[str, tuple[IPv6Network, ...]] = {}
         self._leases: tuple[LeaseResult, ...] = ()
         self._listeners: list[Callable[[], None]] = []
         self.pools: dict[str, PoolOnLan] = {}
         """The dynamic pools that this node may announce, by name."""
-        context.watches.resolve_pools = None  # a plan without the published addresses would drop their VIPs
+        # `resolve_pools` adds the published addresses to the pools.  None holds the planner back until they
+        # are known, because a plan without them would drop their VIPs.
+        context.watches.resolve_pools = None
 
     @property
     def state(self) -> DynamicState:
@@ -84,6 +90,7 @@ class DynamicPools(Feature):
         self._writer.wake()
 
     def _handle_state(self) -> None:
+        """Apply the controller's new decision, and plan again if it changes the addresses of a pool."""
         state = self._watch.state
         if state.addresses != self._addresses:
             self._addresses = state.addresses
@@ -92,6 +99,7 @@ class DynamicPools(Feature):
         self._notify()
 
     def _find_pools(self) -> None:
+        """Update `pools` from the configuration and this node's interfaces, once both are known."""
         view, own = self._view, self._context.dataplane.addresses
         node = view.nodes.get(self._context.settings.node_name) if view else None
         if view is None or view.configuration is None or node is None or own is None:
@@ -111,7 +119,7 @@ class DynamicPools(Feature):
 
     def _report(self) -> None:
         if self._view is None or self._view.configuration is None:
-            return  # the previous speaker's report stays
+            return  # the pools are not known yet, so the previous speaker's report stays
         pools = {
             name: PoolReport(link.name, self._prefixes.get(link.name, ()) if pool.suffixes else ())
             for name, (pool, link) in self.pools.items()
@@ -128,6 +136,7 @@ class _ReportWriter(Writer):
         super().__init__(context.api, context.settings, context.count_api_error)
         self._leases = context.watches.node_leases
         self._wanted: str | None = None
+        """The annotation's value; None before the first `publish`, when nothing must be written."""
 
     def publish(self, report: str) -> None:
         """Set the annotation's value; "" removes the annotation."""
@@ -136,6 +145,7 @@ class _ReportWriter(Writer):
             self.wake()
 
     async def write(self) -> float:
+        """Patch the Lease if its report differs.  Return the time of the next check: only after `wake`."""
         name = speaker_name(self._node)
         lease = self._leases.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
         if lease is not None and self._wanted not in (None, lease.lan_report):

@@ -1,4 +1,8 @@
-"""Cleans up after egress SNAT, in a speaker without `--egress` whose predecessor on this node had it."""
+"""Cleans up after egress SNAT, in a speaker without `--egress` whose predecessor on this node had it.
+
+Egress SNAT gives pods their Service's VIP as source address.  All nodes share the VIP, so each *claims* its
+own source ports in its Lease.  The claims may go only after this node has stopped using the ports.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ class EgressCleanup(Feature):
 
     def __init__(self, context: Context) -> None:
         self._installation = Installation.of(context.settings)
+        """The names of the kernel objects that belong to this installation of Crier."""
         self._claims = ClaimsWriter(context)
         self._claims.release(after=self._remove_snat)
 
@@ -31,6 +36,7 @@ class EgressCleanup(Feature):
         self._claims.wake()
 
     def _remove_snat(self, lease: NodeFacts) -> None:
+        """Delete the table, and the flows that are SNATed to the VIPs in this node's Lease.  Blocks."""
         leftovers.remove_egress_table(self._installation)
         try:
             flows.delete_all(parse_claims(lease.egress_ports or ""))

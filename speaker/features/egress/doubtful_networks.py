@@ -3,6 +3,9 @@
 With egress SNAT, a pod's packets leave with its Service's VIP as their source.  This node's subnets and
 routes suggest where replies to that address may get lost.  The result is only a warning, and the flows are
 SNATed anyway: only the user knows whether the hosts there expect the VIP.
+
+A `Source` is a Service with egress SNAT, with its VIPs and its parsed annotations (`request`).  The
+`ClusterBoundary` has this node's subnets, and the addresses inside the cluster, which get no SNAT.
 """
 
 from __future__ import annotations
@@ -32,10 +35,11 @@ class DoubtfulNetwork(NamedTuple):
     interface: str
     address: Address
     vip_subnet: Network | None = None
+    """This node's subnet that contains the VIP; None if there is none, or if the VIP has only BGP."""
 
 
 def list_destinations(request: EgressRequest, version: int) -> list[Network]:
-    """Return the networks whose routes matter to a Service."""
+    """Return the networks of one IP version in `crier.dev/egress-to`; the default route without it."""
     return [each for each in request.destinations or EVERYTHING.values() if each.version == version]
 
 
@@ -58,6 +62,8 @@ def find_doubtful_networks(
 def _list_doubts(
     address: Address, source: Source, boundary: ClusterBoundary, exits: Mapping[Network, str]
 ) -> Iterator[DoubtfulNetwork]:
+    """Yield the doubtful networks for the VIP `address`, perhaps with duplicates."""
+    # The interfaces on whose LAN hosts reach the VIP by ARP or NDP, each with the VIP's subnet.
     on_link = {name: subnet for subnet, name in boundary.subnets if source.in_layer2 and address in subnet}
     vip_subnet = next(iter(on_link.values()), None)
     for destination in list_destinations(source.request, address.version):
@@ -67,6 +73,7 @@ def _list_doubts(
                 and subnet.version == address.version
                 and subnet.overlaps(destination)
             ):
+                # Of two networks that overlap, the one with the longer prefix is their intersection.
                 common = max(subnet, destination, key=lambda each: each.prefixlen)
                 yield DoubtfulNetwork(
                     "other_subnet" if on_link else "routed_vip", common, name, address, vip_subnet

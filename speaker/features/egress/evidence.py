@@ -133,11 +133,13 @@ class _History:
             self.traffic[destination] = now
 
     def add_failure(self, destination: Destination, failure: _Failure) -> None:
+        """Record a lost reply, unless a flow to the same destination has got a reply since."""
         if self.replies.get(destination, -math.inf) > failure.since:
             return
         self.replies.pop(destination, None)
         self.traffic.pop(destination, None)
-        # The retransmissions of a reply are far apart, so a new flow often shows less than an older one.
+        # DROPPED and NOT_FORWARDED say more than UNREPLIED.  A server's retransmissions are far apart, so a
+        # new flow often looks UNREPLIED only because none was seen yet.  Keep the older finding then.
         known = self.failures.pop(destination, failure)
         shows_less = failure.loss is Loss.UNREPLIED and known.loss is not Loss.UNREPLIED
         keeps_known = shows_less and failure.since < known.since + WATCH_TIME
@@ -155,13 +157,17 @@ class ReplyEvidence:
     """Remembers which servers have replied to SNATed flows, and judges whether the return path works."""
 
     def __init__(self, *, inherits_flows: bool) -> None:
-        """Start without evidence.  `inherits_flows`: conntrack may have entries of an earlier speaker's
-        time.
+        """Start without evidence.
+
+        `inherits_flows`: conntrack may have entries from an earlier speaker, which must not count as new.
         """
         self._seen = None if inherits_flows else bytearray()
+        """The Bloom filter of the last scan's entries; empty if there were none, None if they are unknown."""
         self._scanned_at = -math.inf
         self._watches: dict[int, _Watch] = {}
+        """By conntrack ID."""
         self._histories: dict[bytes, _History] = defaultdict(_History)
+        """By packed VIP."""
 
     def list_watched(self) -> list[Flow]:
         return [each.flow for each in self._watches.values()]
@@ -191,6 +197,8 @@ class ReplyEvidence:
         """Record a success or a failure, if the change of a watched flow since the last scan shows one."""
         history = self._histories[flow.address]
         if flow.tcp_state == watch.flow.tcp_state == TCP_ESTABLISHED:
+            # Each packet resets the entry's timeout.  A timeout above that of an idle connection, and above
+            # the limit for unacknowledged data, shows that data was acknowledged since the last scan.
             timeout_if_idle = watch.flow.timeout - (now - self._scanned_at) + 1
             is_acknowledged = flow.timeout > max(timeout_if_idle, _UNACKNOWLEDGED_TIMEOUT)
             has_reply = arrival and not arrival.is_icmp_error and arrival.second >= int(self._scanned_at)
@@ -200,6 +208,7 @@ class ReplyEvidence:
             history.add_failure(Destination.of(flow), _Failure(loss, flow.pod, watch.since))
 
     def _renew_watches(self, sample: ScanSample, now: float) -> None:
+        """End the watches of flows that are gone or too old, and watch the flows that the scan proposes."""
         self._watches = {
             number: _Watch(sample.watched[number], watch.since)
             for number, watch in self._watches.items()
@@ -238,6 +247,7 @@ class ReplyEvidence:
 
         `subnets`: the directly connected ones.  `alive`: the hosts that reply to this node's ARP or NDP.
         """
+        # Servers are grouped by these networks.  A default route (prefix length 0) would group them all.
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
         on_link = [each.network for each in doubts if each.kind != "other_interface"]
         history = self._histories[vip.packed]
@@ -274,6 +284,7 @@ def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | Non
 
 
 def _find_network(server: bytes, known: Iterable[Network]) -> Network:
+    """Return the smallest known network that contains a server, or else the server's /24 or /64."""
     address = ip_address(server)
     smallest = max((each for each in known if address in each), key=lambda each: each.prefixlen, default=None)
     return smallest or ip_network((address, _REMOTE_PREFIX[address.version]), strict=False)
@@ -298,6 +309,7 @@ class _FaultFinder:
             self._last_replies[each.protocol, None] = at
 
     def find(self) -> Iterator[Fault]:
+        """Yield at most one fault for each kind of loss."""
         dropped, not_forwarded, unexplained = [], [], []
         for each, failure in self._history.failures.items():
             network = self._networks[each.server]
@@ -311,12 +323,14 @@ class _FaultFinder:
                 unexplained.append(each)
         if not_forwarded:
             yield self._make_fault(Loss.NOT_FORWARDED, not_forwarded)
+        # A node that drops replies explains the unreplied flows too, so those are then no fault of their own.
         if dropped:
             yield Fault(Loss.DROPPED, _list_servers(dropped))
         else:
             yield from self._find_unreplied(unexplained)
 
     def _find_unreplied(self, failed: Collection[Destination]) -> Iterator[Fault]:
+        """Yield a fault for the networks without a return path, or else for all destinations together."""
         by_network = defaultdict(list)
         for each in failed:
             by_network[self._networks[each.server]].append(each)
@@ -340,6 +354,7 @@ class _FaultFinder:
         return len(servers) >= 2 or any(each in self._doubtful_hosts for each in servers)
 
     def _replied_at(self, protocol: int, network: Network | None) -> float:
+        """Return the time of the last reply that came, or may have come, from a network; None: any."""
         return max(self._last_replies.get((protocol, network), -math.inf), self._history.overflowed_at)
 
     def _make_fault(self, loss: Loss, failed: Collection[Destination]) -> Fault:

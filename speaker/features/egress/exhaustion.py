@@ -27,6 +27,7 @@ class Exhaustion(NamedTuple):
     server_port: int
     flows: int
     ports: int
+    """The number of source ports that these flows have shared."""
     seen_at: float
 
 
@@ -43,7 +44,11 @@ class ExhaustedPorts:
     def update(
         self, usage: Mapping[Address, Usage], ports: Mapping[Address, int], failed_inserts: int, now: float
     ) -> None:
-        """Apply a scan.  `ports`: the number of this node's source ports of each address."""
+        """Apply a scan of conntrack.
+
+        `usage`: the flows from each VIP.  `ports`: the number of this node's source ports for each VIP.
+        `failed_inserts`: the present value of `insert_failed`.
+        """
         drops = 0 if self._failed_inserts is None else failed_inserts - self._failed_inserts
         self.drops = Counter({address: self.drops[address] for address in ports})
         self.recent = {
@@ -55,6 +60,8 @@ class ExhaustedPorts:
             # The node may have got more ports since the drops.
             available = min(ports[address], self._ports.get(address, ports[address]))
             for (protocol, server, port), flows in usage[address].destinations.most_common(1):
+                # Only flows to the same destination compete for ports.  Blame the busiest destination if it
+                # uses half of them: the kernel tries only some ports, so SNAT fails before all are in use.
                 if 2 * flows >= available:
                     self.recent[address] = Exhaustion(
                         protocol, ip_address(server), port, flows, available, now

@@ -8,6 +8,9 @@ Leases leads to three writes:
 - the *steering*: the BPF maps with which any node forwards a reply to the node that has its port.
 
 A second task scans conntrack, to count the ports in use and to find lost replies.
+
+A node is *dead* if both the API and gossip have lost it; its claims are void.  The *boundary* tells the
+destinations inside the cluster from those that get SNAT.  A *return path* is a route by a pool's gateway.
 """
 
 from __future__ import annotations
@@ -114,7 +117,7 @@ class Egress(Feature):
         )
         self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
-        """None before the first plan."""
+        """The Services with egress SNAT, and their VIPs; None before the first plan."""
         self._l2_plan = L2Plan()
         self._pools: PoolIndex | None = None
         """The inputs from which `_sources` was found."""
@@ -122,13 +125,17 @@ class Egress(Feature):
         self._boundary_tracker = BoundaryTracker()
         self._restarting = RestartingSpeakers()
         self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
+        """The interfaces that were read last, and the resulting annotation with this node's LAN addresses."""
         self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
         self._built: tuple[SnatPlan, Table] | None = None
+        """The cache of `_build_table`: the last plan, and its table."""
         self._written: WrittenPlan | None = None
         """Set while the kernel has the planner's newest result."""
         self._return_paths: Sequence[ReturnPath] = ()
         self._has_claims = False
+        """True once all nodes' claims have been read from the Leases."""
         self._kernel_error = ""
+        """Why the kernel has refused the last write of the table; "" if it has not."""
         self._renewed_at = -math.inf
         symmetric_routing.follow_paths(self._set_return_paths)
 
@@ -146,6 +153,7 @@ class Egress(Feature):
         if pools is not self._pools or not all(map(_is_only_about_endpoints, changes)):
             self._pools = pools
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
+            # Keep the old object if nothing has changed, because `_plan` compares by identity.
             self._sources = self._sources if sources == self._sources else sources
         self._due.set()
 
@@ -188,11 +196,13 @@ class Egress(Feature):
     # ----------------------------------------------------------------------------------------------- the plan
 
     def _plan(self) -> None:
+        """Give the planner the newest claims and pods, and publish this node's claims."""
         planner, sources, leases = self._planner, self._sources, self._watches.node_leases
         if sources is None or not leases.synced:
             return
         planner.claims.update(leases.objects.values())
         self._has_claims = True
+        # The watch stores only the pod labels that selectors use.  `need` is False until it has these.
         has_pods = self._labels.need(sources.list_labels()) and self._pods.synced
         is_ready = has_pods and self._dataplane.addresses is not None
         if is_ready and (self._pods.take_changes() or sources is not planner.sources):
@@ -238,15 +248,14 @@ class Egress(Feature):
         return self._built[1]
 
     async def _renew_table_expiry(self) -> None:
-        """Keep the table from expiring, even the previous speaker's, which must work until the API is
-        back.
-        """
+        """Keep the table from expiring.  Even the previous speaker's must work until the API is back."""
         if trio.current_time() >= self._renewed_at + RENEW_INTERVAL:
             self._renewed_at = trio.current_time()
             with suppress(FileNotFoundError):
                 await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
 
     async def _write_table(self) -> None:
+        """Write the table, or remove it if no pod needs SNAT.  Record the result in `_written`."""
         planner, wanted = self._planner, self._plan_snat()
         plan = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
         if plan != self._written:
@@ -297,6 +306,7 @@ class Egress(Feature):
         try:
             await self._count_flows(worker)
             self._due.set()  # more ports must not wait for the sweep
+            # `take_sweep` also notes the time of the sweep.
             if self._schedule.take_sweep(trio.current_time()):
                 await self._sweep(worker)
         except OSError as problem:
@@ -309,6 +319,7 @@ class Egress(Feature):
             log.info("egress_stale_flows_deleted", count=deleted)
 
     async def _count_flows(self, worker: _TimedThread) -> None:
+        """Scan conntrack, and give the result to the port claims, the exhaustion check and the monitor."""
         planner = self._planner
         claimers = dict(planner.claimers)
         for each in claimers.values():
@@ -327,6 +338,7 @@ class Egress(Feature):
     async def _review(self) -> None:
         """Look for problems, and record an Event for each new one."""
         pods, boundary = self._planner.pods, self._boundary_tracker.boundary
+        # For each Service, the networks from which this node's routes suggest no way back to the VIP.
         doubts = (
             await trio.to_thread.run_sync(find_doubts, pods, boundary, self._return_paths)
             if pods.of_services
@@ -343,4 +355,5 @@ def _is_only_about_endpoints(change: ServiceChange) -> bool:
     _, before, after = change
     if before is None or after is None:
         return False
+    # `objection`: the reason, if any, why no node can announce the Service.
     return (before.service, before.objection) == (after.service, after.objection)

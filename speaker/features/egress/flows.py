@@ -48,6 +48,7 @@ class Flow(NamedTuple):
     is_to_service: bool = False
     """True if DNAT or IPVS has changed the destination."""
     original_tuple: bytes = b""
+    """The tuple of the original direction, as netlink has encoded it.  With `zone`, it is the entry's key."""
     zone: bytes = b""
 
 
@@ -75,9 +76,9 @@ def scan(
     may_stay: Callable[[Address, Address], bool] = lambda _pod, _address: True,
     observe: Callable[[Flow], None] = lambda _: None,
 ) -> dict[Address, Usage]:
-    """Count the flows that are SNATed to these addresses, and give each one to `observe`.
+    """Count the flows that are SNATed to these VIPs, give each to `observe`, and delete the unwanted ones.
 
-    Delete those instead for whose pod and address `may_stay` returns False.
+    A flow is unwanted, and not counted, if `may_stay` returns False for its pod's IP address and its VIP.
     """
     usage = {each.packed: Usage() for each in addresses}
     unwanted = []
@@ -114,6 +115,7 @@ def delete(entries: Iterable[Flow]) -> None:
 
 def dump_udp(pods: Collection[Address]) -> Iterator[Flow]:
     """Yield the UDP flows of these pods, with or without SNAT.  Those with DNAT may be missing."""
+    # `select_status` takes a mask and a value, so this selects the entries without DNAT.
     selection = conntrack.select_protocol(socket.IPPROTO_UDP) + conntrack.select_status(IPS_DST_NAT, 0)
     wanted = {each.packed for each in pods}
     for version in {each.version for each in pods}:
@@ -139,6 +141,7 @@ def count_entries() -> int:
 
 
 def _dump_snat(addresses: Collection[Address]) -> Iterator[Flow]:
+    """Yield the flows that are SNATed to these VIPs."""
     with_snat = conntrack.select_status(IPS_SRC_NAT, IPS_SRC_NAT)
     wanted = {each.packed for each in addresses}
     for version in {each.version for each in addresses}:
@@ -146,7 +149,7 @@ def _dump_snat(addresses: Collection[Address]) -> Iterator[Flow]:
             if conntrack.peek_reply_destination(body, version) not in wanted:
                 continue
             entry = conntrack.decode(body, version)
-            # Kernels before 5.15 do not select by the status.
+            # Kernels before 5.15 ignore the filter by status, so check here that the source was translated.
             if entry and entry.original.source != entry.reply.destination:
                 yield _make_flow(entry)
 

@@ -1,9 +1,14 @@
 """Makes egress flows leave by the gateway of their VIP's pool (`crier.dev/gateways`).  Does no I/O.
 
-It adds chains to the nftables table of egress SNAT that mark a flow's first packet.  By that mark, the
-routing rules of symmetric routing replace the default route with the gateway.  All other routes stay, also
-those to pods.  So these chains, which run before routing and cannot know the next hop, agree with the SNAT
-rules, which run after it.
+Egress SNAT gives a pod's flows its Service's VIP as source.  The feature *symmetric routing* has a numbered
+`ReturnPath` for each gateway, and routing rules that replace the default route with the gateway for packets
+with its fwmark.  This module adds the chains that set this mark on a flow's first packet.
+
+The mark is set before routing, when the next hop is unknown, so it may also hit a flow to another node's pod.
+That is harmless: only the default route is replaced, and the route to the pod stays.
+
+These sets come from `rules.py`: `LEASE`, which is empty once no speaker renews the table; `lans`, the LAN
+interfaces; and `inside-*`, the addresses of nodes and pods.
 """
 
 from __future__ import annotations
@@ -42,6 +47,7 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
     chains["gateways"] = (
         nft.ct_state_new() + nft.meta(Meta.NFPROTO) + nft.in_set(LEASE) + nft.goto("new-flow"),
     )
+    # A flow with DNAT is for a Service, and gets neither SNAT nor a mark.
     chains["new-flow"] = (nft.ct_status_dnat() + nft.ACCEPT,)
     path_by_vip = {
         address: find_path(address, paths) for address in {each.address for each in wanted.pod_snats.values()}
@@ -62,9 +68,11 @@ def add_gateway_marks(table: Table, wanted: SnatPlan, paths: Sequence[ReturnPath
 
 
 def _build_mark_rules(pod_snat: PodSnat, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
+    """Yield the rules that mark a Service's flows to the destinations that its annotations select."""
     leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")
     mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, FlowKind.EGRESS))
-    # Symmetric routing recognizes the later packets by their SNAT, which the first one does not have yet.
+    # Symmetric routing marks the later packets, which it recognizes by their SNAT.  The first packet has no
+    # SNAT yet, so mark it here.  MAIN_FIRST: use the main table, except for its default route.
     mark += nft.meta_mark_set(marks.mask, marks.encode(path.number, RoutingMode.MAIN_FIRST))
     yield from (nft.daddr_in(each) + nft.ACCEPT for each in pod_snat.exceptions)
     yield from [nft.daddr_in(each) + mark for each in pod_snat.destinations] or [mark]

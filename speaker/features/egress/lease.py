@@ -1,7 +1,8 @@
-"""Writes the two annotations of egress SNAT to this speaker's Lease.
+"""Writes the two annotations of egress SNAT to this speaker's Kubernetes Lease.
 
-The *claims* are the blocks of source ports that this node uses with each VIP.  The *LAN addresses* let other
-nodes recognize a route by way of this node, whose packets must get no SNAT.
+With egress SNAT, the pods on all nodes send from their Service's VIP.  The *claims* are the blocks of source
+ports that this node uses with each VIP.  The *LAN addresses* are this node's own addresses: a peer that has
+one of them as next hop knows that the packet stays in the cluster, and must get no SNAT.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class ClaimsWriter(Writer):
         self._wanted: _Annotations | None = None
         self._before_release: Callable[[NodeFacts], None] | None = None
         self._sent: _Annotations | None = None
+        """The annotations of the last write."""
         self._watch_deadline = -math.inf
         """Until then, the watched Lease may be older than the last write."""
 
@@ -50,11 +52,14 @@ class ClaimsWriter(Writer):
         self.wake()
 
     async def write(self) -> float:
+        """Patch the Lease if it differs.  Return the time of the next check; infinity: only after `wake`."""
         name = speaker_name(self._node)
         lease = self._leases.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
         wanted = self._wanted
         if lease is None or wanted is None:
             return math.inf
+        # Shortly after a write, compare with what was written, because the watch may still show the old
+        # Lease.
         if trio.current_time() < self._watch_deadline:
             if wanted == self._sent:
                 return self._watch_deadline

@@ -3,6 +3,10 @@
 It combines two sources.  Scans of conntrack show which SNATed flows get replies.  The BPF program on the LAN
 interfaces shows which replies reach the node, and which pods *bypass* netfilter and so send from their own
 address.  `evidence.py` judges the replies, and `problems.py` words the results.
+
+Egress SNAT gives pods their Service's VIP as source.  A few flows are *watched* over several scans, and a
+*verdict* sums up the replies to one VIP.  A *doubt* is a network from which this node's routes suggest no way
+back to the VIP.  The `ClusterBoundary` tells the destinations that get SNAT from those in the cluster.
 """
 
 from __future__ import annotations
@@ -71,14 +75,17 @@ class EgressMonitor:
             self._evidence = ReplyEvidence(inherits_flows=False)
 
     def begin_scan(self) -> Scan:
-        """Read the BPF maps before a scan.  Pass each flow to `Scan.sample`, then call `end_scan`.  Raises
-        OSError.
+        """Read the BPF maps before a scan.  Raises OSError.
+
+        The caller then passes each flow to `Scan.sample`, and calls `end_scan`.
         """
         arrivals, untracked = {}, {}
         if program := self._manager.program:
             for flow in self._evidence.list_watched():
                 if arrival := program.find_reply(_make_reply_key(flow)):
                     arrivals[flow.id] = arrival
+            # The pods that have sent a packet with their own address.  `key.vip` is that packet's
+            # destination.
             for pod, key in program.take_untranslated().items():
                 if not conntrack.is_tracked(key):
                     untracked[parse_address(address_text(pod))] = parse_address(address_text(key.vip))
@@ -114,7 +121,9 @@ class EgressMonitor:
             self._record(events.egress_problem(service, self._node, problem.text, problem.annotation))
 
     async def _update_verdicts(self, boundary: ClusterBoundary, doubts: set[DoubtfulNetwork]) -> None:
+        """Judge the replies to each VIP for which this node claims source ports."""
         planner, alive = self._planner, list[Address]()
+        # If a directly connected server does not reply, the neighbor table shows whether it is up.
         if self._evidence.has_failures_in(
             {each.network for each in doubts if each.kind != "other_interface"}
         ):
@@ -138,7 +147,9 @@ class EgressMonitor:
             self._node,
             planner.ports.keys(),
             {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
+            # The nodes that cannot forward replies here: all, if the local BPF program does not work.
             set(manager.paths.find_unreached_nodes()) if manager.works else {each.name for each in running},
+            # The nodes that forward no replies: they lack the BPF program (`keeps`), or `--egress`.
             {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
             kernel_error,
             self._bypassing,
@@ -161,5 +172,6 @@ class EgressMonitor:
 
 
 def _make_reply_key(flow: Flow) -> FlowKey:
+    """Return the BPF program's key for a flow's replies, in which the server is the sender."""
     ports = flow.server_port.to_bytes(2), flow.port.to_bytes(2)
     return FlowKey(widen(flow.server), widen(flow.address), *ports, flow.protocol)

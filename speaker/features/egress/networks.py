@@ -1,6 +1,9 @@
 """Reads this node's interfaces and routes, to find out which packets leave the cluster and get egress SNAT.
 
 It also finds the *doubtful networks*, which may have no route back to a Service's VIP.
+
+Egress SNAT gives pods their Service's VIP as source.  A *return path* is a route by the gateway of the VIP's
+pool (`crier.dev/gateways`), which replaces the default route for such flows.
 """
 
 from __future__ import annotations
@@ -41,8 +44,14 @@ class BoundaryTracker:
         self._inputs: tuple[object, ...] = ()
 
     def update(self, nodes: Mapping[str, Node], leases: Iterable[NodeFacts], own: NodeAddresses) -> None:
+        """Compute `boundary` again if an input has changed.
+
+        `leases`: all speakers' Leases, which list their nodes' LAN addresses.  `own`: this node's interfaces,
+        subnets and default gateways, as the speaker's data plane process has read them.
+        """
         published = [each.lan_addresses for each in leases]
-        # The data plane knows neither link-local gateways nor those of routing daemons.
+        # `own.default_gateways` lacks link-local gateways and those of routing daemons, so ask the kernel
+        # too.
         defaults = filter(None, map(_look_up, _BEHIND_DEFAULT_ROUTE.values()))
         gateways = {*own.default_gateways, *(str(each.gateway) for each in defaults if each.gateway)}
         if self._inputs != (inputs := (nodes, published, own, gateways)):
@@ -57,7 +66,7 @@ class BoundaryTracker:
 
 
 def describe_lan_addresses(own: NodeAddresses) -> str:
-    """Return the value of `LAN_ADDRESSES_ANNOTATION`.  Call it in a thread."""
+    """Return this node's addresses on LAN interfaces, as text for its Lease.  Call it in a thread."""
     names, indexes = {link.name for link in own.links}, {link.index for link in own.links}
     found = {ip_address(each.address) for each in own.addresses if each.interface in names}
     with suppress(OSError):
@@ -81,6 +90,7 @@ def _find_exits(
 ) -> dict[Network, str]:
     """Return the interface by which the pods reach each destination network through an outside router."""
     exits = {}
+    # One pod for each IP version is the source of the route look-ups.  `chosen`: the pods that get SNAT.
     pods = {address.version: address for pod in selected.chosen for address in pod.addresses}
     for address in selected.source.addresses:
         if find_path(address, paths):  # the pool's gateway replaces the default route
@@ -96,6 +106,7 @@ def _find_exits(
 
 
 def _look_up(destination: Address, pod: Address | None = None) -> NextHop | None:
+    """Return the kernel's next hop for a packet, from a pod if one is given; None without a route."""
     with suppress(OSError):  # the interface has just gone
         return find_next_hop(destination, pod)
     return None

@@ -5,6 +5,9 @@ The pods of a Service with `crier.dev/egress` send from the Service's VIP.  The 
 - the *claims*: the blocks of source ports that this node reserves in its Lease for each VIP;
 - the `SnatPlan`, from which `rules.py` builds the nftables table;
 - the *steering*: the BPF maps that forward each reply to the node that has its port.
+
+All nodes SNAT to the same VIP, and the replies arrive at one of them.  That is why each node needs its own
+ports.  A claim has blocks that the node *holds*, and blocks that it has only *requested* so far.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class EgressPlanner:
         """The Services with egress."""
         self.pods = NodePods()
         self.knows_pods = False
+        """False until the first `set_pods`."""
         self.claimers: dict[Address, PortBlockClaimer] = {}
         """For each VIP, the state of this node's claim."""
         self.ports: dict[Address, SourcePorts] = {}
@@ -46,11 +50,15 @@ class EgressPlanner:
         """The SNAT of each pod, by its IP address."""
         self._pods_at_last_plan: NodePods | None = None
         self._pod_generation = 0
+        """Grows when a pod appears whose IP address is not known yet.  The table holds its first packets
+        back.
+        """
 
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
         """Apply all pods of this node.  Call it after a change of `sources`, too."""
         before, self.pods = self.pods, choose_services(self.sources, pods)
         self._pod_generation += bool(self.pods.expected - before.expected)
+        # At the first call, continue with the claims that the previous speaker has left in the Lease.
         if not self.knows_pods:
             published = self.claims.of_node(self._node)
             self.claimers = {
@@ -110,21 +118,25 @@ class EgressPlanner:
         source = self.pods.by_address.get(pod)
         if source is not None and address in source.addresses:
             return True
+        # A typing error in the Service's annotations must not end the open flows of a pod that still runs.
         return pod in self.pods.by_address and address in self.sources.with_mistakes
 
     @property
     def fewest_shared_ports(self) -> int | None:
         """The smallest number of source ports among the VIPs that other nodes use too; None without any."""
+        # SNAT preserves source ports only while this node is the only one that uses the VIP.
         return min((each.total for each in self.ports.values() if not each.preserved), default=None)
 
     def list_held(self) -> dict[Address, Blocks]:
         return {address: each.claim.held for address, each in self.claimers.items()}
 
     def describe_claims(self) -> str:
+        """Return this node's claims as the value of its Lease's annotation."""
         return format_claims({address: each.claim for address, each in self.claimers.items()})
 
     @property
     def needs_table(self) -> bool:
+        """True if any pod of this node gets SNAT."""
         return any(each.chosen for each in self.pods.of_services.values())
 
     def plan_snat(self, boundary: ClusterBoundary) -> SnatPlan:

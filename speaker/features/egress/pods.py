@@ -52,7 +52,7 @@ def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
     for source in sources.services:
         index.add(source.service.namespace, source.request.selector, source)
     found = NodePods()
-    # The API may still show an earlier pod with the same IP address.
+    # The API may still show an earlier pod with the same IP address.  The newest pod comes last, and wins.
     for pod in sorted(pods, key=lambda each: each.created):
         if not pod.has_ended:
             _add_pod(found, pod, index.find(pod.namespace, pod.labels))
@@ -60,6 +60,7 @@ def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
 
 
 def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
+    """Record a pod under each Service that selects it.  The first in `selecting` that may be used wins."""
     chosen: Source | None = None
     for source in selecting:
         key = source.service.key

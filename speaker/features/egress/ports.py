@@ -16,6 +16,9 @@ cannot move while it has a flow.  So a node packs new flows into a few blocks, a
 share as a *reserve* for bursts, which is usually idle and can be released at once.
 
 New flows use a newly claimed block only after all nodes know of it (`propagation.py`).
+
+`Blocks` is a bitmask with one bit for each block, and one more for `CATCH_ALL`.  Each request has a *serial*
+above all that the node has seen.  If two nodes hold a block, the higher serial wins.
 """
 
 from __future__ import annotations
@@ -97,9 +100,15 @@ class PortBlockClaimer:
         self._demand = 0
         """The number of blocks that the flows need."""
         self._unpropagated = NewBlocks()
+        """The held blocks that some other node may not know yet."""
         self._may_have_flows: Blocks = claim.held
+        """The blocks that must not be released: the last scan has found flows in them, or they were used
+        since.
+        """
         self._used_since_scan: Blocks = 0
+        """All blocks that new flows could get since the last scan began, which that scan may have missed."""
         self._catch_all_seen_at = math.inf
+        """Since when another node has claimed `CATCH_ALL`; infinity if none does."""
 
     # ------------------------------------------------------------------------------------------------ flows
 
@@ -196,6 +205,7 @@ class PortBlockClaimer:
         # Claim the blocks of dead nodes explicitly, or their replies would still be forwarded there.
         missing = (CATCH_ALL | peers.of_dead_nodes) & ~self.claim.held
         in_use = self.for_new_flows & self.claim.held
+        # Stay with the present blocks until this node holds `CATCH_ALL`, and the other nodes know that.
         must_wait = missing or (in_use and self._unpropagated.blocks & CATCH_ALL)
         self._use(in_use if must_wait else CATCH_ALL)
         return missing
@@ -207,8 +217,10 @@ class PortBlockClaimer:
         chosen = _take(in_use, count)
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
         self._may_have_flows |= chosen
+        # Prefer the blocks that all nodes know.  If there are none, new blocks are better than no ports.
         ready = chosen & ~self._unpropagated.blocks or chosen
         steady = max(BASE_BLOCK_COUNT, self._demand)
+        # If the node has over twice the blocks that it needs, the surplus is the reserve.
         reserve = ready ^ _take(ready, steady) if ready.bit_count() > 2 * steady else 0
         self._use(ready or self.claim.held & CATCH_ALL, reserve)
         return self._choose_free(count - chosen.bit_count(), peers, now)
@@ -222,6 +234,8 @@ class PortBlockClaimer:
             (self.claim.held & UNPRIVILEGED).bit_count(),
             (UNPRIVILEGED & ~peers.taken).bit_count(),
         )
+        # `share`: this node's even part of half of all blocks.  `within_share`: how much of that it takes
+        # now.  `maximum`: the limit for a demand beyond the share, which leaves some blocks to future nodes.
         share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
         minimum = min(BASE_BLOCK_COUNT, max(1, available // 4))
         with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
@@ -233,9 +247,12 @@ class PortBlockClaimer:
         """Return up to `count` blocks to request, from a random start, so that nodes rarely collide."""
         free = UNPRIVILEGED & ~peers.taken & ~self.claim.held
         if peers.taken & CATCH_ALL:
+            # The holder of `CATCH_ALL` may have flows in any block but the bootstrap blocks.  If it does not
+            # release `CATCH_ALL` in time, avoid at least the ports where its flows are most likely.
             free &= (
                 BOOTSTRAP_BLOCKS if now < self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT else ~EPHEMERAL
             )
+        # Take the blocks of dead nodes only if no others are free.
         free = free & ~peers.of_dead_nodes or free
         if not count or not free:
             return 0

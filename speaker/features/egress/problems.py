@@ -56,12 +56,17 @@ class NodeState(NamedTuple):
     doubts: Mapping[str, tuple[DoubtfulNetwork, ...]] = {}
     """For each Service, the networks that may have no route back to its VIP."""
     exhausted: Mapping[Address, Exhaustion] = {}
+    """The VIPs for which SNAT has lately found no free source port."""
     disproved: AbstractSet[DoubtfulNetwork] = frozenset()
     """The doubtful networks with which a TCP handshake has ever completed."""
 
 
 def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
-    """Yield the problems of one Service on this node."""
+    """Yield the problems of one Service on this node.
+
+    `selected` has the Service (`source`), the pods that get SNAT (`chosen`), and those that cannot
+    (`refused`).
+    """
     yield from _find_refusals(selected)
     if not selected.chosen:
         return
@@ -99,6 +104,7 @@ def _find_refusals(selected: SelectedPods) -> Iterator[EgressProblem]:
 
 def _find_unforwarded_replies(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
     def find_receivers(nodes: AbstractSet[str]) -> list[str]:
+        # A VIP without an owner (None) is announced by BGP, so any node may receive its replies.
         owners = {state.owners.get(str(each)) for each in selected.source.addresses}
         return sorted(node for node in nodes if node != state.node and (node in owners or None in owners))
 
@@ -129,6 +135,7 @@ def _find_exhaustion(source: Source, state: NodeState) -> Iterator[EgressProblem
 
 
 def _find_reply_problems(source: Source, state: NodeState) -> Iterator[EgressProblem]:
+    """Yield the losses of replies that conntrack has shown, then those that the routes only suggest."""
     doubts = state.doubts.get(source.service.key, ())
     for vip in source.addresses:
         for fault in state.verdicts.get(vip, ReplyVerdict()).faults:
@@ -148,6 +155,7 @@ class LastingProblems:
     def __init__(self) -> None:
         self.of_services: dict[str, tuple[EgressProblem, ...]] = {}
         self._since: dict[tuple[str, str], float] = {}
+        """When each problem was first found, by Service and kind."""
         self.disproved: set[DoubtfulNetwork] = set()
 
     def update(self, pods: NodePods, state: NodeState, now: float) -> list[tuple[str, EgressProblem]]:
@@ -177,6 +185,7 @@ class LastingProblems:
         return [(key, each) for key, each in lasting if _list_event_keys(key, each) - known]
 
     def _update_disproved(self, state: NodeState) -> None:
+        """Drop the suspicion against each network with which a TCP handshake has completed."""
         doubts = {each for of_service in state.doubts.values() for each in of_service}
         self.disproved &= doubts
         for vip, verdict in state.verdicts.items():
@@ -202,6 +211,8 @@ def find_bypassing(
 
     `untracked`: for each pod, the destination of a packet that has left with the pod's address, and that has
     no conntrack entry.  `translated`: the pods with a new SNATed flow.
+
+    `before`: the previous result.  A pod stays in it until one of its flows gets SNAT.
     """
     return frozenset(
         pod

@@ -3,6 +3,8 @@
 The node that receives a reply forwards it by the claims in the Leases, which only a running speaker reads.
 While a speaker restarts, its node forwards by the old claims, so a reply to a newer port would be lost.
 Speakers do not acknowledge claims, because that would cost each of them a write for each claim.
+
+All nodes SNAT to the same VIP.  Each lists its own *blocks* of source ports, its *claim*, in its Lease.
 """
 
 from __future__ import annotations
@@ -33,9 +35,11 @@ class RestartingSpeakers:
         """Apply the gossip members, and return the names of these nodes.  A failed node is not among them."""
         before, self._deadlines = self._deadlines, {}
         for member in members:
+            # `away`: the node works, but its speaker is down.
             if member.away:
                 self._deadlines[member.name] = math.inf
             elif member.reachable and before.get(member.name, now) > now:
+                # The speaker is back.  `keeps`: it has reported that its BPF program works.
                 remaining = PROPAGATION_TIME if member.keeps else STARTUP_TIMEOUT
                 self._deadlines[member.name] = min(before[member.name], now + remaining)
         return self._deadlines.keys()
@@ -43,6 +47,8 @@ class RestartingSpeakers:
 
 @dataclass(slots=True)
 class _Grant:
+    """Blocks that this node has got with one update of its Lease."""
+
     blocks: Blocks
     propagated_at: float
     """When all running speakers have read the claim."""

@@ -1,8 +1,11 @@
 """Words the problems of egress SNAT in which replies do not come back to the VIP.
 
-A `Fault` is a loss that conntrack has shown.  A *doubt* is a network for which this node's routes only
-suggest that it has no return path.  Where it helps, a problem has the annotation that exempts the network
-from SNAT.
+Egress SNAT gives pods their Service's VIP as source.  A `Fault` is a loss of replies that conntrack has
+shown.  A *doubt* is a network for which this node's routes only suggest that it has no way back to the VIP;
+one with the prefix length 0 means all that lies behind the default route.
+
+Where it helps, a problem suggests an annotation for the Service that exempts the network from SNAT.  An
+`EgressRequest` has the Service's present annotations.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from speaker.features.egress.doubtful_networks import DoubtfulNetwork
 from speaker.features.egress.evidence import Fault, Loss
 
 MAX_SUBJECTS: Final = 20
+"""Limit for the servers, networks, pods or nodes that one problem lists."""
 
 
 def make_problem(kind: str, subjects: Iterable[object], text: str, annotation: str = "") -> EgressProblem:
@@ -61,6 +65,7 @@ def describe_fault(
 
 
 def describe_doubts(request: EgressRequest, doubts: Sequence[DoubtfulNetwork]) -> Iterator[EgressProblem]:
+    """Yield one problem for all doubtful subnets, and one for a doubtful default route."""
     if limited := [each for each in doubts if each.network.prefixlen]:
         networks = [each.network for each in limited]
         text = f"replies from {some(map(str, networks))} may not arrive: {_explain(limited[0])}"
@@ -89,6 +94,7 @@ def _explain(doubt: DoubtfulNetwork) -> str:
 
 
 def _exempt(request: EgressRequest, networks: Iterable[Network]) -> str:
+    """Return the annotation that adds these networks to the Service's exceptions; "" without networks."""
     added = tuple(networks)
     return _annotate(EGRESS_EXCEPT_ANNOTATION, (*request.exceptions, *added)) if added else ""
 

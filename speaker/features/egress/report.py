@@ -1,4 +1,8 @@
-"""Builds the part of the speaker's `/status` about egress SNAT, and its metrics."""
+"""Builds the part of the speaker's `/status` about egress SNAT, and its metrics.
+
+Egress SNAT gives the pods of a Service the Service's VIP as source, with source ports that their node has
+claimed.  A Service's *chosen* pods are those on this node that get this SNAT.
+"""
 
 from __future__ import annotations
 
@@ -22,16 +26,19 @@ from speaker.features.egress.rules import SourcePorts
 
 
 class Facts(NamedTuple):
-    """The present state of egress SNAT on this node.  Ports, verdicts and drops are by VIP, problems by
-    Service.
-    """
+    """The present state of egress SNAT on this node."""
 
     pods: NodePods
     ports: Mapping[Address, SourcePorts]
+    """For each VIP, the source ports that new flows can get."""
     used_ports: Mapping[Address, int]
+    """For each VIP, the number of source ports that flows have."""
     problems: Mapping[str, tuple[EgressProblem, ...]]
+    """By the Service's `namespace/name`."""
     verdicts: Mapping[Address, ReplyVerdict] = {}
+    """For each VIP, what conntrack shows about the replies to its flows."""
     exhaustion_drops: Mapping[Address, int] = {}
+    """For each VIP, the packets that were dropped because no source port was free."""
     now: float = 0.0
 
 
@@ -44,6 +51,7 @@ def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressS
     addresses = selected.source.addresses if selected.chosen else ()
     has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
     sending = {pod.name for pod in selected.chosen if pod.addresses and has_ports}
+    # The two lists of pods: those that send from the VIP, and those that wait for an IP address or for ports.
     return EgressService(
         key,
         tuple(sorted(sending)),
@@ -61,6 +69,7 @@ def _describe_address(address: Address, facts: Facts) -> EgressAddress:
         str(address),
         count,
         facts.used_ports.get(address, 0),
+        # True if flows keep their pods' source ports, which needs this node to be the VIP's only sender.
         bool(ports.preserved),
         reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
         replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),
@@ -70,7 +79,7 @@ def _describe_address(address: Address, facts: Facts) -> EgressAddress:
 
 
 def _count_problems(facts: Facts) -> Counter[tuple[str]]:
-    """Count the Services by kind of problem.  Merely doubtful networks must cause no alert, so omit them."""
+    """Count the Services by kind of problem.  Omit `EGRESS_DOUBTS`: a mere suspicion must cause no alert."""
     kinds = ({each.kind for each in found} - EGRESS_DOUBTS for found in facts.problems.values())
     return Counter((kind,) for of_service in kinds for kind in of_service)
 

@@ -13,6 +13,8 @@ A new pod can send before the API has its IP address.  While such a pod is *expe
 or `wait-ipv6` drops the packets of unknown sources for a while, so that no flow starts with a wrong source.
 
 `accept` leaves a packet to the network plugin's NAT, which comes next.
+
+Each rule is a byte string: `+` joins its encoded nftables expressions, the matches first and the action last.
 """
 
 from __future__ import annotations
@@ -105,6 +107,7 @@ class ClusterBoundary(NamedTuple):
     def is_outside(self, destination: Address) -> bool:
         """Return False for a node or a pod range.  The route to any other may still lead to a node."""
         bounds = list_bounds(self.inside, destination.version)
+        # `bounds` has the starts and ends of the intervals in turn, so an odd position is inside an interval.
         return destination not in self.next_hops and bisect(bounds, int(destination)) % 2 == 0
 
     def contains(self, network: Network) -> bool:
@@ -177,6 +180,7 @@ def _list_sets(wanted: SnatPlan, version: int) -> dict[str, Set]:
         "pods": Set(plain._replace(flags=SetFlag.MAP), frozenset(pods)),
         "inside": Set(plain._replace(flags=SetFlag.INTERVAL), inside),
         "nodes": Set(plain, next_hops),
+        # The kernel fills these two sets, in the wait chain.  A new `version` empties them.
         "seen": Set(growing._replace(timeout=SEEN_TIME), version=wanted.pod_generation),
         "waiting": Set(growing._replace(timeout=WAIT_TIME), version=wanted.pod_generation),
     }
@@ -230,6 +234,7 @@ def _build_pod_chain(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
         is_family + nft.rt_nexthop(family) + nft.in_set(f"nodes-{family.name}") + nft.ACCEPT,
         is_family + nft.saddr(family) + nft.vmap(f"pods-{family.name}"),
     )
+    # A source that is no known pod waits, unless the packet comes from a LAN or from the node itself.
     unknown = (
         nft.meta(Meta.IIFNAME) + nft.in_set("lans") + nft.ACCEPT,
         nft.fib_saddr_type_local() + nft.ACCEPT,
@@ -244,6 +249,7 @@ def _build_wait_chain(family: Family) -> tuple[bytes, ...]:
     source = nft.meta_nfproto(family) + nft.saddr(family)
     seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
     return (
+        # A source enters `waiting` only when it is first seen, and is dropped until that entry expires.
         source + nft.not_in_set(seen) + nft.saddr(family) + nft.add(waiting),
         source + nft.update(seen),
         source + nft.in_set(waiting) + nft.DROP,
@@ -277,7 +283,8 @@ def _list_snat_chains(address: Address, ports: SourcePorts) -> Mapping[str, tupl
     if not ports.reserve:
         return {name: (*preserving, *_distribute_over_ranges(address, ports.assignable))}
     steady = tuple(each for each in ports.assignable if each not in ports.reserve)
-    # conntrack keeps a closed connection for two minutes, so these flows fill at most 3/8 of their ports.
+    # conntrack keeps a closed connection for two minutes.  One burst and two minutes at this rate fill at
+    # most 3/8 of the steady ports.  Further flows get the reserve.
     rate = max(1, sum(map(len, steady)) // 8)
     overflow = nft.limit_rate_over(per_minute=rate, burst=rate) + nft.goto(f"burst-{name}")
     return {

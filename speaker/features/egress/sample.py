@@ -38,9 +38,7 @@ class Destination(NamedTuple):
 
 
 def is_replied(flow: Flow) -> bool:
-    """Return whether a flow has got a reply.  TCP needs a full handshake, which proves that the pod got
-    it.
-    """
+    """Return whether a flow has got a reply.  TCP needs a full handshake, as proof that the pod got it."""
     return bool(flow.status & (IPS_ASSURED if flow.protocol == IPPROTO_TCP else IPS_SEEN_REPLY))
 
 
@@ -73,6 +71,7 @@ class ScanSample:
 
     def add(self, flow: Flow) -> None:
         has_reply = is_replied(flow)
+        # `has_reply` is part of the number, so a flow counts as new once more when it gets its first reply.
         is_new = self._add_to_filter(2 * flow.id + has_reply)
         if is_new:
             self.pods_with_new_flows.add(flow.pod)
@@ -106,5 +105,6 @@ class ScanSample:
         chosen = self.candidates[flow.address, flow.protocol, flow.tcp_state]
         destination = Destination.of(flow)
         other = chosen.get(destination)
+        # Each packet resets the timeout, so the later packet has left the higher one.
         if flow.timeout > other.timeout if other else len(chosen) < MAX_CANDIDATES:
             chosen[destination] = flow

@@ -3,6 +3,9 @@
 A scan counts the source ports in use, so that the node can claim more before they run out.  Scans are
 expensive, so their share of the CPU is limited.  In a *burst* of new flows they come earlier.  Some scans are
 followed by a *sweep*, which deletes UDP entries with an outdated SNAT.
+
+Egress SNAT gives pods their Service's VIP as source.  All nodes share the VIP, so each *claims* its own
+ports.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ MIN_INTERVAL, MAX_INTERVAL = 5.0, 30.0
 CPU_SHARE: Final = 0.02
 """Between these limits, the scans take this part of a CPU."""
 BURST_CPU_SHARE: Final = 0.1
+"""The part of a CPU that the early scans of a burst may take."""
 BURST_POLL_INTERVAL: Final = 0.25
 """Seconds between two reads of conntrack's size, on a node that can claim more ports."""
 BURST_PART: Final = 1 / 8
@@ -29,6 +33,7 @@ class ScanSchedule:
         self._next_burst_scan_at = -math.inf
         self._swept_at = -math.inf
         self._entries = 0
+        """The size of conntrack before the last scan."""
 
     def note_scan(self, cpu_time: float, entries: int, now: float) -> None:
         """Schedule the next scan.  `entries`: the size of conntrack before the scan that has just ended."""
@@ -36,7 +41,11 @@ class ScanSchedule:
         self._next_burst_scan_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
 
     def take_sweep(self, now: float) -> bool:
-        """Return whether this scan looks for stale entries, too.  Early scans rarely do, to stay cheap."""
+        """Return whether a sweep follows the present scan, and if so, record `now` as the last sweep's time.
+
+        Call it once for each scan, before `note_scan`.  Each regular scan gets a sweep.  An early scan must
+        stay cheap, and gets one only if the last sweep is `MAX_INTERVAL / 2` seconds old.
+        """
         if now < min(self._due_at, self._swept_at + MAX_INTERVAL / 2):
             return False
         self._swept_at = now

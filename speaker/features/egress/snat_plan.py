@@ -6,6 +6,9 @@ Egress SNAT gives the pods of a Service the Service's VIP as their source addres
 - which VIP each pod gets (`find_pod_snats`);
 - which source ports SNAT uses (`list_source_ports`).  Each node claims blocks of 256 ports.  The only node
   with pods has `CATCH_ALL` instead, and then preserves the pods' own ports.
+
+`Blocks` is a bitmask of such blocks, and `CATCH_ALL` means all unclaimed ones.  A `Source` is a Service with
+egress SNAT, with its VIPs and its parsed annotations (`request`).
 """
 
 from __future__ import annotations
@@ -68,9 +71,11 @@ def find_pod_snats(pods: NodePods, ports: Mapping[Address, SourcePorts]) -> dict
 
 
 def _plan_pod_snat(source: Source, version: int, ports: Mapping[Address, SourcePorts]) -> PodSnat | None:
+    """Return the SNAT for a Service's pods in one IP version; None if they get none."""
     address = next((each for each in source.addresses if each.version == version), None)
     if address is None and source.addresses:  # the Service has only the other family
         return None
+    # There is no VIP or no source port yet.  A `PodSnat` without an address makes new flows wait.
     if address is None or address not in ports:
         return PodSnat(
             None, source.service.key, source.request.destinations, exceptions=source.request.exceptions
@@ -89,6 +94,7 @@ def _list_udp_ports(ports: frozenset[int], preserved: tuple[range, ...]) -> tupl
     following ports.
     """
     following = {each.start: each for each in preserved}
+    # Without `preserved` ranges, other nodes use the VIP too, and no pod may keep a Service's port.
     merged = _merge(range(port, port + 1) for port in sorted(ports)) if preserved else ()
     return tuple(
         (own, range(own.start, following.get(own.stop, own).stop)) for own in _choose_largest(merged)
@@ -99,13 +105,18 @@ def _list_udp_ports(ports: frozenset[int], preserved: tuple[range, ...]) -> tupl
 def list_source_ports(
     blocks: Blocks, of_services: frozenset[ServicePort], reserve: Blocks = 0
 ) -> SourcePorts:
-    """Return the port ranges of these blocks, without the ports on which Services of the VIP listen."""
+    """Return the port ranges of these blocks, without the ports on which Services of the VIP listen.
+
+    `reserve`: the blocks among them that only bursts of new flows use.
+    """
     service_ports = sorted({port.port for port in of_services})
     if blocks != CATCH_ALL:
         steady, for_bursts = (
             _choose_largest(_list_ranges(each, service_ports)) for each in (blocks & ~reserve, reserve)
         )
         return SourcePorts(steady + for_bursts, reserve=for_bursts if steady else ())
+    # The bootstrap blocks stay unused, so that a second node can start at once.  SNAT never assigns a
+    # privileged port, but may preserve one.
     usable = _choose_largest(_list_ranges(UNPRIVILEGED & ~BOOTSTRAP_BLOCKS, service_ports))
     preserved = _choose_largest(_list_ranges(_PRIVILEGED, [0, *service_ports])) + usable
     return SourcePorts(usable, preserved)
@@ -123,6 +134,7 @@ def _list_ranges(blocks: Blocks, service_ports: list[int]) -> Iterator[range]:
 
 
 def _merge(ranges: Iterable[range]) -> list[range]:
+    """Join the adjacent ones of these sorted ranges."""
     merged: list[range] = []
     for each in ranges:
         touches = bool(merged) and merged[-1].stop == each.start

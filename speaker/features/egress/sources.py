@@ -24,6 +24,7 @@ class Source(NamedTuple):
 
     service: Service
     request: EgressRequest
+    """The parsed annotations: the selector of the pods, and the destinations that get SNAT."""
     addresses: tuple[Address, ...]
     """Its VIPs; empty while it has none that speakers would announce."""
     refused_pool: str = ""
@@ -66,6 +67,7 @@ def find_sources(plan: L2Plan, pools: PoolIndex, allowed_pools: AbstractSet[str]
                 with_mistakes.update(addresses)
     found.sort(key=lambda each: (not each.addresses, each.service.created, each.service.key))
     services = _add_udp_ports(found)
+    # The keys are all VIPs from which pods may have flows, also those of Services with wrong annotations.
     own_udp_ports = dict.fromkeys(with_mistakes, frozenset[int]())
     for source in services:
         for address in source.addresses:
@@ -77,7 +79,8 @@ def _find_addresses(
     planned: PlannedService, pools: PoolIndex, allowed_pools: AbstractSet[str]
 ) -> tuple[tuple[Address, ...], str]:
     """Return `Source.addresses` and `Source.refused_pool`."""
-    # Any other objection means that the addresses may belong to another host.
+    # An *objection* is the reason why no node announces the Service.  An `L2Objection` (no advertisement,
+    # endpoint or node) leaves the addresses Crier's.  With any other, they may belong to another host.
     is_ours = planned.objection is None or isinstance(planned.objection, L2Objection)
     addresses = tuple(map(parse_address, planned.addresses)) if is_ours else ()
     for pool in filter(None, map(pools.containing, addresses)):
@@ -98,6 +101,7 @@ def _add_udp_ports(sources: Sequence[Source]) -> tuple[Source, ...]:
 
 
 def _list_ports(plan: L2Plan, addresses: Collection[Address]) -> dict[Address, frozenset[ServicePort]]:
+    """Return for each of these VIPs the ports of all Services that have it, with or without egress."""
     by_text = {str(address): address for address in addresses}
     ports = dict.fromkeys(addresses, frozenset[ServicePort]())
     for planned in plan.services.values() if by_text else ():

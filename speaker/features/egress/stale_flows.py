@@ -2,6 +2,10 @@
 
 NAT rules see only the first packet of a flow, and a UDP entry lives as long as its pod sends.  After the
 deletion, the next datagram gets the right source.  A TCP connection would not survive that, so it stays.
+
+Egress SNAT gives pods their Service's VIP as source.  All nodes share the VIP, so each *holds* its own blocks
+of source ports, as a bitmask in which `CATCH_ALL` means all unclaimed blocks.  A *sweep* is one pass over
+conntrack.
 """
 
 from __future__ import annotations
@@ -52,7 +56,10 @@ class Mismatch(Enum):
 def find_mismatch(
     flow: Flow, plan: WrittenPlan, route: Callable[[Address, Address], NextHop | None]
 ) -> Mismatch | None:
-    """Compare a flow with what the rules give to a new one.  `route` gets the destination and the pod."""
+    """Compare a flow with what the rules give to a new one.  `route` gets the destination and the pod.
+
+    Return None if the flow is right, if egress SNAT does not concern it, or if its route is unknown.
+    """
     pod, server, boundary = ip_address(flow.pod), ip_address(flow.server), plan.snat_plan.boundary
     pod_snat = plan.snat_plan.pod_snats.get(pod)
     if pod_snat is None or pod_snat.address is None or flow.is_to_service:
@@ -86,7 +93,8 @@ class StaleFlows:
         The plan may change during a sweep.  `read_plan` returns None while the table is being written.
         """
         stale = list(islice(self._find(read_plan), MAX_DELETIONS))
-        # The kernel gives a new flow the port of another flow of its socket.  So these must go together.
+        # The kernel gives a new flow the SNAT port of another flow from the same socket.  A surviving entry
+        # would pass its stale port on, so sort the entries of one socket next to each other.
         flows.delete(sorted(stale, key=lambda each: (each.pod, each.pod_port)))
         self._tries = Counter(dict(list(self._tries.items())[-MAX_DELETIONS:]))
         return len(stale)
@@ -108,9 +116,11 @@ def _list_stale(flow: Flow, mismatch: Mismatch | None) -> tuple[Flow, ...]:
     """Return the entries that must go before a flow gets the right source."""
     if mismatch is None:
         return ()
+    # The pod can get its own port back only if no other entry has the resulting reply tuple.
     holder = flows.find_port_holder(flow) if mismatch is Mismatch.REWRITTEN_PORT else None
     if holder is None:
         return (flow,)
-    # A peer that still sends to the port makes an entry that leads to no pod.
+    # A server that still sends to that port creates such an entry, with itself as the source (the field
+    # `pod`) and without a reply.  Delete that one too.  Any other holder is a real flow, and both stay.
     is_stray = holder.pod == flow.server and not holder.is_to_service and not holder.status & IPS_SEEN_REPLY
     return (holder, flow) if is_stray else ()

@@ -1,7 +1,11 @@
 """Plans the BPF maps with which a node forwards each reply of egress SNAT to the right node.  Does no I/O.
 
-Replies to a VIP arrive at its owner, but the pod may be on any node.  Each node lists its blocks of source
-ports, its *claim*, in its Lease.  So the reply's destination port says which node must get it.
+Egress SNAT gives pods their Service's VIP as source.  Replies arrive at the node that announces the VIP, but
+the pod may be on any node.  Each node lists its blocks of source ports, its *claim*, in its Lease.  So the
+reply's destination port says which node must get it.
+
+A claim has *held* and *requested* blocks, and a *serial* that is higher for a newer claim.  The block
+`CATCH_ALL` means all blocks that no node has listed.
 """
 
 from __future__ import annotations
@@ -29,10 +33,15 @@ MAX_PODS: Final = 8192
 def plan_steering(
     sources: Sources, claims: PublishedClaims, dead: AbstractSet[str], pods: Iterable[Address]
 ) -> Steering:
-    """Return the entries of the maps.
+    """Return the entries of three maps.
 
-    `pods`: the IP addresses of this node's pods with SNAT.  The BPF program reports it if one leaves
-    unchanged.
+    - `senders`: for each VIP, the node of each block of source ports.
+    - `ports`: the ports on which Services of these VIPs listen, each with `NO_NODE`, or with the one node
+      whose pods may also send from this UDP port.
+    - `untranslated`: the `pods`, this node's pods with SNAT.  The BPF program records in the empty value if a
+      packet leaves with the pod's own address.
+
+    `sources`: the Services with egress SNAT.  `dead`: the nodes that both gossip and the API have lost.
     """
     senders, ports = {}, {}
     for address in islice(filter(claims.of_address, sources.ports), MAX_ADDRESSES):

@@ -2,6 +2,8 @@
 
 The node's kernel or network manager receives the router advertisements and configures addresses.  This module
 polls those addresses, and `tracker.py` decides which of their prefixes are still in use.
+
+Such a pool has only the host part of its addresses, and the controller adds the LAN's /64 prefix.
 """
 
 from __future__ import annotations
@@ -60,6 +62,8 @@ class LanPrefix(Feature):
         in_use: dict[str, tuple[IPv6Network, ...]] = {}
         for link in links:
             found, tracker = interfaces[link.index], self._trackers[link]
+            # `refreshed`: the prefixes from router advertisements.  `update` returns True if the tracker
+            # needs new advertisements to tell which of them are stale.
             if tracker.update(found.refreshed, trio.current_time()):
                 kernel.solicit_routers(link)
             prefixes = tracker.advertised if found.refreshed else found.static

@@ -1,4 +1,7 @@
-"""Reads the IPv6 prefixes of this node's interfaces from the kernel, and sends router solicitations."""
+"""Reads the IPv6 prefixes of this node's interfaces from the kernel, and sends router solicitations.
+
+`feature.py` polls them for pools of IPv6 suffixes, whose VIPs follow the LAN's prefix.
+"""
 
 from __future__ import annotations
 
@@ -69,6 +72,7 @@ def solicit_routers(link: LanLink) -> None:
     with socket.socket(
         socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMPV6
     ) as sock:
+        # Routers accept only the hop limit 255.  The 1 below is the option's length, in units of 8 bytes.
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
         message = _SOLICITATION.pack(_ROUTER_SOLICITATION, _SOURCE_LINK_ADDRESS, 1, link.mac)
         sock.sendto(message, (_ALL_ROUTERS, 0, 0, link.index))  # the kernel adds the checksum

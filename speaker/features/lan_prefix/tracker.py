@@ -39,22 +39,26 @@ class PrefixTracker:
         self.advertised: frozenset[IPv6Network] = frozenset()
         """The prefixes that are in use.  A further prefix is missing until its check has ended."""
         self._stale: RefreshTimes = {}
+        """The prefixes that have failed the last check, with their refresh times at its end."""
         self._check: _Check | None = None
 
     def update(self, refreshed: RefreshTimes, now: float) -> bool:
         """Use the interface's present prefixes.  Return True if a router solicitation must be sent now."""
+        # A single prefix needs no check, unless it is known to be stale.
         if len(refreshed) <= 1 and refreshed.keys().isdisjoint(self._stale):
             self.advertised, self._stale, self._check = frozenset(refreshed), {}, None
             return False
         self.advertised = self.advertised.intersection(refreshed)
         if self._check is None:
             not_advertised = refreshed.keys() - self.advertised
+            # Start a check only for a new prefix, or for a stale one that has been refreshed again.
             if all(self._stale.get(prefix) == refreshed[prefix] for prefix in not_advertised):
                 return False
             self._check = _Check(refreshed, now)
         return self._continue_check(self._check, refreshed, now)
 
     def _continue_check(self, check: _Check, refreshed: RefreshTimes, now: float) -> bool:
+        """Return True if the next solicitation is due.  After the last one, end the check with its result."""
         if now < check.next_at:
             return False
         if check.solicitations < SOLICITATIONS:

@@ -3,6 +3,8 @@
 The speaker (Crier's pod on a node) writes the report into an annotation of its Lease.  The controller needs
 the report before it gives a node's address to a Service: the Service must not take the gossip port, the
 address must be no default gateway, and IPVS mode would put the address on every node.
+
+A *node entry* is an entry in a pool's addresses that offers a node's own address as a VIP.
 """
 
 from __future__ import annotations
@@ -77,8 +79,10 @@ class ReportWriter(Writer):
         return SpeakerReport(self._gossip_port, await has_ipvs(), gateways)
 
     async def write(self) -> float:
+        """Update the Lease's annotation; "" if no pool needs it.  Return the time of the next check."""
         self.report = report = str(await self._collect()) if self.is_needed else ""
-        # Never create the Lease here: the controller must see the node's other facts first.
+        # `published` is None without a Lease.  Server-side apply would create one, but another writer must do
+        # that: the controller must not see the Lease without that writer's annotations about the node.
         published, node = self.read_published(), self._watches.nodes.objects.get(self._node)
         if node is not None and self.is_needed is not None and published not in (None, report):
             annotations = {NODE_ENTRY_REPORT_ANNOTATION: report}

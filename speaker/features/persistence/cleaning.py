@@ -1,6 +1,8 @@
 """The garbage collection of connection persistence: deletes expired flows from the BPF program's tables.
 
-Each table starts small.  A sweep also adds an overflow table before the first table is full.
+The program tracks which node serves each flow to a VIP, so that connections survive a move of the VIP.  A
+*sweep* is one pass over all flows.  Each table starts small, so a sweep also adds an overflow table once the
+first is half full.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from speaker.features.persistence.kernel.program import PersistenceProgram
 log = logs.get(__name__)
 
 CHECK_INTERVAL: Final = 1.0
+"""Seconds between two reads of the program's counter of new flows."""
 SWEEP_INTERVAL: Final = 30.0
 """Seconds between two passes over all flows.  A million flows take 0.3 s."""
 

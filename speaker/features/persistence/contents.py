@@ -3,6 +3,9 @@
 The BPF program forwards a packet of an unknown flow to the peers in turn, until one has the flow: a *search*.
 Its maps describe the interfaces (`links`), the peers, the VIPs and their ports.  With `--balance`, a port
 also has *shares*: the nodes that get its new flows.  Only maps whose inputs have changed are computed again.
+
+A *path* is a tested layer 2 route to a peer's MAC address.  A VIP's *owner* is the node that responds to ARP
+and NDP for it.  The *scope* (`TrafficScope`) names the VIPs from which `crier drain` has drained this node.
 """
 
 from __future__ import annotations
@@ -35,9 +38,7 @@ MAX_HOOKS: Final = 4096
 
 
 class Steering(NamedTuple):
-    """The entries that `--egress` adds, so that replies to a pod that is SNATed to a VIP reach the pod's
-    node.
-    """
+    """The entries for `--egress`, with which a reply to a pod that is SNATed to a VIP reaches its node."""
 
     senders: Mapping[bytes, bytes] = {}
     """The map `senders`: for each VIP, the node that has each block of source ports."""
@@ -76,6 +77,7 @@ def list_vips(
     `settled`: the VIPs for which a new UDP flow needs no search.  `announced`: the VIPs that this node
     announces, in layer 2 or by BGP; None for all.
     """
+    # The destination of the test frames between nodes counts as a VIP, and takes one entry.
     entries = {widen(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
     for address, flags in islice(services.vips.items(), MAX_VIPS - 1):
         all_flags = int(flags)
@@ -132,6 +134,8 @@ def list_ports(
         if port in wanted and wanted[port].sticky:
             flags |= PortFlag.STICKY
         table = tables.get(port, shares.Table(NO_NODE, 0))
+        # Pods send from this VIP, but packets to this port are clients' and no replies.  In a table without
+        # rows, the number names the one node whose pods also send from the port.
         if port in egress_ports:
             flags |= PortFlag.OF_SERVICE
             if egress_ports[port] != NO_NODE:
@@ -193,8 +197,11 @@ class WantedContents:
         is_large = len(members) > SMALL_CLUSTER_SIZE
         if is_large and losers:
             self._paths.prefer(losers, now)  # a search begins at the nodes that have just lost a VIP
+        # The VIPs with UDP ports whose packets only this node gets.  Only these can become *settled*: after
+        # some time, no other node can have one of their flows.
         if exclusive := owners.owned & self._service_facts.udp_vips:
             exclusive = exclusive.difference(routed, balanced)
+        # `away`: the node works, but its speaker is down.
         working = {each.name for each in members if each.reachable or each.away}
         inputs = _VipInputs(
             self._service_facts.vips,

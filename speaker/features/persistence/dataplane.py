@@ -6,6 +6,9 @@ program's file descriptors open, so the maps outlive a restart of the control pl
 It also tells the program of a failed node before this node sends the gratuitous ARP for that node's VIPs.
 Until the program knows of the failure, it forwards the UDP flows of those VIPs to their dead owner.  The
 control plane writes the same fact, but 15 ms later, and much later on a busy node.
+
+Connection persistence forwards the packets of open connections to their old node after a VIP has moved.  The
+control plane is this process's child, and fills all other maps.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ class BpfProgramHolder(DataPlaneFeature):
     """Loads the BPF program, passes it to each control plane, and tells it of failed nodes."""
 
     def __init__(self, settings: Settings) -> None:
+        # `--remove-bpf`: delete the programs, pins and tables that earlier speakers have left on this node.
         if settings.remove_bpf:
             from speaker.features.persistence.kernel import leftovers  # it needs nftables, which takes memory
 
@@ -41,6 +45,7 @@ class BpfProgramHolder(DataPlaneFeature):
         loader.load_for_children(settings)
         self._descriptors = loader.list_inherited(os.environ)
         self._lost: Map | None = None
+        """The BPF map of nodes that have just failed; None without a program."""
         with suppress(loader.NotLoaded, OSError):
             self._lost = Map(loader.inherit(os.environ).maps["lost"])
 

@@ -1,4 +1,9 @@
-"""Attaches connection persistence and `--balance` to the control plane."""
+"""Attaches connection persistence and `--balance` to the control plane.
+
+Persistence forwards the packets of an open connection to its old node after the VIP has moved.  `--balance`
+also spreads new connections over the nodes.  One BPF program does both, and `ProgramManager` runs it.  The
+control plane calls the methods of `Feature`, which this class passes on.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +54,7 @@ class ConnectionPersistence(Feature):
         if view.configuration is not None:
             node = view.nodes.get(self._context.settings.node_name)
             has_routers = self._context.bgp.has_peers(node)
+            # The scope: the interfaces on which packets for VIPs can arrive, and the VIPs that are drained.
             self.manager.set_scope(find_scope(view.configuration, node, has_routers=has_routers))
             self.manager.set_plan(plan)
 
@@ -71,6 +77,7 @@ class ConnectionPersistence(Feature):
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         return replace(
             document,
+            # `keeping` is the name of connection persistence in the JSON of `/status`.
             keeping=self._report.describe_persistence(document.keeping.connections),
             balancing=self._report.describe_balancing(),
         )
@@ -79,18 +86,24 @@ class ConnectionPersistence(Feature):
         return await self.manager.count_connections()
 
     def find_weights(self, service: str) -> NodeWeights:
+        """Return the nodes that get a Service's new connections, with weights; none without `--balance`."""
         return self.manager.balancer.find_weights(service) if self.manager.balancer else ()
 
     def _find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         program = self.manager.program
         works = self._context.settings.keep_connections and self.manager.works
+        # If the table of flows was full lately, this node may not recognize all of its connections.
         if not works or program is None or program.was_full():
             return frozenset()
         return self.manager.paths.find_reached_nodes()
 
     async def _warn_of_local_sharing(self) -> None:
-        """Record an Event for each Service with `crier.dev/share-local` that this node cannot serve."""
+        """Record an Event for each Service with `crier.dev/share-local` that this node cannot serve.
+
+        That annotation lets Services with externalTrafficPolicy Local share a VIP although their pods are on
+        different nodes, which works only with `--balance`.
+        """
         context, sharing, balancer = self._context, local_sharing.LocalSharing(), self.manager.balancer
         while True:
             await trio.sleep(local_sharing.REVIEW_INTERVAL)

@@ -1,7 +1,10 @@
 """Tells the controller which VIPs of this node can move to the node of their pods without a reset.
 
-`safe_handovers.py` decides that, and this module writes it into annotations of the Services'
-ServiceL2Statuses.  The task sleeps while every VIP of this node is with its pods, or its pods are spread.
+Such a move, a *handover*, is *safe* in two cases: the target node's BPF program would forward the open
+connections back to this node (connection persistence), or the VIPs are *idle*, without any connection.  Each
+*review* finds the safe handovers, and writes them into annotations of the Services' ServiceL2Statuses.
+
+The task sleeps while no Service of this node has all its ready pods on one other node.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ class HandoverReporter:
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
         self._handovers.update_plan(plan, view)
+        # `pod_nodes`: the Services of this node whose ready pods are all on one other node.
         if self._handovers.pod_nodes:
             self._wakeup.set()
 
@@ -85,14 +89,17 @@ class HandoverReporter:
             return []
         vips = {address for each in handovers for address in each.addresses}
         idle = await trio.to_thread.run_sync(self._idle_vips.scan, vips, abandon_on_cancel=True)
+        # A network plugin that replaces kube-proxy may bypass conntrack, and then every VIP looks idle.  So
+        # trust conntrack only if it has shown a DNAT for a VIP, or if kube-proxy responds.
         if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode():
-            return []  # nothing shows that connections to VIPs appear in conntrack
+            return []
         return [each for each in handovers if idle.issuperset(each.addresses)]
 
     async def _write_all(self, reports: Mapping[str, HandoverReport]) -> bool:
         """Update the statuses whose annotations differ from the reports.  Return whether all are correct."""
         mirror = self._context.watches.l2_statuses
         own = (status for status in mirror.objects.values() if status.node_label == self._node)
+        # An empty `HandoverReport` removes the annotations.
         wanted = ((status, reports.get(status.service_key, HandoverReport())) for status in own)
         outdated = [
             (each, report) for each, report in wanted if report != (each.safe_handover_to, each.idle_at)

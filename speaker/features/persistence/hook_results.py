@@ -1,6 +1,8 @@
 """Judges whether the BPF program of connection persistence works, from the results of `hook_watch.py`.
 
-That task attaches the program to each LAN interface, and injects a test frame there.  Does no I/O.
+The program forwards packets of open connections to the node that has them, and must see each frame before the
+programs of network plugins.  `hook_watch.py` attaches it to the tc ingress and egress of each LAN interface,
+and injects a test frame there.  This module does no I/O.
 """
 
 from __future__ import annotations
@@ -39,8 +41,9 @@ class HookResults(Struct, frozen=True):
         return bool(self.results) and all(isinstance(each.position, OSError) for each in self.results)
 
     def find_problem(self) -> str | None:
-        """Return why frames of some interface miss the program."""
-        reached = {each.link for each in self.results if each.is_reached}  # a port of a bridge may be down
+        """Return why frames of some interface miss the program; None if no frames do."""
+        # one port of a bridge is enough, because others may be down
+        reached = {each.link for each in self.results if each.is_reached}
         for link, position, _ in self.results:
             if isinstance(position, OSError):
                 return f"the BPF program cannot be attached to {link.name}: {position.strerror}"

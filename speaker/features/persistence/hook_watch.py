@@ -3,6 +3,9 @@
 A *hook* is an interface with the program: a LAN interface, or a port of its bridge.  The program must run
 before those of network plugins, which would reset connections that they do not know.  So this task moves it
 back to the front when necessary, and regularly injects a test frame to prove that frames reach it.
+
+The program forwards packets of open connections to the node that has them.  Hooks are identified by their
+interface index.  The kernel attaches by tcx (Linux 6.6), or else as a classic tc filter.
 """
 
 from __future__ import annotations
@@ -75,9 +78,7 @@ class HookWatch:
 
     @property
     def sees_replies(self) -> bool:
-        """False if a network plugin may translate a pod's reply to the VIP only after the program has seen
-        it.
-        """
+        """False if another program runs later on the egress: it may give replies the VIP only then."""
         has_later_programs = tuple(self._attachments.has_foreign_egress.values())
         return bool(has_later_programs) and not any(has_later_programs)
 
@@ -115,6 +116,7 @@ class HookWatch:
                     self._due.set()
 
     async def _check(self) -> None:
+        """Attach the program or move it to the front.  Test it if anything was wrong, or a test is due."""
         hooks = self._hooks
         positions = await trio.to_thread.run_sync(
             self._put_first, hooks.keys(), self._attached - hooks.keys()
@@ -127,12 +129,15 @@ class HookWatch:
         if is_healthy and trio.current_time() < self._test_at:
             return
         self._test_at = trio.current_time() + TEST_INTERVAL
-        self._changed()  # a newly attached program does nothing until its lease is renewed
+        # The program works only until an expiry time, its lease.  This callback renews the lease for the
+        # test.
+        self._changed()
         reached = await self._test({hook: hooks[hook] for hook in self._attached})
         self.results = HookResults(tuple(Result(hooks[at], positions[at], at in reached) for at in hooks))
         self._changed()
 
     def _put_first(self, hooks: Iterable[int], former: Iterable[int]) -> dict[int, Position | OSError]:
+        """Put the program first on `hooks`, and detach it from `former`.  Return what each hook had."""
         positions: dict[int, Position | OSError] = {}
         for hook in hooks:
             try:
@@ -146,6 +151,7 @@ class HookWatch:
     def _report_moves(
         self, positions: Mapping[int, Position | OSError], hooks: Mapping[int, LanLink]
     ) -> None:
+        """Report where other software had removed the program (MISSING) or got ahead of it (OVERTAKEN)."""
         if any(positions.get(hook) is Position.MISSING for hook in self._attached):
             self._restored()
         for hook, position in positions.items():

@@ -1,7 +1,8 @@
-"""Finds in conntrack which of this node's VIPs are *idle*, so that they can move without the BPF program.
+"""Finds in conntrack which of this node's VIPs are *idle*, so that moving them resets no connection.
 
 A VIP is idle if it has no open connection or UDP flow, and has had no new one since the previous scan.
-`handover_reporter.py` scans only while a VIP is waiting to move to the node of its pods.
+`handover_reporter.py` scans only while a VIP is waiting to move to the node of its pods, and connection
+persistence cannot protect that move.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class IdleVips:
         """Return those of the VIPs that are idle; none if conntrack cannot be read.  Blocks the thread."""
         previous, closed = self._closed, {vip: set[int]() for vip in vips}
         try:
+            # A VIP leaves `closed` at its first open flow, and `_read_entries` then skips its other entries.
             for vip, entry in _read_entries(closed):
                 self.has_seen_dnat |= bool(entry.status & conntrack.IPS_DST_NAT)
                 if entry.tcp_state not in _CLOSED_STATES or len(closed[vip]) >= MAX_CLOSED:
@@ -48,6 +50,7 @@ class IdleVips:
         except (OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
             closed = {}
         self._closed = closed
+        # A closed connection that the previous scan did not have shows that a client has come in between.
         return {vip for vip, flows in closed.items() if vip in previous and flows <= previous[vip]}
 
 

@@ -10,6 +10,9 @@ left.  The new program goes through these modes:
 Until the takeover, the node is not *ready*: it takes no VIPs and announces no routes, because it would reset
 other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it any
 more.
+
+The program forwards packets of open connections to the node that has them.  A *plan* is the speaker's list of
+VIPs, computed from the API.  `manager.py` calls the `note_*` methods, and acts on the decisions.
 """
 
 from __future__ import annotations
@@ -47,10 +50,13 @@ class Lifecycle:
         self.is_ready = True
         """False while this node must take no VIPs and announce no routes."""
         self._published: ConnectionRules | None = None
+        """The last state that `review` has returned for the data plane."""
         self._plan_at = math.inf
+        """When the first plan came; infinity before."""
         self._tests_began_at = math.inf
         self._needed_count: int | None = None
         self._needed_at = math.inf
+        """When a packet has last needed the program to reach its flow."""
 
     # ------------------------------------------------------------------------------------------------ inputs
 
@@ -60,7 +66,7 @@ class Lifecycle:
         self.takes_new = takes_new
 
     def note_first_interface(self) -> None:
-        """Note that there is a program, and an interface for it.  Without both, nothing waits."""
+        """Note that there is a program, and an interface for it.  Only then must readiness wait for it."""
         self.is_ready = False
 
     def note_can_serve(self, can_serve: bool | None) -> None:
@@ -117,8 +123,9 @@ class Lifecycle:
         return self.is_forwarding or is_attached
 
     def may_take_over(self, now: float, *, reaches_all: bool, has_nodes: bool) -> bool:
-        """Return whether to leave standby.  `reaches_all`: each peer has a path.  `has_nodes`: maps list
-        them.
+        """Return whether to leave standby.
+
+        `reaches_all`: each peer has a tested path.  `has_nodes`: the BPF maps list the peers.
         """
         if self.is_forwarding:
             return True
@@ -131,12 +138,15 @@ class Lifecycle:
         """Return the effects that are due.  A `ConnectionRules` is a message for the data plane.
 
         `is_tested`: a test frame has gone through the program.
+
+        `has_failed`: the program cannot be loaded, attached or configured.
         """
         effects: list[BecomeReady | ConnectionRules] = []
         if not self.is_ready and self._may_become_ready(now, has_failed=has_failed):
             self.is_ready = True
             effects.append(BecomeReady())
         is_working = self.is_forwarding and is_tested
+        # Gossip tells the peers whether this node has persistence (`keeps`), and takes new flows (`spreads`).
         rules = ConnectionRules(ready=self.is_ready, keeps=is_working, spreads=is_working and self.takes_new)
         if rules != self._published:
             self._published = rules

@@ -30,6 +30,7 @@ class NodeState(NamedTuple):
     """The Services that this node announces in layer 2."""
     in_bgp: Container[str]
     has_program: bool
+    """True if the BPF program that forwards packets to other nodes works."""
     find_weights: Callable[[str], Weights] | None
     """Returns the nodes that get a Service's new flows; None without `--balance`."""
 
@@ -40,10 +41,13 @@ class LocalSharing:
     def __init__(self) -> None:
         self._plan = L2Plan()
         self._groups: list[list[PlannedService]] = []
+        """The Services with the annotation, grouped by the VIP that they share."""
         self._reviews: Counter[tuple[str, str]] = Counter()
+        """For each Service and problem text, the number of reviews in a row that have found it."""
 
     def review(self, plan: L2Plan, node: NodeState) -> list[tuple[Service, str]]:
         """Return the problems that are new and have lasted."""
+        # The old and the new version of each changed Service; one is None if it was added or deleted.
         changed = (each for _, *versions in plan.list_changes(self._plan) for each in versions if each)
         if any(each.service.shares_local for each in changed):
             self._groups = _group_by_address(plan.services)
@@ -66,6 +70,7 @@ def _group_by_address(services: Mapping[str, PlannedService]) -> list[list[Plann
 
 
 def _find_problems(group: list[PlannedService], node: NodeState) -> Iterator[tuple[str, str]]:
+    """Yield the key and the problem of each Service with the policy Local that this node cannot serve."""
     is_routed = any(each.service.key in node.in_bgp for each in group)
     is_owner = any(each.service.key in node.in_layer2 for each in group)
     for each in (each for each in group if each.service.is_local):
@@ -86,6 +91,7 @@ def _explain_owner(planned: PlannedService, node: NodeState) -> str:
         return f"it has {BALANCE_ANNOTATION}: false; remove that"
     if not node.has_program:
         return f"{node.name} has the address, but no working BPF program; see crier doctor"
+    # With the policy Local, `only_on` has the nodes with the Service's endpoints.
     with_pods = planned.vips[0].only_on if planned.vips else None
     if with_pods and node.name not in with_pods and not node.find_weights(planned.service.key):
         causes = "it is drained, or lacks --balance, the BPF program or a path"

@@ -7,6 +7,9 @@ program starts in standby, adopts the open flows from conntrack, tests the paths
 stops by itself some minutes after the last speaker.
 
 `lifecycle.py` decides when each step is due, and `writer.py` fills the maps meanwhile.
+
+A *path* is a tested layer 2 route to a peer's MAC address.  A *hook* is an interface to which the program is
+attached.  The *data plane* is the speaker's parent process, which runs ARP, NDP and gossip.
 """
 
 from __future__ import annotations
@@ -113,6 +116,7 @@ class ProgramManager:
         self.program.forget_all_tests()
 
     def _fail(self, why: str) -> None:
+        """Record why the program does not work.  Report it once, if persistence and gossip are turned on."""
         if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
             log.warning("connections_not_kept", why=why)
             if why != loader.NOT_TRIED:
@@ -126,9 +130,11 @@ class ProgramManager:
         self._writer.set_plan(plan)
 
     def set_scope(self, scope: TrafficScope) -> None:
+        """Set the interfaces on which packets for VIPs can arrive, and the VIPs that are drained."""
         self._writer.set_scope(scope)
 
     def set_steering(self, steering: Steering) -> None:
+        """Set the map entries with which the program forwards the replies of egress SNAT."""
         self._writer.set_steering(steering)
 
     def update(self) -> None:
@@ -165,9 +171,7 @@ class ProgramManager:
 
     @property
     def is_ready(self) -> bool:
-        """False while this node must take no VIPs and announce no routes: it could not find their flows
-        yet.
-        """
+        """False while this node must take no VIPs and announce no routes: it cannot find their flows yet."""
         return self._lifecycle.is_ready
 
     @property
@@ -202,7 +206,7 @@ class ProgramManager:
         """Run until cancelled, or until persistence is turned off.  The program outlives this process."""
         await self._wait_until(lambda: self._has_interface)
         if (program := self.program) is None:
-            # an earlier release's rules would get stale
+            # An earlier release implemented persistence with nftables.  Nothing would update its tables.
             await trio.to_thread.run_sync(leftovers.remove_tables)
             return
         sizes = memory.choose_sizes(memory.read_limit())
@@ -236,15 +240,17 @@ class ProgramManager:
         self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
         writer.wake()
         nursery.start_soon(hooks.run)
+        # It holds copies of UDP datagrams, for the case that one is lost on its way between nodes.
         nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
         await self._wait_until(lambda: hooks.results.works and writer.knows_members)
 
         nursery.start_soon(writer.path_tests.run, program)
         lifecycle.note_tests(trio.current_time())
+        # The predecessor's tables still count against the memory limit, so adopt only the flows that fit.
         has_all = await self._adopt_flows(tables, memory.count_flows_beside_predecessor(memory.read_limit()))
         await self._wait_until(partial(self._may_take_over, program))
         await self._take_over(attachments)
-        if not has_all:  # the predecessor's tables have gone with it
+        if not has_all:  # the predecessor's tables are freed, so the other flows fit now
             await self._adopt_flows(tables, None)
 
         nursery.start_soon(cleaning.sweep_regularly, program, tables)
@@ -275,6 +281,7 @@ class ProgramManager:
         return self._lifecycle.may_take_over(
             trio.current_time(),
             reaches_all=self._writer.reaches_all,
+            # The map `orders` lists the peers in the order in which the program searches them for a flow.
             has_nodes=self._writer.has_written(program, "orders"),
         )
 

@@ -1,8 +1,10 @@
 """Keeps `--balance` from sending new connections to a node until its kube-proxy serves the Service.
 
-An endpoint that becomes ready appears in the API some time before kube-proxy uses it, up to a second and
-more.  With externalTrafficPolicy Local, kube-proxy says on `healthCheckNodePort` whether it does.  Here, an
-*endpoint* stands for all endpoints of one Service on one node.  Does no I/O.
+With `--balance`, the node that has a VIP forwards new connections to other nodes.  An endpoint that becomes
+ready appears in the API before kube-proxy uses it, by a second or more.  With externalTrafficPolicy Local,
+kube-proxy says on `healthCheckNodePort` whether it does, and `balancer.py` polls that port.
+
+In this module, an *endpoint* is a `ServiceOnNode`: all endpoints of one Service on one node.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ class NewEndpoints:
 
     def __init__(self) -> None:
         self._known: AbstractSet[ServiceOnNode] | None = None
+        """All endpoints at the last `update`; None before the first."""
         self._waiting: dict[ServiceOnNode, float] = {}
         """The time at which each unconfirmed endpoint counts as ready anyway."""
 

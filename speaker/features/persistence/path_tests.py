@@ -2,6 +2,10 @@
 
 `Paths` decides which test frames are due, and this task sends them.  The replies arrive at the BPF program,
 which records them in a map.  This task reads them from there, and passes them back to `Paths`.
+
+A *path* leads from one interface of this node to a peer's MAC address, and is *silent* while its tests get no
+reply.  A test is a numbered frame that the peer's BPF program returns or, with `--balance`, a TCP SYN for a
+Service.  `Paths.version` grows whenever a path changes.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ class PathTests:
         self._changed = changed
         self._due = Wakeup()
         self._expected: set[int] = set()
+        """The numbers of the tests that are in the BPF program's map."""
 
     def wake(self) -> None:
         self._due.set()
@@ -43,7 +48,7 @@ class PathTests:
         with closing(ProbeSocket()) as probes:
             while True:
                 version = self._paths.version
-                self._read_replies(program, probes)  # late ones
+                self._read_replies(program, probes)  # those that came after the previous round
                 has_sent = self._send_tests(program, probes)
                 self._report(version)
                 if has_sent:
@@ -58,6 +63,8 @@ class PathTests:
             self._changed()
 
     def _send_tests(self, program: PersistenceProgram, probes: ProbeSocket) -> bool:
+        """Send the tests that are due.  Return whether there were any."""
+        # An interface that receives no frames at all shows that the silence may be this node's own fault.
         frames = {
             link.index: count_received({link.name}) for link in self._paths.find_links_with_silent_paths()
         }
@@ -73,7 +80,9 @@ class PathTests:
         if not self._expected:
             return
         replies = program.read_replies()
+        # These peers run a version of the program that can confirm that it has a UDP flow.
         confirming = {number for number, reply in replies.items() if reply is Answer.CONFIRMS}
+        # `handle_replies` returns the SYNs that were accepted.  End each half-open connection with a reset.
         for test in self._paths.handle_replies(replies, trio.current_time(), confirming):
             probes.send(test, self._dataplane.own_addresses, ends=True)
         program.forget_tests(self._expected - self._paths.awaited)

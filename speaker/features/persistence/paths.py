@@ -14,6 +14,10 @@ Service over the path.
 
 A switch sends the frames for a MAC address to the port where it has last seen it.  So no test is sent from or
 to a MAC address that several hosts share.
+
+Nodes are keyed by their *node ID*, a hash of the name, and interfaces (`link`) by their index.  Of a gossip
+member, `keeps` says that it has connection persistence, `balances` that it takes new connections from peers,
+and `away` that its node works while its speaker is down.
 """
 
 from __future__ import annotations
@@ -121,12 +125,15 @@ class Paths:
         self._members: dict[bytes, MemberStatus] = {}
         self._own: MemberStatus | None = None
         self._macs: dict[bytes, tuple[bytes, ...]] = {}
+        """The MAC addresses that each peer has published in gossip, without the shared ones."""
         self._ports: Mapping[bytes, Sequence[Port]] = {}
+        """For each peer, the Service ports to which a test SYN may go."""
         self._paths: dict[tuple[int, bytes], _Path] = {}
         """By interface index and node ID."""
         self._sent: dict[int, tuple[Probe, _Path, float]] = {}
         """Each test that waits for its reply, with its path and send time, by its number."""
         self._preferred_at: dict[bytes, float] = {}
+        """When each node has last lost a VIP or a share.  A search visits the latest ones first."""
         self.version = 0
         """Number that grows whenever the result of `list_entries` may have changed."""
 
@@ -258,7 +265,8 @@ class Paths:
             self.version += 1
 
     def _next_test_at(self, now: float, interval: float) -> float:
-        return math.ceil(now + max(interval, len(self._paths) / MAX_TEST_RATE))  # many tests for one wake-up
+        # whole seconds, so that many tests share one wake-up
+        return math.ceil(now + max(interval, len(self._paths) / MAX_TEST_RATE))
 
     # ----------------------------------------------------------------------------------------------- timers
 
@@ -327,6 +335,7 @@ class Paths:
         if not path.mac and not (member is not None and member.keeps and _is_working(member)):
             del self._paths[index, node]
             return []
+        # Without a known MAC address, the path is being discovered, with exponential backoff.
         pause = (
             RETRY_INTERVAL
             if path.mac
@@ -334,6 +343,7 @@ class Paths:
         )
         path.frame = _TestSchedule(now + pause, schedule.unanswered + 1, now)
         is_known = path.is_up and schedule.sent_at > -math.inf  # and the node has not changed since
+        # Test a known path only at its MAC address.  Otherwise try all that the peer has published.
         macs = dict.fromkeys((path.mac, *(() if is_known else self._macs.get(node, ()))))
         return [self._send(index, mac, path, now) for mac in macs if mac]
 
@@ -342,6 +352,7 @@ class Paths:
         misses = path.syn.unanswered
         if misses:
             path.port_index += 1
+        # `misses` counts the SYNs before this one.  After ten, they are repeated at the slower interval.
         if path.serves and misses > MAX_MISSES:
             path.serves = False
         if misses == MAX_MISSES + 1:
@@ -415,6 +426,9 @@ class Paths:
 
     def list_entries(self) -> Contents:
         """Return the entries of the maps that describe the nodes."""
+        # `members`: the node of each MAC address.  `listening`: further MAC addresses that reply to tests.
+        # `peers`: the state of each path.  `orders`: the order of a search on each interface.  `traffic`: an
+        # empty counter for each peer, which the program fills.
         members = {mac: node for node, macs in self._macs.items() for mac in macs}
         peers = {}
         counted = {}
@@ -441,6 +455,7 @@ class Paths:
     def _describe_order(self, link: int) -> Order:
         nodes = b"".join(self._order(link))
         paths = (path for (index, _), path in self._paths.items() if index == link and path.is_up)
+        # The checksum is the order's version, by which the program notices a change.
         return Order(nodes, zlib.crc32(nodes) & 0xFFFF, all(path.confirms for path in paths))
 
     def _order(self, link: int) -> list[bytes]:
@@ -475,6 +490,7 @@ def _discount_own_outage(path: _Path, received: int, now: float, *, is_cut_off: 
     `received`: the number of frames that the interface has received.  `is_cut_off`: all its paths are silent.
     """
     assert path.silent_since is not None
+    # No frame at all has arrived since the path fell silent, so the silence starts anew.
     if received == path.frames:
         path.silent_since = now
     elif is_cut_off and received == path.last_frames:  # the local outage began after the peer's

@@ -1,8 +1,12 @@
-"""Plans `--balance`: which nodes get the new flows of each Service port, and with which weights.  Does no
-I/O.
+"""Plans `--balance`: which nodes get the new flows of each Service port, and with which weights.
 
-A node is *eligible* for a VIP if the L2Advertisements and the Service's traffic policy allow it.  It gets a
-*share* of the flows if it is also *serving*: tests have shown that it accepts forwarded connections.
+With `--balance`, a VIP's *owner*, the node that responds to ARP and NDP for it, forwards new connections to
+other nodes.  A node is *eligible* for a VIP if the L2Advertisements and the Service's traffic policy allow
+it.  It gets a *share* of the flows if it is also *serving*: tests have shown that it accepts forwarded
+connections.
+
+The input is the `L2Plan`, the speaker's list of Services and VIPs.  Its `grouped.groups` are the sets of
+nodes that L2Advertisements select, which many VIPs have in common.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -70,6 +74,7 @@ class SharePlanner:
         self._node = node
         self._plan = L2Plan()
         self._known: dict[str, _ServicePorts] = {}
+        """The ports of each Service, by `namespace/name`."""
         self._eligible: dict[_VipClass, frozenset[str]] = {}
         """The eligible nodes of each class."""
         self._weights: dict[Weights, Weights] = {}
@@ -101,6 +106,7 @@ class SharePlanner:
         self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}
 
+        # Most ports have the same arguments, and then get one `Share`.  `new`: the nodes that must wait.
         @cache
         def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
             weights = _divide(self._eligible[vip_class], serving, dict(vip_class.endpoints), new)
@@ -123,10 +129,14 @@ class SharePlanner:
     def find_test_ports(
         self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
     ) -> dict[str, list[Port]]:
-        """Return for each node some ports to test it with.  `versions`: True for IPv6, False for IPv4.
+        """Return for each node some ports to which a test SYN may go.
 
-        A switch may let only the owner of a VIP send from it.  So a node is never tested with a VIP of its
-        own, and if possible only with those of this node, whose connections it would get.
+        `versions`: the IP versions in which this node has an address, as True for IPv6 and False for IPv4.
+        `owners`: the owner of each VIP.
+
+        The SYN-ACK comes from the VIP, and a switch may let only the owner of a VIP send from it.  So a test
+        with the peer's own VIP would prove nothing, and is never chosen.  If possible, the tests use this
+        node's VIPs, whose connections the peer would get.
         """
         on_own_vips: dict[str, list[Port]] = {}
         on_other_vips: dict[str, list[Port]] = {}
@@ -151,9 +161,7 @@ class SharePlanner:
         return groups
 
     def find_health_check_ports(self) -> dict[ServiceOnNode, int]:
-        """Return the `healthCheckNodePort` for each node with endpoints of a Service with the policy
-        Local.
-        """
+        """Return the `healthCheckNodePort` for each node with endpoints of a Service with policy Local."""
         return {
             ServiceOnNode(key, node): port
             for key, each in self._known.items()
@@ -163,13 +171,16 @@ class SharePlanner:
         }
 
     def _read(self, planned: PlannedService) -> _ServicePorts:
+        """Return a Service's ports, each with its class; none if its annotation turns balancing off."""
         service = planned.service
         if service.refuses_balance:
             return _ServicePorts(planned)
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
         counts = count_endpoints(endpoints)
         if not service.is_local and not service.prefers_same_node:
-            # Each node would forward to any pod.  If all are on one node, another one only adds a hop.
+            # With the policy Cluster, each node forwards to any pod, so the nodes get equal weights (no
+            # counts).  But if all pods are on one node, that node gets everything: another would only add a
+            # hop.
             counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
         ports = tuple(
@@ -190,6 +201,9 @@ def _add_test_ports(ports_by_node: dict[str, list[Port]], nodes: Iterable[str], 
 
 
 def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]:
+    """Return the nodes that may get flows of a class of VIPs."""
+    # The *tiers* are the group's nodes in sets of equal preference, filtered by `only_on` and `not_on`.
+    # Preference does not matter here, so all tiers count, and the two arguments for the order are empty.
     tiers = Candidates(
         cluster.groups[vip_class.group].tiers, "", "", vip_class.only_on, vip_class.not_on
     ).tiers
@@ -202,5 +216,6 @@ def _divide(
 ) -> Weights:
     """Return the weights of the serving nodes.  Those in `new` get none, unless no other node remains."""
     weights = {node: count for node, count in endpoints.items() if node in nodes and node in serving}
+    # Without counts, or if no node with endpoints serves, all serving nodes get the same weight.
     weights = weights or dict.fromkeys(nodes.intersection(serving), 1)
     return weigh({node: weight for node, weight in weights.items() if node not in new} or weights)

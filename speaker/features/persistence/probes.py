@@ -3,6 +3,10 @@
 There are two kinds: a test of the path itself, which the peer's BPF program returns, and with `--balance` a
 SYN for a Service, which the peer's kernel accepts.  The frame's TTL is a `Signal` for the peer's program.
 The local BPF program records the replies.
+
+A *path* leads from an interface of this node to a peer's MAC address, and carries the packets of connections
+that the peer serves.  A `Probe` describes one test, and the reply repeats its number in the TCP
+acknowledgment.
 """
 
 from __future__ import annotations
@@ -25,6 +29,7 @@ SOURCE: Final = socket.inet_aton("192.0.0.8")
 TARGET: Final = socket.inet_aton("198.51.100.0")
 """The program treats it as a VIP, so paths are known before any Service exists. No host has it (RFC 5737)."""
 _DISCARD: Final = 9
+"""The TCP port of the discard service."""
 _ETHER_TYPES: Final = {4: b"\x08\x00", 16: b"\x86\xdd"}
 """By the length of an address."""
 _SIOCGIFMTU: Final = 0x8921
@@ -49,8 +54,10 @@ def encode(probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = 
         return _ETHER_TYPES[4], _encode_reset(probe.number, Signal.TEST)
     vip = pack(probe.port.address)
     source = find_source(addresses, probe.link.name, probe.port.address) or bytes(len(vip))
+    # The SYN-ACK acknowledges the SYN's sequence number plus one, which is the test's number.
     flags, sequence = (RST, probe.number) if ends else (SYN, probe.number - 1)
     segment = Segment(source, vip, _choose_port(probe.number), probe.port.port, flags, sequence)
+    # TAKE tells the peer's program to give the packet to its own kernel.
     return _ETHER_TYPES[len(vip)], segment.encode(Signal.TAKE)
 
 
@@ -64,6 +71,7 @@ def _encode_reset(number: int, signal: Signal) -> bytes:
 
 
 def _choose_port(number: int) -> int:
+    """Return a test's source port: one of the 256 highest."""
     return Bound.TEST_PORTS + number % 256
 
 

@@ -1,4 +1,9 @@
-"""Builds the `/status` texts and the metrics of connection persistence and `--balance`."""
+"""Builds the `/status` texts and the metrics of connection persistence and `--balance`.
+
+One BPF program does both.  It *searches* for an unknown flow by forwarding its packet to the peers, and each
+such frame is a *question*.  A *path* is a tested layer 2 route to a peer.  With `--balance`, a node's *share*
+is its part of the new flows.  In metrics and JSON, persistence is called `keep` and `keeping`.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +46,7 @@ class Report:
         problem, silent = (
             (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_partial_failure()
         )
+        # True: the feature is turned on.  `silent`: the nodes to which there is no path.
         return KeepingStatus(True, problem, connections, silent)
 
     def describe_balancing(self) -> BalancingStatus:
@@ -51,7 +57,7 @@ class Report:
         return BalancingStatus(True, *self._find_missing_shares())
 
     def _find_obstacle(self) -> str:
-        """Return why the program does not work."""
+        """Return why the program does not work; "" if it does."""
         manager = self._manager
         if not self._dataplane.hello.membership:
             return "gossip is turned off, so the speaker knows no other node"
@@ -76,6 +82,7 @@ class Report:
     def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
         """Return why some nodes get no new flows, and their names."""
         if self._dataplane.can_serve() is False:
+            # The value is the reason, in words, why this node cannot serve.
             return self._dataplane.availability.judge(self._dataplane.hello.node).value, ()
         if refusing := tuple(self._manager.paths.find_refusing()):
             return f"a connection that it passes on to {some(refusing)} gets no answer", refusing

@@ -2,6 +2,8 @@
 
 Test frames for other nodes leave only by these interfaces, so that they do not disturb other networks.  The
 scope also lists the VIPs from which `crier drain` has drained this node.
+
+Connection persistence forwards packets between nodes, and tests with frames of its own that this works.
 """
 
 from __future__ import annotations
@@ -43,6 +45,7 @@ def find_scope(configuration: Configuration, node: Node | None, *, has_routers: 
     unknown.
     """
     ads = [ad for of_pool in configuration.attached.values() for ad in of_pool]
+    # An L2Advertisement without `interfaces` selects all of them.
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
     return TrafficScope(
         frozenset(name for ad in ads for name in ad.interfaces) if is_limited else None,

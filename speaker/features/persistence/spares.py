@@ -46,10 +46,12 @@ class Spare(NamedTuple):
 
 
 def decode(data: bytes) -> Spare | None:
-    """Return None for a frame that is too short."""
+    """Turn a frame from the loopback interface into the spare to return; None if it is too short."""
     if len(data) <= _HEAD.size:
         return None
     offloads, mac, ether_type, hook = _HEAD.unpack_from(data)
+    # On the loopback interface, a label with the EtherType and the interface replaces the source MAC address.
+    # Restore an Ethernet header, with this node's address as both destination and source.
     return Spare(hook, int.from_bytes(ether_type), offloads + mac + mac + ether_type + data[_HEAD.size :])
 
 

@@ -2,6 +2,9 @@
 
 The program *searches* for an unknown flow on other nodes.  This module also finds what shortens a search: the
 former owner of each VIP, and the *settled* VIPs, whose UDP flows can be on no other node.  Does no I/O.
+
+A VIP's *owner* is the node that responds to ARP and NDP for it.  The `L2Plan` is the speaker's list of
+Services and their VIPs, and `me` is this node's name.
 """
 
 from __future__ import annotations
@@ -40,7 +43,9 @@ class ServiceFacts:
     vips: dict[str, VipFlag] = field(default_factory=dict)
     """Each VIP, and whether it replies to pings."""
     ports: dict[Port, PortFlag] = field(default_factory=dict)
-    """The ports that need an entry even without `--balance`: UDP ports, and those without a local pod."""
+    """The ports that need an entry even without `--balance`: UDP ports, and those with the flag GONE, whose
+    traffic policy Local needs a pod on this node while there is none.
+    """
     udp_vips: set[str] = field(default_factory=set)
     ping_ranges: dict[bytes, bytes] = field(default_factory=dict)
     """The map with the `loadBalancerSourceRanges` from which each VIP may be pinged."""
@@ -116,6 +121,7 @@ class ServiceReader:
             if each.protocol == "UDP" or each.protocol in gone:
                 port = Port(address, each.protocol, each.port)
                 flags = PortFlag.GONE if each.protocol in gone else PortFlag(0)
+                # If several Services have the port, it is GONE only if that holds for all of them.
                 facts.ports[port] = facts.ports.get(port, flags) & flags
 
 
@@ -125,6 +131,8 @@ def _list_vips(planned: PlannedService | None) -> Iterable[str]:
     Open connections need neither a ready endpoint nor an L2Advertisement.  But an address outside the pools
     may belong to another program.
     """
+    # An *objection* is the reason why no node announces the Service.  An `L2Objection` is only the lack of an
+    # advertisement, an endpoint or a node.
     if planned is None or not (planned.objection is None or isinstance(planned.objection, L2Objection)):
         return ()
     return dict.fromkeys(planned.addresses)
@@ -138,10 +146,12 @@ def _find_pings(planned: PlannedService) -> VipFlag:
 
 
 def _list_ranges(vip: str, ranges: Iterable[str]) -> Iterator[bytes]:
+    """Yield the keys of the map `ping_ranges` for the source ranges of the VIP's IP version."""
     for text in ranges:
         with suppress(ValueError):  # kube-proxy ignores an invalid range, too
             network = ip_network(text, strict=False)
             if (network.version == 6) == (":" in vip):
+                # The key of this prefix trie has 128 bits for the VIP, and 128 for the client.
                 bits = 256 - (network.max_prefixlen - network.prefixlen)
                 yield PingRange(bits, address_key(vip), widen(network.network_address.packed)).pack()
 
@@ -177,6 +187,7 @@ class Owners:
         owned = {address for address, owner in owners.items() if owner == self._me}
         if owned != self.owned & changed:
             self.owned = (self.owned - changed) | owned
+        # Of the changed VIPs, one that this node owns, or that has no owner, keeps its former entry.
         outdated = {address: self.former[address] for address in changed if address in self.former}
         current = {address: node for address, node in outdated.items() if address in owners}
         current |= {

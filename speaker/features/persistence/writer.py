@@ -3,6 +3,10 @@
 The maps list the interfaces, the VIPs, and the *paths*: the tested MAC addresses of the peers to which the
 program may forward packets.  No failover waits for a write, because all nodes have all VIPs in their maps
 before one moves.
+
+The program forwards packets of open connections to the node that has them.  Its inputs are the *plan* (the
+Services and their VIPs), the gossip members, the *steering* (the entries for the replies of egress SNAT), and
+the *scope*: the interfaces on which packets for VIPs can arrive, and the VIPs that `crier drain` has drained.
 """
 
 from __future__ import annotations
@@ -69,6 +73,7 @@ class MapWriter:
         self._scope: TrafficScope | None = None
         self._members: Members | None = None
         self._reached: set[bytes] = set()
+        """The IDs of the nodes with a path, as last logged."""
         self.links: tuple[LanLink, ...] = ()
 
     # ------------------------------------------------------------------------------------------------ inputs
@@ -99,6 +104,7 @@ class MapWriter:
         if self._scope is None:
             return
         chosen = self._scope.choose_interfaces(link.name for link in self.links)
+        # While it is unknown whether a BGP peer adds interfaces, keep those of the previous speaker.
         if chosen is not None and self._scope.is_incomplete:
             chosen |= self._list_earlier_interfaces()
         self.paths.use_only(chosen)
@@ -174,13 +180,17 @@ class MapWriter:
             await self._due.wait()
 
     async def _list_services(self, plan: L2Plan, steering: Steering) -> None:
+        """Compute the wanted entries for VIPs and ports.  `_write` writes them."""
         version = self.paths.version
         await self._wanted.update_services(plan)
+        # The VIPs whose flows other nodes may have too: those of egress SNAT, and with `--balance` all.
         balanced: Iterable[str] = (port.address for port in steering.ports)
         if self.balancer is not None:
             balanced = chain(balanced, (each.address for each in plan.grouped.vips))
         routed = frozenset(self._find_routed())
         scope = self._scope
+        # A UDP flow leaves a drained node when its pod stops replying.  If the program cannot see replies,
+        # every flow would look like that.
         if scope is not None and not self._sees_replies():
             scope = scope._replace(drained=frozenset())
         await self._wanted.update_vips(routed, balanced, scope, trio.current_time())

@@ -1,4 +1,8 @@
-"""Attaches pod failover to the control plane.  `report_writer.py` does the work."""
+"""Attaches pod failover to the control plane.  `report_writer.py` does the work.
+
+Kubernetes needs most of a minute to notice a dead node.  Speakers notice it by gossip much earlier, and
+report it in their Leases.  The control plane calls the `handle_*` methods after each change.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ class PodFailover(Feature):
             context.api, context.settings, context.dataplane, context.watches, context.count_api_error
         )
         self._knows_nodes = trio.Event()
+        """Set at the first plan of the VIPs, by when the Nodes have been read from the API."""
 
     async def start(self, nursery: trio.Nursery) -> None:
         async def start_when_nodes_are_known() -> None:
@@ -35,4 +40,5 @@ class PodFailover(Feature):
         self.writer.update()
 
     def handle_speaker_pods(self) -> None:
+        """Check again, because in a large cluster the speakers' pods decide who reports which node."""
         self.writer.update()

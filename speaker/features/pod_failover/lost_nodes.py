@@ -5,6 +5,8 @@ node: it opens a TCP connection to the gossip port.  A live kernel replies, with
 or not a program uses the port.  A node is down if both its speaker and its kernel are silent.
 
 A firewall may drop these connections.  So silence counts only if the port has replied to this speaker before.
+
+The result goes to the controller, which takes the pods of a node that is down out of all Services.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ class Probe:
     address: str
     port: int
     changes: int
-    """Number of changes of the speaker's reachability before the probe."""
+    """`_Node.changes` at the probe's start.  If that differs at the end, the result is outdated."""
 
 
 @dataclass(slots=True)
@@ -77,6 +79,7 @@ class _Node:
     has_replied: bool = False
     """True if the port has replied at this address."""
     changes: int = 0
+    """How often `reachable` has changed."""
     lost_at: float = -math.inf
     """Time at which gossip lost the speaker."""
     accepted: int = 0
@@ -129,7 +132,9 @@ class LostNodes:
             node.changes += 1
             node.accepted = 0
             node.lost_at = now
-            # Silence has a meaning only if the port has replied, and a reachable speaker needs no probe.
+            # Probe a lost speaker's node if its port has replied before: only then does silence mean
+            # anything.  Probe a reachable speaker's node if its port has never replied, to get that first
+            # reply.
             node.due_at = now if node.has_replied is not node.reachable else math.inf
 
     def due(self, now: float) -> list[Probe]:
@@ -178,6 +183,7 @@ class LostNodes:
             node.due_at = now + REPEAT_INTERVAL * 2.0**node.accepted
             node.accepted += 1
         else:
+            # No further probe: the speaker is reachable and its port has replied, or the node is silent.
             node.due_at = math.inf
             if not node.reachable and had_replied and result is ConnectResult.TIMEOUT:
                 self.down[probe.node] = time

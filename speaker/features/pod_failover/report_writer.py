@@ -1,5 +1,4 @@
-"""Probes the nodes whose speakers gossip has lost, and reports those that are down in a Lease of this
-speaker.
+"""Probes the nodes whose speakers gossip has lost, and reports those that are down in a Lease.
 
 The controller then takes the pods of such a node out of all Services (`allocator/pod_failover/driver.py`).  A
 probe is a TCP connection to the node's gossip port; `lost_nodes.py` decides when to send one.
@@ -86,6 +85,7 @@ class NodeReportWriter(Writer):
         self._chosen: frozenset[str] | None = None
         """In a large cluster, the nodes that this speaker reports; None for all."""
         self._is_read = False
+        """True once the report that an earlier process has left in the Lease has been read."""
         self._members_changed = Wakeup()
 
     def update(self) -> None:
@@ -110,6 +110,7 @@ class NodeReportWriter(Writer):
         self._members_changed.set()
 
     async def write(self) -> float:
+        """Write the report if it has changed.  Return the time of the next check: only after `wake`."""
         if not self._is_read:
             # A previous process may have reported nodes that gossip has forgotten since.
             self._lost.down = {**await self._read(), **self._lost.down}
@@ -120,6 +121,7 @@ class NodeReportWriter(Writer):
             return math.inf  # the Node was deleted, and Kubernetes deletes the Lease with it
         # The first Lease is written before any failure.  So the controller notices at once if a speaker may
         # not write, or runs without --pod-failover.
+        # `is_chosen` tells the controller that only some speakers report each node, as in a large cluster.
         down, is_chosen = dict(self._lost.down), self._chosen is not None
         if (node.uid, down, is_chosen) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
@@ -134,6 +136,7 @@ class NodeReportWriter(Writer):
         return math.inf
 
     async def _read(self) -> dict[str, float]:
+        """Return the nodes that the Lease lists as down, each with the Unix time."""
         try:
             lease = await self._api.get(resources.LEASES, speaker_name(self._node), namespace=self._namespace)
             return dict(NodeReport.decode(lease).down)

@@ -86,6 +86,7 @@ class SymmetricRouting(Feature):
                         await self._due.wait(trio.current_time() + CHECK_INTERVAL)
 
     def _has_work(self) -> bool:
+        """Return True if a pool has gateways, or if rules may be left: then their state file exists."""
         return bool(self._annotations or self.statuses) or os.path.exists(self._installation.return_path_file)
 
     async def _remove(self) -> None:
@@ -97,6 +98,7 @@ class SymmetricRouting(Feature):
                 log.warning("return_paths_not_removed", error=problem)
 
     async def _update(self, worker: Worker) -> None:
+        """Run one round of the worker, and report the gateways whose status has changed."""
         view, own = self._view, self._dataplane.addresses
         if view is None or own is None:  # the rules of the previous speaker stay
             return

@@ -3,6 +3,9 @@
 Symmetric routing gives each gateway a number, and marks packets with it.  A routing rule sees only a packet's
 mark, not who has set it.  So a gateway must not get a number whose mark another program sets, or that
 program's packets would leave by the gateway.
+
+Symmetric routing sends the replies from a pool's VIPs by the pool's gateway.  `Marks.encode` turns a
+gateway's number into its mark, which lies within the bits of `Marks.gateway_mask`.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ def find_conflicting_numbers(foreign_rules: Iterable[Rule], marks: Marks) -> dic
     taken: dict[int, str] = {}
     for fwmark, fwmask in sorted({(rule.fwmark, rule.fwmask) for rule in foreign_rules if rule.fwmark}):
         program = _PROGRAMS_BY_RULE.get((fwmark, fwmask), _Program("another program", ()))
+        # The program's marks, as Crier's rules would see them.
         values = {mark & marks.gateway_mask for mark in (fwmark, *program.other_marks)}
         # A rule that tests only some of the bits shows that its program uses them as flags.
         flags = fwmask & marks.gateway_mask if marks.gateway_mask & ~fwmask else 0

@@ -87,6 +87,8 @@ class KernelRouting:
         """Install these return paths, and remove all others.  `own`: this node's addresses.
 
         Raises OSError, also if another program uses one of the marks, tables or priorities.
+
+        `numbers`: the number of each gateway, to be stored for the next speaker.
         """
         before = self.installed
         if not paths and not before.tables and not self._file.exists():
@@ -135,6 +137,7 @@ class KernelRouting:
         return own_rules, own_routes
 
     def _check_foreign(self, rule: ip.Rule, wanted: InstalledState) -> None:
+        """Raise OSError if another program's rule uses a priority, a table or a mark that is wanted."""
         if rule.priority in wanted.priorities:
             raise _conflict(f"the rule priority {rule.priority}", "--return-path-priority")
         if (rule.version, rule.table) in wanted.tables:
@@ -144,6 +147,7 @@ class KernelRouting:
                 raise OSError(errno.EEXIST, f"{user}: set --return-path-mask")
 
     def _save(self, installed: InstalledState) -> None:
+        """Replace the state file atomically, or delete it if nothing is installed."""
         if not installed.tables:
             self._file.unlink(missing_ok=True)
         elif installed != self.installed or not self._file.exists():

@@ -1,5 +1,7 @@
-"""The layout of the fwmarks and conntrack marks with which symmetric routing sends a flow by a pool's
-gateway.
+"""The layout of the fwmarks and conntrack marks that send a flow by the gateway of its VIP's pool.
+
+With `crier.dev/gateways` (*symmetric routing*), each gateway has a number and a routing table, which a
+routing rule selects by the packet's fwmark.
 
 The marks use only the bits of `--return-path-mask`.  The two lowest of these bits hold a `RoutingMode` in a
 packet's mark, and a `FlowKind` in a conntrack mark.  The higher bits hold the gateway's number.
@@ -61,4 +63,5 @@ class Marks(NamedTuple):
     def encode(self, number: int, kind: int = 0) -> int:
         """Return the mark for a gateway's number, from 1 on, and a `RoutingMode` or `FlowKind`."""
         lowest_bit = self.mask & -self.mask
+        # The multiplication shifts the value to the position of the mask.
         return (number << 2 | kind) * lowest_bit

@@ -91,6 +91,7 @@ def locate_gateways(
             is_in_subnet_of_other_nodes = any(gateway.ip in subnet for subnet in known_subnets)
             if uses_alternative or is_in_subnet_of_other_nodes:
                 continue  # the gateway is meant for other nodes, as in another rack
+        # A node needs no address in the gateway's subnet, if it is clear which interface leads there.
         outgoing = link or _find_unnumbered(links, ads, own)
         uplink = Uplink(gateway, outgoing.name, outgoing.index) if outgoing else None
         yield PoolGateway(pool.name, gateway, uplink, networks)
@@ -134,7 +135,9 @@ class ReturnPathPlanner:
         self.numbers = {key: number for key, number in numbers.items() if number <= max_gateways}
         """Open flows have the number of their uplink in their marks, so it stays as long as possible."""
         self._taken: Mapping[int, str] = {}
+        """The numbers whose marks other programs use, each with the reason."""
         self._replied_at: dict[str, float] = {}
+        """When each uplink's gateway has last replied, by `Uplink.key`."""
         self._unusable_since: dict[tuple[str, Gateway], float] = {}
 
     def avoid(self, taken: Mapping[int, str]) -> None:
@@ -162,6 +165,7 @@ class ReturnPathPlanner:
 
     def _assign_number(self, uplink: Uplink) -> int | None:
         """Assign a number that no uplink of this IP version has had, or else that of a silent uplink."""
+        # Each IP version has its own numbers.  The key of an IPv6 uplink contains a colon.
         key_by_number = {
             number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)
         }
@@ -170,6 +174,7 @@ class ReturnPathPlanner:
             for each in range(1, self._max_gateways + 1)
             if key_by_number.get(each) not in self._replied_at and each not in self._taken
         ]
+        # False sorts first, so a number that was never used wins.
         number = min(free, key=key_by_number.__contains__, default=None)
         if number is not None:
             self.numbers.pop(key_by_number.get(number, ""), None)

@@ -13,6 +13,11 @@ routing table by that.  `marks.py` defines the values.  The chains, in the order
 
 Any program may set any conntrack mark.  So a flow counts as Crier's only if it also has an address of the
 gateway's pools.  A packet of any other flow keeps its mark, and no rule touches a bit outside the mask.
+
+An nftables rule is a byte string: `+` joins its encoded expressions, the matches first and the action last.
+A packet's mark has the gateway's number and a `RoutingMode`: GATEWAY and HAIRPIN use the gateway's table, and
+MAIN_FIRST the main table except for its default route.  A conntrack mark has the number and a `FlowKind`:
+SYMMETRIC if the main table would reply by the same interface, ASYMMETRIC if not, and EGRESS for a pod's SNAT.
 """
 
 from __future__ import annotations
@@ -51,6 +56,7 @@ class RoutingSettings(NamedTuple):
 
     @property
     def priorities(self) -> range:
+        """The three rule priorities: the exceptions, the look-up in the gateway's table, and the end."""
         return range(self.priority, self.priority + 3)
 
     def find_table(self, path: ReturnPath) -> int:
@@ -75,8 +81,10 @@ def list_rules(path: ReturnPath, settings: RoutingSettings) -> Iterator[Rule]:
     gateway, main_first = (
         marks.encode(path.number, each) for each in (RoutingMode.GATEWAY, RoutingMode.MAIN_FIRST)
     )
+    # A rule without an action, as the target of `goto`.
     yield Rule(end, version)
-    # Not `lookup main`: the route to the pod may be in a table of the network plugin.
+    # A packet from the gateway's network skips the gateway's table, and is routed as usual.  `lookup main`
+    # would not do: the route to the pod may be in a table of the network plugin.
     yield Rule(exceptions, version, gateway, marks.mask, iif=path.uplink.interface, goto=end)
     yield Rule(exceptions, version, main_first, marks.mask, table=RT_TABLE_MAIN, suppresses_default=True)
     yield Rule(lookup, version, gateway, marks.gateway_mask, table=settings.find_table(path))
@@ -159,6 +167,7 @@ class _PathRules:
         )
 
     def classify(self) -> tuple[bytes, ...]:
+        """Return the rules that mark a new flow, by whether the route to its client has this interface."""
         return (
             self._is_marked + nft.ACCEPT,
             *self._skip_own_addresses,
@@ -195,6 +204,7 @@ class _PathRules:
         )
 
     def steer_reply(self) -> tuple[bytes, ...]:
+        """Return the rules that give a reply to a client the routing mode for its kind of flow."""
         return (
             nft.ct_direction(reply=False) + nft.ACCEPT,
             self._is_flow_kind(FlowKind.ASYMMETRIC)
@@ -205,6 +215,7 @@ class _PathRules:
         )
 
     def clear(self) -> tuple[bytes, ...]:
+        """Return the rules that unmark this path's packets, also an egress flow's first one before SNAT."""
         awaits_snat = (
             self._of_family + self._is_flow_kind(FlowKind.EGRESS) + self._has_routing(RoutingMode.MAIN_FIRST)
         )

@@ -3,6 +3,9 @@
 In each round it finds the interface of each gateway, checks by ARP or NDP that the gateway is alive, and
 writes the routing rules for the *return paths*: the gateways that are usable.  A round also repairs what
 other programs have deleted.
+
+An *uplink* is a gateway on one interface of this node.  The gateways come from the annotation
+`crier.dev/gateways` of the pools.
 """
 
 from __future__ import annotations
@@ -87,10 +90,13 @@ class Worker:
         for name, gateways in sorted(self._gateways.items()):
             if pool := view.configuration.pools.pools.get(name):
                 of_pool = view.configuration.attached[name]
+                # `of_pool`: all L2Advertisements of the pool.  `ads`: those that select this node.
                 ads = [ad for ad in of_pool if node is None or ad.selects_node(node.labels)]
                 with_named = _add_named_interfaces(own, ads or of_pool)
                 for each in locate_gateways(pool, gateways, ads or of_pool, with_named, known_subnets):
-                    if each.uplink or ads or not of_pool:  # other nodes need not be on that network
+                    # A gateway without an interface is reported as a fault, unless the pool's
+                    # L2Advertisements select only other nodes.  Then this node need not be on that network.
+                    if each.uplink or ads or not of_pool:
                         yield each
 
 
@@ -107,6 +113,7 @@ def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) ->
 
 
 async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:
+    """Return the uplinks whose gateway replies.  The first look makes the kernel send ARP or NDP."""
     replying = await trio.to_thread.run_sync(_resolve, uplinks)
     if replying != uplinks:
         await trio.sleep(REPLY_TIMEOUT)

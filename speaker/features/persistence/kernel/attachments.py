@@ -3,6 +3,9 @@
 The program must be the first, because a network plugin's program would reset connections that it does not
 know.  It is loaded twice: to move to the front without a gap, one *copy* is attached before the other is
 detached.  The methods block, so call them in a thread.
+
+There are two ways to attach: tcx (Linux 6.6), whose programs all run first, and classic tc filters.  An
+*installation* is one deployment of Crier; several can share a node.
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ class Attachments:
             self.has_foreign_egress[interface] = bool(self._find_foreign(egress.list_programs()))
         except OSError:  # persistence works with the ingress alone
             position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
+        # A tcx program of other software runs before any classic filter.
         if (
             not self.uses_tcx
             and has_tcx()
@@ -67,6 +71,7 @@ class Attachments:
         return position
 
     def _put_first(self, hook: Hook, copies: Sequence[Program]) -> Position:
+        """Make one of the copies the first program of a hook.  Return the position that it had."""
         listed = hook.list_programs()
         own = [each for each in listed if each.id in self.ids]
         for extra in own[1:]:  # a control plane has ended in the middle of a move
@@ -76,7 +81,8 @@ class Attachments:
             return Position.BEHIND if self._find_ahead(hook.list_programs()) else Position.MISSING
         if not (ahead := self._find_ahead(listed)):
             return Position.FIRST
-        if ahead[0].priority < own[0].priority:  # it has taken the priority for another kind of filter
+        # The other filter has a lower priority number than Crier's, so attaching again would not pass it.
+        if ahead[0].priority < own[0].priority:
             return Position.BEHIND
         # The new copy comes before the old one goes, so no frame misses both.
         hook.attach(next(copy for copy in copies if copy.id != own[0].id), self._installation.name)
@@ -93,6 +99,7 @@ class Attachments:
         others = [each for each in listed if not each.name.startswith(PREFIX)]
         if not others:
             return []
+        # tcx shows no names, so Crier's programs are known only by the IDs in the installations' state files.
         files = [self._installation.state_file, *self._installation.list_other_state_files()]
         known = {number for file in files for number in state_file.read(file).programs}
         return [each for each in others if each.id not in known]

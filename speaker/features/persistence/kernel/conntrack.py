@@ -1,6 +1,9 @@
 """Finds the open flows to VIPs in conntrack, as keys for the BPF program of connection persistence.
 
 A newly loaded program learns from them which connections this node already serves.
+
+A `FlowKey` has the client and the VIP as 16 bytes each (`widen` maps IPv4 to ::ffff:a.b.c.d), and their ports
+in network byte order.
 """
 
 from __future__ import annotations
@@ -52,9 +55,10 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
 
 
 def is_tracked(sent: FlowKey) -> bool:
-    """Return whether conntrack knows a packet that has left from `client` to `vip`.  Raises OSError.
+    """Return whether conntrack knows an outgoing packet, for the monitor of egress SNAT.  Raises OSError.
 
-    With or without NAT, the reverse of the packet is one of the two tuples of its entry.
+    In `sent`, the field `client` is the packet's source, and `vip` its destination.  With or without NAT, the
+    reverse of the packet is one of the two tuples of its entry.
     """
     start = len(IPV4_PREFIX) if sent.client.startswith(IPV4_PREFIX) else 0
     ports = int.from_bytes(sent.vip_port), int.from_bytes(sent.client_port)
@@ -63,6 +67,7 @@ def is_tracked(sent: FlowKey) -> bool:
 
 
 def _is_open(entry: conntrack.Entry) -> bool:
+    """Return True for an established TCP connection, and for any UDP or SCTP flow."""
     if entry.original.protocol == socket.IPPROTO_TCP:
         return entry.timeout > _CLOSED_TIMEOUT
     return entry.original.protocol in PROTOCOLS.values()

@@ -1,9 +1,11 @@
-"""Maintains the BPF tables in which connection persistence tracks flows: cleans, grows, fills and counts
-them.
+"""Cleans, grows, fills and counts the BPF tables in which connection persistence tracks flows.
 
-`connections` has the TCP and SCTP flows, and `streams` the UDP flows.  An entry says that this node serves
-the flow, or names the node that does.  A flow is *adopted* if it was copied from conntrack, and the program
-has seen none of its packets yet.
+`connections` has the TCP and SCTP flows, and `streams` the UDP flows.  Each starts as one small table, and
+gets a second one when needed, which the program finds in the map `overflow`.  `clients` has the clients with
+session affinity.
+
+An entry says that this node serves the flow (`NO_NODE`), or names the node that does.  A flow is *adopted* if
+it was copied from conntrack, and the program has seen none of its packets yet.
 
 A method may take a second for a million flows, so call it in a thread.  All raise OSError.
 """
@@ -35,7 +37,7 @@ from speaker.features.persistence.kernel.layout import (
 from speaker.features.persistence.kernel.node_ids import NO_NODE
 
 _SECOND_TABLES: Final = {"connections": (0, pins.MORE_CONNECTIONS), "streams": (1, pins.MORE_STREAMS)}
-"""The slot in the map `overflow`, and the name of the pin."""
+"""For each second table, its slot in the map `overflow`, and the name under which it is pinned in bpffs."""
 _WORDS: Final = FLOW.size // 4
 _EXPIRES: Final = Flow(expires=1).pack().index(1) // 4
 """The place of `expires` among the 32-bit words of a flow."""
@@ -47,7 +49,9 @@ _CLOSED_FLAGS: Final = frozenset(
     for flags in range(2 * max(FlowFlag))
     if flags & _SERVER_FIN or (flags & _CLIENT_FIN and not flags & _REPLIED)
 )
-"""All combinations of flags that mean a closed connection: the last visible FIN has passed."""
+"""All combinations of flags that mean a closed connection: the server has sent its FIN, or the client has
+while a network plugin hides the server's packets from the program.
+"""
 
 
 def _read_clock() -> int:
@@ -61,7 +65,8 @@ class GrowingTable:
         self.first, self._overflow, self._pin_dir = maps[name], maps["overflow"], pin_dir
         slot, self._name = _SECOND_TABLES[name]
         self._slot = number(slot)
-        # A map `overflow` that an earlier release has pinned has only one slot, beside a large `streams`.
+        # An earlier release may have pinned a map `overflow` with only one slot.  Its `streams` is large, and
+        # gets no second table.
         self._second_size = second_size if slot < self._overflow.max_entries else 0
         self._second: Map | None = None
 
@@ -74,7 +79,8 @@ class GrowingTable:
                 self._second = found
                 return
             os.close(fd)
-        # A table that cannot be cleaned would fill up.  `adopt` finds its flows again.
+        # Without its pin, the second table cannot be opened and cleaned, and would fill up.  So drop it.
+        # `FlowTables.adopt` finds its flows again in conntrack.
         self._overflow.delete(self._slot)
 
     def close(self) -> None:
@@ -227,6 +233,7 @@ def _sweep(table: Map) -> int:
     """Delete the expired entries of a table.  Return the number that remain."""
     now, remaining = _read_clock(), 0
     for keys, values in table.read_batches():
+        # Read only the field `expires` of each flow, without decoding the rest.
         times = memoryview(values).cast("I")[_EXPIRES::_WORDS]
         expired = [at for at, expires in enumerate(times) if expires < now]
         remaining += len(times) - len(expired)

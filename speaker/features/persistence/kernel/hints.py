@@ -19,6 +19,7 @@ _VIP, _GONE = int(HintFlag.VIP), int(PortFlag.GONE)
 
 
 def _hash(address: bytes) -> int:
+    """Return the index for an address of 16 bytes, by Fibonacci hashing.  `bpf/hints.h` does the same."""
     first, second, third, last = _WORDS.unpack(address)
     product: int = (first ^ second ^ third ^ last) * _GOLDEN_RATIO & 0xFFFF_FFFF
     return product >> 32 - Bound.HINT_BITS
@@ -27,7 +28,15 @@ def _hash(address: bytes) -> int:
 def build(
     vips: Entries, ports: Entries, senders: Iterable[bytes] = (), untranslated: Iterable[bytes] = ()
 ) -> bytes:
-    """Return the array for these entries of the maps with the same names."""
+    """Return the array for these entries of the maps with the same names.
+
+    Each map sets one flag:
+
+    - `vips`: VIP.
+    - `ports`: GONE, if a port of the VIP needs a pod on this node, and there is none.
+    - `senders`: SENDS, for a VIP that egress SNAT uses as source.
+    - `untranslated`: POD, for a pod whose packets must get egress SNAT.
+    """
     hints = bytearray(1 << Bound.HINT_BITS)
     for address in vips:
         hints[_hash(address)] = _VIP

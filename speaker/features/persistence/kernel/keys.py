@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 from speaker.features.persistence.kernel.layout import PortKey
 
 Entries: TypeAlias = Mapping[bytes, bytes]
+"""The content of one BPF map: its encoded keys and values."""
 Contents: TypeAlias = dict[str, Entries]
 """The entries of several maps, by the names that they have in `bpf/maps.h`."""
 

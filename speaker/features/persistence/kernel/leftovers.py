@@ -2,6 +2,9 @@
 
 It touches only those of one *installation* of Crier: one namespace and loadBalancerClass.  The functions
 block, so call them in a thread.
+
+The BPF program of connection persistence and the nftables table of egress SNAT outlive the speaker, so that
+traffic flows during a restart.  The *state file* on the node lists the programs' IDs and their interfaces.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ def remove_programs(installation: Installation, interfaces: Iterable[int], *, ke
             for hook in (Tcx(interface, direction), ClassicTc(interface, direction)):
                 with suppress(OSError):  # the interface is gone, or the kernel has no such hook
                     for each in hook.list_programs():
+                        # A classic tc filter has the installation's name.  tcx shows only the program's ID.
                         is_ours = each.name == installation.name if each.name else each.id in known
                         if is_ours and each.id not in keep:
                             hook.detach(each)
@@ -49,6 +53,7 @@ def remove_programs(installation: Installation, interfaces: Iterable[int], *, ke
 def remove_all(installation: Installation) -> None:
     """Remove programs, pins, the state file and nftables tables."""
     interfaces = [index for index, _ in socket.if_nameindex()]
+    # Classic filters are found by their name, even without a state file.  They also leave a qdisc behind.
     had_filter = [index for index in interfaces if _has_filter(installation, index)]
     remove_programs(installation, state_file.read(installation.state_file).interfaces, keep=frozenset())
     remove_programs(installation, had_filter, keep=frozenset())

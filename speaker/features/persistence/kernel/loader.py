@@ -31,6 +31,7 @@ VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
 _FOR_BALANCE: Final = ("clients", "shares", "sharing")
 _FOR_EGRESS: Final = ("senders", "untranslated")
+"""The maps that only `--balance` uses, and those that only `--egress` uses."""
 _UNUSED_SIZE: Final = 1
 """The size of a map that the program names, but never uses."""
 NOT_TRIED: Final = "the speaker has not loaded its BPF program"
@@ -65,6 +66,7 @@ def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool
     if not has_egress:
         chosen |= dict.fromkeys(_FOR_EGRESS, _UNUSED_SIZE)
     earlier = _find_earlier_maps(pin_dir)
+    # The previous speaker ran without `--balance`, so its map `clients` is too small to reuse.
     if balances and earlier and Map(earlier["clients"]).max_entries == _UNUSED_SIZE:
         os.close(earlier.pop("clients"))
     try:
@@ -96,6 +98,7 @@ def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
     """Return the pinned maps if all are there, and their program has followed the flows until now."""
     found = {name: fd for name in pins.PINNED_MAPS if (fd := pins.find(pin_dir, name)) is not None}
     if len(found) == len(pins.PINNED_MAPS):
+        # The map `lease` has the time at which the old program stops working, unless a speaker renews it.
         lease = Map(found["lease"]).get(bytes(4)) or b""
         if int.from_bytes(lease, "little") > time.monotonic_ns():
             return found
@@ -104,10 +107,12 @@ def _find_earlier_maps(pin_dir: Path) -> dict[str, int]:
 
 
 def _explain(problem: OSError) -> str:
+    """Return the reason for a failed load, in words for the user."""
     if isinstance(problem, libbpf.NoLibrary):
         return str(problem.strerror)
     missing = capabilities.find_missing(Capability.BPF, Capability.NET_ADMIN, Capability.PERFMON)
-    # Without PERFMON the verifier is stricter, and has many ways to say no.
+    # Without PERFMON, the verifier is stricter and fails with various errors.  So blame a missing capability
+    # for any error, unless the kernel has no bpf() at all (ENOSYS).
     if missing and problem.errno != errno.ENOSYS:
         return f"the speaker lacks the capability {', '.join(each.name for each in missing)}"
     release = os.uname().release
@@ -122,7 +127,8 @@ def load_for_children(settings: Settings) -> None:
     """Load the program if the speaker needs it, and put the result into this process's environment."""
     installation = Installation.of(settings)
     os.environ.pop(VARIABLE, None)
-    # With persistence turned off, the program is still needed for the connections that it already forwards.
+    # `membership` is gossip, without which no peers are known.  With persistence turned off, a state file
+    # shows that an earlier speaker ran the program, whose forwarded connections still need it.
     if settings.membership and (settings.keep_connections or installation.state_file.exists()):
         try:
             sizes = memory.choose_sizes(memory.read_limit())

@@ -1,6 +1,9 @@
 """Chooses the sizes of the BPF tables in which connection persistence tracks flows.
 
 Their entries count as the pod's memory.  With sizes that fit its limit, no flood can get the speaker killed.
+
+TCP and SCTP flows share one kind of table, and UDP flows (*streams*) have another.  Even an empty table takes
+memory, so each kind starts with a small first table, and gets a second one when the first is half full.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from typing import Final, NamedTuple
 
 _MIB: Final = 1 << 20
 ENTRY: Final = 128 + 16
-"""Bytes for a flow: its entry, and its place in the hash table."""
+"""Bytes for a flow: 128 for its entry, and 16 for its bucket in the hash table."""
 RESERVED_FOR_SPEAKER: Final = 128 * _MIB
 """The speaker's two processes get at least this much of the limit, and at least half of it."""
 MIN_SCALE: Final = 1 / 64
@@ -28,13 +31,13 @@ class Sizes(NamedTuple):
     overflow: int = (1 << 20) - (1 << 17)
     """The same in the second table, which is added when needed."""
     streams: int = 1 << 18
-    """UDP flows, in both of their tables together."""
+    """UDP flows, in the first and the second table together."""
     clients: int = 1 << 17
     """Clients with session affinity."""
 
     @property
     def first_streams(self) -> int:
-        """The part of `streams` that exists from the start."""
+        """The size of the first table for UDP flows."""
         return min(self.streams, 1 << 16)
 
 
@@ -49,14 +52,17 @@ def choose_sizes(limit: int | None) -> Sizes:
 
 
 def count_flows_beside_predecessor(limit: int | None) -> int | None:
-    """Return how many flows fit beside the full tables of the previous speaker; None without a limit.
+    """Return how many flows a new speaker may load while the old tables exist; None without a limit.
 
-    A container that restarts stays in its pod, and the tables of the old program still count there.
+    A container that restarts stays in its pod.  The previous speaker's BPF program works until the new one
+    replaces it, and its tables, which may be full, still count against the pod's limit.
     """
     if limit is None:
         return None
     of_predecessor = sum(choose_sizes(limit))
-    # The speaker has just started, so it does not need all of its part yet.
+    # Under a small limit, the old tables leave no room.  Allow an eighth of their size anyway, so that some
+    # connections survive.  That borrows from `RESERVED_FOR_SPEAKER`, which a speaker that has just started
+    # does not use up.
     return max(of_predecessor // 8, (limit - RESERVED_FOR_SPEAKER) // ENTRY - of_predecessor)
 
 

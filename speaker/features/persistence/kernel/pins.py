@@ -27,7 +27,7 @@ def _locate(directory: Path, name: str) -> Path:
 
 
 def find(directory: Path, name: str) -> int | None:
-    """Return a descriptor of a pinned map."""
+    """Return a descriptor of a pinned map; None if there is no such pin."""
     try:
         return calls.open_pinned(_locate(directory, name))
     except OSError:

@@ -41,6 +41,7 @@ WRITE_ORDER: Final = (
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
 _WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
+"""The maps from which the map `hints` is built, a prefilter that saves the program most look-ups."""
 _ONLY_KEY: Final = number(0)
 """The key in a map with one entry."""
 
@@ -52,11 +53,18 @@ def limit_rate(per_second: float, at_once: int) -> bytes:
 
 
 def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
-    """Return the settings of a program in standby.  docs/persistence-internals.md explains the limits."""
+    """Return the settings of a program in standby.  docs/persistence-internals.md explains the limits.
+
+    In standby, the program only learns flows.  `connection_wait`: the seconds for which connections wait for
+    a silent node.  `spreads`: `--balance` is on.
+    """
     return layout.Settings(
         node=node_id(node),
+        # Packets that are sent to peers in search of their flow.
         questions=limit_rate(20_000, 250_000),
+        # New flows and searches for each UDP port.
         udp_port=limit_rate(1_000, 20_000),
+        # Above this rate, the cache of recent connections may forget one too early.
         handshakes=limit_rate(8_000, 16_000),
         pings=limit_rate(1_000, 1_000),
         connection_wait=connection_wait,
@@ -68,7 +76,7 @@ def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.S
 
 
 class Copy(NamedTuple):
-    """One copy of the programs that are attached."""
+    """One of two identical copies.  To get ahead of another program without a gap, the speaker swaps them."""
 
     ingress: Program
     egress: Program
@@ -87,6 +95,7 @@ class PersistenceProgram:
         ]
         self._injector = Program(descriptors.copies[0]["crier_inject"])
         self._written: dict[str, Entries] = {}
+        """The entries that each map has since the last successful `write`."""
 
     # ------------------------------------------------------------------------------------------------ writes
 
@@ -129,7 +138,7 @@ class PersistenceProgram:
             self._written[name] = contents[name]
 
     def _changes_hints(self, name: str, wanted: Entries) -> bool:
-        """Return whether `hints` depends on a change of a map.  Only of `ports`, the values count, too."""
+        """Return whether `hints` must be rebuilt.  It depends on the keys, and for `ports` on the values."""
         written = self._written.get(name)
         return name in _WITH_HINTS and (written is None or name == "ports" or written.keys() != wanted.keys())
 
@@ -180,7 +189,8 @@ class PersistenceProgram:
 
     def inject(self, interface: int, frame: bytes) -> None:
         """Let a frame arrive on an interface, as if it came from the LAN."""
-        before_cb = bytes(48)  # of `struct __sk_buff`
+        # The injector reads the interface from the field `cb` of `struct __sk_buff`, which is at byte 48.
+        before_cb = bytes(48)
         self._injector.run(frame, context=before_cb + number(interface))
 
     # ------------------------------------------------------------------------------------------------- reads
@@ -204,10 +214,9 @@ class PersistenceProgram:
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
 
     def take_untranslated(self) -> dict[bytes, FlowKey]:
-        """Return the pods whose packets have left without egress SNAT since the last call, each with one
-        flow.
+        """Return and clear the record of pods whose packets have left without egress SNAT.
 
-        The pod is the `client` of that flow, and its destination the `vip`.
+        Each pod comes with one such flow, whose `client` is the pod, and whose `vip` is the destination.
         """
         pods = self.maps["untranslated"]
         found = {pod: FlowKey.unpack(flow) for pod, flow in pods.read().items() if any(flow)}
@@ -217,6 +226,7 @@ class PersistenceProgram:
 
     def find_reply(self, flow: FlowKey) -> Arrival | None:
         """Return the last reply or ICMP error that has reached this node's interface, if the cache has it."""
+        # `unclaimed` caches the last packet of flows without an entry, such as the replies to egress SNAT.
         value = self.maps["unclaimed"].get(flow.pack())
         return None if value is None else Arrival.unpack(value)
 

@@ -39,7 +39,7 @@ class Weights(tuple[tuple[str, int], ...]):  # noqa: SLOT001 - it keeps `table`
 
     @functools.cached_property
     def table(self) -> bytes:
-        """The ID of their table of shares."""
+        """The ID of their table of shares: a hash of 8 bytes, computed like the ID of a node."""
         return node_id(repr(self))
 
 
@@ -79,6 +79,7 @@ class Tables:
         connections.
         """
         self._blocks: dict[Table, Entries] = {}
+        """The entries of the map `shares` for each table.  One entry, a *block*, holds 16 rows."""
         self._owners: dict[Table, list[bytes]] = {}
         """The first node of each row."""
 
@@ -128,6 +129,7 @@ def _list_sharing(shares: Shares) -> Entries:
 
 def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
     """Return the size of each table.  If there are too many, those with the fewest nodes shrink first."""
+    # `hashes`: the wanted number of rows for each node.  Lower it until all tables fit.
     for hashes in (*SIZES, 4, 1, 0):
         sizes = {
             table: min((size for size in SIZES if size >= hashes * len(nodes)), default=SIZES[0])
@@ -154,6 +156,7 @@ def divide(weights: Weights, size: int) -> list[tuple[str, str]]:
         best, second = -math.inf, -math.inf
         first_name, second_name = "", ""
         for name, ranks, factor in draws:
+            # log(u) / weight, with u uniform in (0, 1): a node wins in proportion to its weight.
             score = scores[ranks[at]] * factor
             if score > best:
                 second, second_name, best, first_name = best, first_name, score, name
@@ -171,7 +174,7 @@ def _scores(size: int) -> tuple[float, ...]:
 
 @functools.lru_cache(maxsize=8192)
 def _draw(node: str, size: int) -> Sequence[int]:
-    """Return a permutation of the hashes that depends only on the node's name."""
+    """Return the node's rank for each row: a permutation that depends only on the node's name."""
     octets = hashlib.shake_128(node.encode("utf-8", "surrogateescape")).digest(4 * size)
     numbers = [octets[at : at + 4] for at in range(0, len(octets), 4)]
     ranks = array("H", [0]) * size

@@ -2,6 +2,9 @@
 
 It has what the next speaker cannot get from the kernel: tcx names a program only by its id, and without a
 bpffs the maps are not readable.
+
+The program forwards packets of open connections to the node that has them, and stays attached while the
+speaker restarts.  An *installation* is one deployment of Crier; each has its own file.
 """
 
 from __future__ import annotations
