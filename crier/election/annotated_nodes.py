@@ -23,6 +23,7 @@ class AnnotatedNodes:
 
     def __init__(self) -> None:
         self._shared = SharedAddresses()
+        """Knows which Services share addresses."""
         self._annotations: dict[str, tuple[str, str]] = {}
         """For each Service with an address, the time of its creation and its annotation."""
         self._nodes: dict[str, str] = {}
@@ -35,6 +36,8 @@ class AnnotatedNodes:
         for key in changed:
             before, (addresses, annotation) = self._shared.addresses(key), _read(services.get(key))
             last = self._annotations.get(key, ("", ""))
+            # `last` and `annotation` are pairs of the creation time and the node.  With the same addresses
+            # and creation time, it is still the same Service.
             if (before, last[0]) == (addresses, annotation[0]) and not annotation[1]:
                 annotation = last  # a client has removed it
             if (before, last) == (addresses, annotation):
@@ -47,6 +50,7 @@ class AnnotatedNodes:
                 del self._annotations[key]
                 del self._nodes[key]
                 affected.add(key)
+        # In each group of Services that share addresses, the oldest Service with an annotation decides.
         for group in self._shared.groups(touched):
             oldest_first = sorted((self._annotations[key][0], key) for key in group)
             node = next(filter(None, (self._annotations[key][1] for _, key in oldest_first)), "")

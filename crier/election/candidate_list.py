@@ -13,7 +13,12 @@ Tiers: TypeAlias = tuple[frozenset[str], ...]
 
 
 class Candidates(Sequence[str]):
-    """Names of the nodes that may respond for a VIP, best first.  For the fields, see `sort_candidates`.
+    """Names of the nodes that may respond for a VIP, best first.
+
+    `group`: the eligible nodes, which many VIPs share.  Within a tier, the nodes are sorted by the hash of
+    their name and the address `hashed`, as in MetalLB.  `placed_on`: the controller's choice, which comes
+    first in its tier; "" if there is none.  `only_on`: the only nodes with a usable endpoint, or None if
+    endpoints do not matter.  `not_on`: the drained nodes.
 
     `len` and `in` compute no order.  Iterating costs a hash for each node, and the order is not cached.
     """
@@ -43,6 +48,7 @@ class Candidates(Sequence[str]):
 
     @property
     def has_placed_node_first(self) -> bool:
+        """True if `placed_on` is in the best tier, so that the first candidate is known without hashing."""
         return any(self.placed_on in tier for tier in self.tiers[:1])
 
     def __len__(self) -> int:
@@ -55,6 +61,7 @@ class Candidates(Sequence[str]):
     def __iter__(self) -> Iterator[str]:
         tiers = self.tiers
         order = rank(self.hashed, chain(*tiers))
+        # `tiers` is already filtered.  The first item of the result is the sorted names.
         return iter(sort_candidates(order, tiers, self.placed_on, only_on=None, not_on=())[0])
 
     @overload

@@ -8,6 +8,11 @@ that are down.  `owner.py` elects the owner among the candidates.
 - If a VIP lies in the subnet of some node's interface, nodes without such an interface are excluded, too.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
+
+A *tier* is a group of equally preferred candidates.  A *zone* is the set of the nodes' subnets that contain
+an address, given by its index in `SubnetNodes.zones`: 0 for none, and `NO_ZONE6` (negative) for an IPv6
+address in none.  A *network ID* is a hash of the interface lists and subnets of a VIP; with it, a node tells
+its peers that it has lost that LAN.  A `Reason` has MetalLB's name for it, and a text for users.
 """
 
 from __future__ import annotations
@@ -115,7 +120,7 @@ class NodeSelection:
     """For each node that is drained of only some VIPs, these VIPs."""
     subnets: SubnetNodes = field(default_factory=SubnetNodes)
     lan: tuple[str, ...] = ()
-    """See `Vip.subnets`."""
+    """All subnets on the LAN of the Service's addresses, the best ones first."""
     _within: dict[Zones, NodeSelection] = field(default_factory=dict, init=False, compare=False, repr=False)
     """Cache for the results of `within`."""
 
@@ -132,7 +137,9 @@ class NodeSelection:
         return self._within[zones]
 
     def _find_within(self, zones: Zones) -> NodeSelection:
+        """Compute the result of `within`, with a network ID that also covers the subnets."""
         subnets = [self.subnets.zones[max(zone, 0)] for zone in zones]
+        # Reversed, so that the reason names the subnet of the first address that a node lacks.
         outside = {
             node: OutsideSubnet(containing[0])
             for containing in reversed(subnets)
@@ -145,6 +152,7 @@ class NodeSelection:
             for subnet in sorted(containing, key=lambda subnet: (-subnet.prefixlen, subnet))
         )
         if NO_ZONE6 in zones:
+            # IPv6 can fail on an interface while IPv4 works, so such VIPs need their own network ID.
             names += " IPv6"
         return replace(
             self,
@@ -291,6 +299,7 @@ def canonical_texts(addresses: Iterable[Address]) -> tuple[str, ...]:
 
 
 def _score(ad: L2Advertisement, node: Node) -> int:
+    """Return the sum of the weights of the `preferredNodeSelectors` that match a node."""
     return sum(preference.weight for preference in ad.preferred if preference.selector.matches(node.labels))
 
 
@@ -341,5 +350,6 @@ def _select_subnets(
     return [
         subnet
         for subnet in connected
+        # `LOST` replaces the name if the node's interface in this subnet has failed.
         if any(subnet.interface == LOST or ad.selects_interface(subnet.interface) for ad in selecting)
     ]

@@ -1,4 +1,8 @@
-"""Holds the cluster's objects as one immutable value, from which all plans are made."""
+"""Holds the cluster's objects as one immutable value, from which all plans are made.
+
+A *plan* is what a speaker should announce, in layer 2 or by BGP.  A planner that has seen the previous view
+computes only the Services that have changed since.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,11 @@ class Configuration:
         advertisements: Iterable[L2AdvertisementObject],
         resolve: ResolvePools = tuple,
     ) -> tuple[Self, tuple[str, ...]]:
-        """Return the configuration without what is invalid in the objects, and all problems."""
+        """Return the configuration without what is invalid in the objects, and all problems.
+
+        `resolve` completes the valid pools, for example with addresses that are known only at run time.  By
+        default they stay as they are.
+        """
         valid_pools, pool_problems = read_pools(pools)
         ads, ad_problems = read_l2_advertisements(advertisements)
         return cls.of(resolve(valid_pools), ads), (*pool_problems, *ad_problems)

@@ -17,12 +17,16 @@ def sort_candidates(
     only_on: Container[str] | None,
     not_on: Collection[str],
 ) -> tuple[tuple[str, ...], tuple[int, ...]]:
-    """Return the candidates for a Service, best first, and the value of `Vip.tiers`.
+    """Return the candidates for a Service, best first, and the number of candidates in each tier.
+
+    The *candidates* are the nodes that may own the Service's VIP.  A VIP does not move between nodes of one
+    tier while its owner works.
 
     `order`: the nodes in MetalLB's order.  A node that is in no tier is not a candidate.
     `tiers`: sets of equally preferred nodes, the most preferred first.
     `placed_on`: the node that comes first in its tier, because the controller has placed the Service there.
-    "" if the Service is placed on no node; then MetalLB's election decides, and no two nodes are equal.
+    If it is "", the sizes are (), which selects MetalLB's election: the first working candidate always owns
+    the VIP.
     `only_on`: the only nodes that can serve the Service, or None.  `not_on`: the drained nodes.
     """
     if only_on is not None:
@@ -54,6 +58,7 @@ def add_nodes(
     order: tuple[str, ...], address: IPv4Address | IPv6Address | str, nodes: Collection[str]
 ) -> tuple[str, ...]:
     """Add nodes to the result of `rank` for this address.  For a few nodes, this needs only a few hashes."""
+    # Each insertion hashes about log2(n) nodes, and sorting again hashes all n.
     if len(nodes) * len(order).bit_length() >= len(order):
         return rank(address, (*order, *nodes))
     longer = list(order)

@@ -1,6 +1,10 @@
 """Elects the owner of a VIP among its candidates.  Speakers and the command `crier` use it.
 
 `speaker/dataplane/ownership/decision.py` decides how the VIP moves to that node.
+
+The *owner* is the node that gets the VIP's packets, and the *candidates* are the nodes that may own it, best
+first.  A *tier* is a group of equally preferred candidates.  The VIP's *record* is the value in gossip that
+names its present owner.  `network_id` identifies the VIP's LAN.
 """
 
 from __future__ import annotations
@@ -16,7 +20,11 @@ class _Judgement(Protocol):
 
 
 class Nodes(Protocol):
-    """The state of the nodes in the network `network_id`.  See `speaker.ipc.availability.Availability`."""
+    """The state of the nodes in the network `network_id`.  See `speaker.ipc.availability.Availability`.
+
+    `works`: the node can get the packets, even if its speaker is down.  `can_respond`: its speaker runs, and
+    has a working interface.  `judge`: the result of its health checks, of kube-proxy and of the LAN.
+    """
 
     def works(self, node: str, network_id: int) -> bool: ...
 
@@ -36,7 +44,8 @@ def find_owner(
 ) -> str | None:
     """Return the node that should own a VIP; None if no candidate can respond for it.
 
-    `candidates`, `network_id`, `tiers`: see `Vip`.
+    `tiers`: the sizes of the tiers, in the order of `candidates`.  If empty, MetalLB's election applies: the
+    first available candidate owns the VIP.
     `recorded_owner`: the node in the VIP's record, or None without a record.  This node keeps the VIP, unless
     it cannot serve the VIP, or a node of a better tier can.
     `prefer_first`: True if the first candidate shall replace an owner of the same tier.
@@ -48,6 +57,8 @@ def find_owner(
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
     for tier in split(candidates, tiers):
         if owner and owner in tier and nodes.judge(owner, network_id).verdict is not False:
+            # The owner stays, also while its health is unknown.  Only the very first candidate may replace
+            # it, and only with `prefer_first`.
             preferred = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
             return _find_healthy(nodes, preferred, network_id, nodes.can_respond) or owner
         if found := _find_healthy(nodes, tier, network_id, is_eligible):
@@ -71,6 +82,7 @@ def find_speaker(nodes: Nodes, candidates: Iterable[str], network_id: int) -> st
 
     A health check can be wrong, so a node that has failed one is still better than no node.
     """
+    # The first node of unknown health (None), and the first that has failed a check (False).
     first: dict[bool | None, str] = {}
     for name in candidates:
         if nodes.can_respond(name, network_id):
@@ -82,7 +94,7 @@ def find_speaker(nodes: Nodes, candidates: Iterable[str], network_id: int) -> st
 
 
 def split(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
-    """Yield the groups of equally preferred candidates.  See `Vip.tiers`."""
+    """Yield the tiers, given their sizes.  Candidates beyond these sizes form a last tier."""
     start = 0
     for size in (*tiers, len(candidates)):
         if tier := candidates[start : start + size]:

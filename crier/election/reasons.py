@@ -79,6 +79,7 @@ class Limit(Reason):
 
 
 Obstacle: TypeAlias = NotAnnounceable | UsedByNode | ServedByNode | Limit
+"""Any reason against announcing a Service that does not depend on the protocol."""
 
 
 def locate_pool(
@@ -91,6 +92,9 @@ def locate_pool(
 
     Omits a node's own address that the pool offers on purpose (`crier/kube/model/node_entries.py`).
     The order of the checks is MetalLB's, so that the reasons are the same.
+
+    `node_addresses`: the addresses in pools that a node or another host has itself, each with that user.
+    `lb_class`: the loadBalancerClass that this speaker serves; "" for Services without one.
     """
     if (service.load_balancer_class or "") != lb_class:
         return NotAnnounceable.OTHER_CLASS

@@ -7,6 +7,10 @@ Each node reports its subnets.  These reports can differ, so two rules protect V
 - A subnet that a single node reports is weak evidence.  It may be a network of containers that covers the
   addresses of a pool.  So it decides about new VIPs and those on this node, but it moves no VIP from another
   node.
+
+A *zone* is the set of all reported subnets that contain an address; there are several if netmasks differ.
+Zones are numbered, and zone 0 has no subnet, so it excludes no node.  A zone is *weak* if only one node
+reports it.
 """
 
 from __future__ import annotations
@@ -27,8 +31,7 @@ LOST: Final = "-"
 Zones: TypeAlias = tuple[int, ...]
 """For each address of a Service, the index of its subnets in `SubnetNodes.zones`, or `NO_ZONE6`."""
 NO_ZONE6: Final = -1
-"""Stands for an IPv6 address in no subnet.  Unlike IPv4 addresses, it needs an interface that works for
-IPv6."""
+"""Replaces zone 0 for an IPv6 address.  Unlike an IPv4 address, it needs an interface that works for IPv6."""
 
 
 class OutsideSubnet(Struct, frozen=True):
@@ -68,6 +71,9 @@ class SubnetNodes:
     """The zones that only one node reports, and this node."""
 
     def __post_init__(self) -> None:
+        """Cut the address space at each subnet's first and last address, so that `locate` needs one binary
+        search.
+        """
         numbers: dict[tuple[Network, ...], int] = {(): 0}
         bounds: dict[int, tuple[list[int], list[int]]] = {}
         for version in (4, 6):
@@ -101,6 +107,7 @@ class SubnetNodes:
         for address in addresses:
             starts, zones = self._bounds[address.version]
             zone = zones[bisect_right(starts, int(address))]
+            # The zone is weak, and another node than its only reporter has the Service: ignore the zone.
             if self._weak.get(zone, placed_on) != placed_on and self._can_keep(zone, placed_on):
                 zone = 0
             found.append(zone or (NO_ZONE6 if address.version == 6 and self.selected else 0))
@@ -153,6 +160,7 @@ class SubnetNodes:
             for zone in zones
             if zone > 0
             for subnet in self.zones[zone]
+            # A weak zone counts, too, if a further node was in the subnet, and has lost its interface there.
             if self.is_certain(zone) or self.failed.get(subnet, frozenset()) - self.nodes[subnet]
         ]
         return tuple(
@@ -185,6 +193,7 @@ def combine_reports(
     lans: dict[Network, tuple[Network, ...]] = {}
     overlapping = _find_overlapping(members.keys())
     for subnet, lan in found.lans.items():
+        # A node may announce a subnet's VIPs if it is in another subnet of the same LAN, with any netmask.
         beside = (other for other in lan if other != subnet and subnet not in lan_prefixes)
         on_same_lan = (members[each] for other in beside for each in overlapping[other])
         nodes[subnet] = frozenset(found.nodes[subnet].union(*on_same_lan))

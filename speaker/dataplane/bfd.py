@@ -33,6 +33,7 @@ RETRY_INTERVAL: Final = 1.0
 """Seconds until another attempt to start a session.  A missing interface or address may exist by then."""
 
 Key: TypeAlias = tuple[str, str, bool]
+"""Identifies a session: the router's address, the interface, and whether the session is multihop."""
 ReportEvent: TypeAlias = Callable[[str, str, str], None]
 """Function that gets the name of an event, the router's address and the reason."""
 
@@ -62,6 +63,7 @@ class _Session:
     problem: str = ""
     """The reason why the session could not be started."""
     why: str = _DIAGNOSTICS[Diagnostic.NONE]
+    """The diagnostic code of the last change of state, as text."""
     since: float = field(default_factory=time.time)
     ups: int = 0
     downs: int = 0
@@ -80,6 +82,7 @@ class Sessions:
         self._driver = Driver(rng=rng, explained=self._on_explained)
         self._sessions: dict[Key, _Session] = {}
         self._not_started = Wakeup()
+        """Set when a session could not be started, so that `run` tries again."""
 
     def __bool__(self) -> bool:
         return bool(self._sessions)
@@ -143,6 +146,7 @@ class Sessions:
             self._driver.remove(session.running)
 
     def _on_explained(self, running: Running) -> None:
+        """Handle a change of the driver's explanation why a session does not come up."""
         if running.problem:
             log.warning("bfd_not_up", address=running.peer.address, why=running.problem)
         self._changed()
@@ -169,6 +173,7 @@ def check(peers: tuple[BfdPeer, ...]) -> None:
     for peer in peers:
         for name, text in (("address", peer.address), ("local", peer.local)):
             try:
+                # The source address may be empty; the router's must not.
                 if text or name == "address":
                     ipaddress.ip_address(text)
             except ValueError:
@@ -189,6 +194,7 @@ def _key(peer: BfdPeer) -> Key:
 
 
 def _same_socket(before: BfdPeer, after: BfdPeer | None) -> bool:
+    """Return whether a session can keep its socket: it is still wanted, with the same source address."""
     return after is not None and before.local == after.local
 
 

@@ -3,6 +3,9 @@
 The first control plane is a fork, so both processes share the memory of the modules that both need, and
 import them only once.  A later one is a new program, because by then the data plane has threads and holds
 the gossip key.  This module imports little, because it runs before most other modules are imported.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.
 """
 
 from __future__ import annotations
@@ -21,12 +24,14 @@ from crier.ops import heap
 from crier.ops.http import early_port
 
 FD_VARIABLE: Final = "CRIER_DATAPLANE_FD"
+"""The environment variable that tells the child the file descriptor of its end of the socket."""
 _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15  # prctl(2)
 _FORK_NAME: Final = b"controlplane"
 """The fork's name in `top`.  Its command line is that of the data plane."""
 
-# The kernel kills the child when the data plane dies (PR_SET_PDEATHSIG survives exec).  `preexec_fn` would
-# run Python code in a forked copy of the data plane instead.
+# `prctl(1, 9)` is PR_SET_PDEATHSIG with SIGKILL, and survives exec: the kernel kills the child when the data
+# plane dies.  The test of the parent's PID covers a death before that call.  `preexec_fn` would run Python
+# code in a forked copy of the data plane instead.
 _WRAPPER: Final = """
 import ctypes, os, sys
 ctypes.CDLL(None).prctl(1, 9, 0, 0, 0)
@@ -91,6 +96,7 @@ def _run_in_fork(run: Callable[[], None], parent: int) -> NoReturn:
         prctl = ctypes.CDLL(None).prctl
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         prctl(_PR_SET_NAME, _FORK_NAME, 0, 0, 0)
+        # If the data plane has died before the call of prctl, no signal will come.
         if os.getppid() == parent:
             run()
     except Exception as problem:  # noqa: BLE001

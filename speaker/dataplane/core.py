@@ -9,6 +9,17 @@ the core does its bookkeeping.  After each input, the driver must read `next_dea
 When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_apply_member_changes`
 lets `Ownership` decide about the first batch of VIPs, and `_emit` yields `StartResponding` for each, followed
 by `Command.FLUSH_GRATUITOUS`.  Further ticks handle the remaining batches.
+
+Terms:
+- An *effect* is an instruction for I/O.  A *checkpoint* is the effect that lets other tasks run.
+- The *desired state* is the list of VIPs that the speaker's control plane process sends.  Its *generation* is
+  its serial number.
+- A VIP's *record* is a versioned value in gossip that names its owner.  `Ownership` decides with the records.
+- A node is *away* if it works while its speaker is down; a peer then *stands in* for it with proxy ARP.  *ARP
+  pings* to the node's own addresses show whether it works.
+- A *self-check* is an ARP request for a VIP, which shows who really replies.
+- The *metadata* is what this speaker tells all peers about its node, such as failed interfaces.
+- The *BPF program* does connection persistence: it keeps connections alive when a VIP moves.
 """
 
 from __future__ import annotations
@@ -121,10 +132,13 @@ class DataPlaneCore:
         self._seen = self.peers.view
         """The view of the peers to which layer 2 and the reports have adapted."""
         self._pinged_nodes: frozenset[bytes] = frozenset()
+        """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
         self._next_generation = 0
         """The generation of the desired state that is being applied."""
         self._reported_decisions = 0
+        """`Ownership.decided`, the count of its decisions, when a snapshot of the VIPs was last requested."""
         self._reported_joined = not self._has_gossip
+        """True once the control plane has been told that this speaker may respond."""
         self._update_failover_time()
 
     # ---------------------------------------------------------------------------------------- timers
@@ -142,7 +156,7 @@ class DataPlaneCore:
         )
 
     def tick(self, now: float) -> Effects:
-        """Do the work that is due.  Facts come first, so that `Ownership` decides with the newest ones."""
+        """Do the work that is due.  Measurements come first, so that `Ownership` decides with the newest."""
         if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
         yield from self._ping_nodes(now)
@@ -161,6 +175,7 @@ class DataPlaneCore:
             yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:
+        """Evaluate the replies to the last round of self-checks, and send the next round."""
         if effects := self.self_checks.evaluate(now):
             yield from self._emit(effects, now)
             yield from self._publish_metadata(now)
@@ -169,6 +184,7 @@ class DataPlaneCore:
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
         yield from self._update_pinged_nodes()  # first, or the packet filter would drop the replies
         yield from map(SendSelfCheck, queries)
+        # The control experiment: do other nodes reply for their own addresses?  Each is pinged only once.
         yield from dict.fromkeys(
             ResolveNode(node, each.interfaces) for each in queries for node in each.control
         )
@@ -201,20 +217,24 @@ class DataPlaneCore:
         before, self.desired, self.peer_protocol.texts = self.desired.blocks, state, state.texts
         if (blocks := state.blocks) != before:
             yield SetPacketFilter(blocks, self._pinged_nodes)
-        # Meanwhile the metadata must hold for old and new VIPs.  If it described only the new ones, a node
-        # that has lost its interface would seem to work again, and take an old VIP beside its new owner.
+        # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
+        # are applied in batches, the list must cover old and new VIPs.  If it covered only the new ones, a
+        # node that has lost its interface would seem to work again, and take an old VIP beside its new owner.
         self.own.network_ids.append(state.network_ids)
         yield from self._publish_metadata(clock())
         yield from self._apply_vips(state, clock)
         self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
+        # `claimed`: the VIPs that another node reports as its own addresses.
         self.self_checks.check_claimed(state.claimed, clock())
         if self._has_gossip and self.peers.leaving != state.leaving:
             self.peers.leaving = state.leaving
             yield from self._refresh_peers(clock())
 
     def _apply_vips(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
+        """Pass the changed VIPs to `Ownership` in batches.  A VIP without entries is removed."""
         addresses = state.changed
+        # None: the control plane has sent a complete state, in which any VIP may have changed.
         if addresses is None:
             removed = [address for address in self.ownership.addresses() if address not in state.entries]
             addresses = (*removed, *state.entries)
@@ -238,13 +258,14 @@ class DataPlaneCore:
         yield from self._publish_metadata(now)
 
     def set_bpf_program(self, state: ConnectionRules, now: float) -> Effects:
+        """Publish the BPF program's state.  If the speaker has only waited for it, start to respond."""
         self.own.bpf_program = state
         yield from self._publish_metadata(now)
         if self.own.knows_members and state.ready:
             yield from self.handle_joined(now)
 
     def set_ranks(self, ranks: Mapping[int, int], now: float) -> Effects:
-        """Send this node's ranks to the other members.  See `MemberMetadata.ranks`."""
+        """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
         self.own.ranks = tuple(sorted(ranks.items()))
         yield from self._publish_metadata(now)
 
@@ -320,7 +341,11 @@ class DataPlaneCore:
     def set_node_addresses(
         self, addresses: Mapping[str, str], now: float, *, has_lost_gossip_address: bool = False
     ) -> Effects:
-        """Apply the node's own IP addresses.  `addresses`: the interface of each."""
+        """Apply the node's own IP addresses.  `addresses`: the interface of each.
+
+        `has_lost_gossip_address`: True if the address that gossip uses was replaced.  Then this speaker
+        responds for no VIP.
+        """
         self.own.addresses = addresses
         if self._has_gossip:
             self.peers.is_disabled, self.peers.is_outdated = has_lost_gossip_address, True
@@ -391,6 +416,8 @@ class DataPlaneCore:
         yield Command.FLUSH_GRATUITOUS
 
     def _report_decisions(self) -> Effects:
+        """Request snapshots if `Ownership` has decided something, or may respond for the first time."""
+        # The new generation is reported only when all of its VIPs are applied.
         generation = self.own.generation if self.ownership.changing else self._next_generation
         if (generation, self.ownership.decided) != (self.own.generation, self._reported_decisions):
             self.own.generation, self._reported_decisions = generation, self.ownership.decided

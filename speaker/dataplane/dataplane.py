@@ -1,4 +1,9 @@
-"""The driver of `DataPlaneCore`: connects it with the sockets, the control plane and the clock."""
+"""The driver of `DataPlaneCore`: connects it with the sockets, the control plane and the clock.
+
+The data plane is the speaker's process that replies to ARP and NDP, and runs gossip and BFD.  Its core makes
+all decisions, and yields *effects*: instructions for I/O.  The control plane is the process that watches
+Kubernetes, and sends the *desired state*: the VIPs, and the nodes that may own each.
+"""
 
 from __future__ import annotations
 
@@ -145,16 +150,20 @@ class DataPlane:
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
     async def _apply_desired_state(self, state: DecodedState) -> None:
+        # `lans`: the subnets that contain VIPs.  `texts` has the packed VIPs as its keys.
         self.l2.lans = state.lans
         self.l2.set_vips(state.texts)
+        # A running count of the decisions about VIPs.
         decided = self.ownership.decided
         await self._perform_in_batches(self.core.apply_desired_state(state, trio.current_time))
         if self.ownership.decided - decided >= _FREEZE_THRESHOLD:
             gc.freeze()  # a collection of 10,000 VIPs would stop the event loop for 50 ms
         if self.gossip is not None:
+            # Gossip starts only after the first desired state.  Further calls have no effect.
             self.gossip.open()
 
     def set_ranks(self, ranks: Mapping[int, int]) -> None:
+        """Publish this node's rank among the candidates of each VIP.  Used only without Kubernetes."""
         self._perform(self.core.set_ranks(ranks, trio.current_time()))
 
     def set_minimum_members(self, minimum: int) -> None:
@@ -169,16 +178,23 @@ class DataPlane:
             log.debug("handover_message_unreadable", why=str(problem))
 
     def reconnecting(self, address: str) -> None:
+        """Refresh the kernel's neighbor entry of a silent peer.  This and the next four methods are the hooks
+        that gossip calls.
+        """
         with contextlib.suppress(ValueError):
             self.l2.refresh_neighbour(pack(address), self._macs.macs(address))
 
     def inform_first(self, name: str) -> AbstractSet[str]:
+        """Return the nodes that would take over the VIPs of the member `name`, so they learn of a failure
+        first.
+        """
         return self.ownership.list_successors(name)
 
     def failover_time(self, node: Node) -> float | None:
         return self.core.failover.for_member(node)
 
     def get_state(self, *, join: bool) -> bytes:
+        """Return the owners of the VIPs, encoded for gossip's exchange of the full state (push/pull)."""
         return self.core.peer_protocol.get_state(join=join)
 
     async def merge_state(self, state: bytes) -> None:
@@ -190,6 +206,7 @@ class DataPlane:
     # ---------------------------------------------------------------------------------- from layer 2
 
     def _on_vip_used(self, address: bytes, mac: bytes, use: Use) -> None:
+        """Handle an ARP or NDP frame in which another host or speaker uses a VIP."""
         if (vip := self.core.desired.texts.get(address)) is not None:
             now = trio.current_time()
             sender = self._macs.identify(mac, now)
@@ -200,8 +217,11 @@ class DataPlane:
         self.core.handle_node_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
+        """Handle a change of the node's own IP addresses.  `addresses`: the interface of each."""
         is_lost = False
         if self._has_vips_on_loopback:
+            # This speaker has put its VIPs on `lo`.  As the node's own addresses, they would get no ARP
+            # replies from it.
             addresses = {address: name for address, name in addresses.items() if name != "lo"}
         elif self.gossip is not None:
             self.gossip.set_node_addresses(addresses)
@@ -229,6 +249,7 @@ class DataPlane:
             self._performer.perform(effect)
 
     async def _perform_in_batches(self, effects: Effects) -> None:
+        """Perform the effects, and let other tasks run at each checkpoint among them."""
         self._wake_tasks()
         for effect in effects:
             if effect is Command.CHECKPOINT:

@@ -5,6 +5,9 @@ VIPs name only a *group* of nodes, and the data plane ranks these by MetalLB's h
 
 The decoder works in batches, so that the event loop is never blocked.  It does not decode an unchanged entry
 again, unless a node has changed.
+
+An *entry* is one `Vip` of the message; an address has several if Services with different candidates share it.
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.
 """
 
 from __future__ import annotations
@@ -46,6 +49,8 @@ bytes.
 
 
 class _Entry(NamedTuple):
+    """A decoded entry, as the decoder caches it."""
+
     vip: Vip | None
     """None if it has no candidates."""
     address: bytes
@@ -58,6 +63,7 @@ class _VipKind(NamedTuple):
 
     address_length: int
     block: int
+    """The number of the small, aligned range of addresses that contains the VIP, for the packet filter."""
     network_id: int
     subnets: tuple[str, ...]
     is_candidate: bool
@@ -117,7 +123,7 @@ class DecodedState:
 
     @property
     def network_ids(self) -> VipsByNetwork:
-        """Contains only VIPs for which this node is a candidate."""
+        """One example VIP for each network ID and IP version, among the VIPs that this node may own."""
         examples: VipsByNetwork = {}
         for kind, (_, example) in self.kinds.items():
             if kind.is_candidate:
@@ -154,6 +160,8 @@ class DesiredStateDecoder:
         has_same_nodes = cluster == self._cluster
         if not has_same_nodes:
             _check_cluster(cluster)
+        # Ranking costs a hash for each pair of VIP and node.  So the cached orders keep deleted nodes, and
+        # get only the new nodes added.
         nodes = self._ranked_nodes | cluster.nodes
         if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
             nodes, self._known = cluster.nodes, {}
@@ -163,6 +171,8 @@ class DesiredStateDecoder:
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
             entry = self._known.get(key)
+            # The first entries bring their own lists of candidates.  The remaining ones name a group, and
+            # need new candidates if the nodes or groups have changed.
             if number <= len(message.vips):
                 entry = entry or _check(decode_vip(encoded))
             elif entry is None or not has_same_nodes:
@@ -190,6 +200,7 @@ class DesiredStateDecoder:
         state.kinds = previous.kinds.copy()
         for address in message.addresses:
             state.remove(address, self._node)
+        # Each new entry ranks all nodes, so batches are shorter in a large cluster.
         batch_size = max(1, min(BATCH_SIZE, MAX_RANKED_PER_BATCH // max(1, len(self._ranked_nodes))))
         for number, encoded in enumerate(map(encode_grouped_vip, message.vips), 1):
             if (entry := self._known.get(key := bytes(encoded))) is None:
@@ -226,12 +237,13 @@ def _decode_grouped(
     if not 0 <= vip.group < len(cluster.groups):
         raise MessageError(f"{vip.address}: there is no group {vip.group}")
     if known is None:
+        # `hashed` is the address that is hashed with each node's name.
         order = rank(vip.hashed, nodes)
     else:
         order = add_nodes(known.order, vip.hashed, new_nodes) if new_nodes else known.order
     found = add_candidates(vip, cluster, order)
     if known is not None and found == known.vip:
-        found = known.vip  # `Ownership` keeps the old one, and both would take twice the memory
+        found = known.vip  # reuse the equal object that the failover code holds, to save memory
     return _Entry(found, _pack(vip.address), order)
 
 

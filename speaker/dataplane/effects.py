@@ -1,6 +1,10 @@
 """The effects that `DataPlaneCore` yields in addition to those of `ownership/effects.py`.
 
 The core does no I/O.  An effect is its instruction to do some, which `performer.py` carries out.
+
+Methods named below belong to the core.  A *self-check* is an ARP request for a VIP.  An *ARP ping* is a
+unicast request for another node's own address, which shows whether its kernel runs.  A *snapshot* is the
+complete present state of one kind, for the speaker's other process, the control plane.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ class Snapshot(Enum):
     ADDRESSES = "addresses"
     VIPS = "vips"
     VIP_CHANGES = "vip_changes"
+    """Only the VIPs whose frame counters or results of self-checks have changed."""
 
 
 class PublishMetadata(Struct, frozen=True):
@@ -54,6 +59,7 @@ class ResolveNode(Struct, frozen=True):
 
     target: Target
     interfaces: Interfaces = None
+    """The interfaces to send on; None means all."""
 
 
 class SendSelfCheck(Struct, frozen=True):
@@ -80,7 +86,7 @@ class SetMemberMacs(Struct, frozen=True):
 
 
 class MarkNodesLost(Struct, frozen=True):
-    """Tell the BPF program that these nodes have failed."""
+    """Tell the BPF program of connection persistence that these nodes have failed."""
 
     names: AbstractSet[str]
 

@@ -110,11 +110,17 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
         return True
     except (OSError, ValueError, OverflowError, MemberlistError):
         return False
+    # memberlist replies with an error text about encryption or decryption if the keys differ.
     return isinstance(reply, Error) and "crypt" in reply.error
 
 
 async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
-    """Ping the member over UDP, and if it replies, count how many of some more pings get lost."""
+    """Ping the member over UDP, and if it replies, count how many of some more pings get lost.
+
+    MetalLB's versions derive different *forms* of the key from one Secret, so the first pings try each form.
+    The sequence number of a ping is the random `first` plus a `number`.  The numbers below `SERIES_LENGTH`
+    belong to the series that measures the loss, and `SERIES_LENGTH + form` to the first pings.
+    """
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)
@@ -158,6 +164,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
         except OSError as problem:
             return UdpResult(explain(problem))
     series = acked.intersection(range(SERIES_LENGTH))
+    # Pings after the last ack do not count, because their acks may only be late.
     pings = max(series, default=-1) + 1
     return UdpResult("", pings, pings - len(series))
 

@@ -1,4 +1,8 @@
-"""Runs the tasks of the data plane, which is the first process in the speaker's Pod."""
+"""Runs the tasks of the data plane, which is the first process in the speaker's Pod.
+
+The data plane replies to ARP and NDP, and runs gossip and BFD.  It supervises a child process, the control
+plane, which watches the Kubernetes API and runs BGP.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +84,7 @@ async def serve(
         program.start_soon(dataplane.bfd.run)
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())
+        # An automatic garbage collection could delay a failover, so collect only on a timer.
         gc_tuning.disable_collector()
         heap.release_free_pages()
         gc_tuning.freeze_after_slow_collections()
@@ -103,6 +108,8 @@ async def start_tasks(program: trio.Nursery, dataplane: DataPlane) -> None:
 async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None) -> None:
     """Take part in gossip as soon as the key exists, and follow changes of the key.  Never returns."""
     async with trio.open_nursery() as nursery:
+        # None: gossip has no key.  An empty keyring: the key file does not exist yet.  The keyring stays
+        # empty if the file turns out to be empty.
         if keyring is not None and file is not None:
             if not keyring:
                 await key_rotation.wait_for_key(keyring, file)
@@ -144,6 +151,7 @@ def _configure_gossip(settings: Settings) -> Config | None:
 def read_excluded(file: Path) -> Excluded:
     """Read the list of interfaces that never announce VIPs.  Raises SettingsError if the file is invalid."""
     patterns = read_patterns_in_child(file)
+    # The empty regular expression matches every name.
     if "" in patterns:
         log.warning("every_interface_excluded", file=str(file), why="the list has an empty element")
     return Excluded(patterns)

@@ -2,6 +2,10 @@
 
 From this metadata, peers learn the node's MAC addresses, the networks on which it has no working interface,
 and the speaker's abilities.  Does no I/O.
+
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  The
+*desired state* is the list of VIPs that the speaker's control plane process sends.  The *BPF program* does
+connection persistence, which keeps connections alive when a VIP moves.
 """
 
 from __future__ import annotations
@@ -32,8 +36,10 @@ class OwnState:
         self.addresses: Mapping[str, str] = {}
         """The interface of each IP address that this node has."""
         self.bpf_program = ConnectionRules(ready=True, keeps=False, spreads=False)
+        """Without that feature, there is nothing to wait for, so it starts as ready."""
         self.kube_proxy = KubeProxyState(works=False)
         self.ranks: tuple[tuple[int, int], ...] = ()
+        """Without Kubernetes: pairs of a VIP's number and this machine's rank among its candidates."""
         self.stopping = False
         """True if this speaker is about to stop and its node keeps its VIPs."""
         self.failover_time = FailoverTime()
@@ -44,6 +50,8 @@ class OwnState:
         """Return the metadata for this state, without settings and results of self-checks."""
         subnets = self.interfaces.subnets
         examples = [vip for each in self.network_ids for vips in each.values() for vip in vips.values()]
+        # One example stands for all VIPs of a network.  `failed`: its interfaces do not work.  `missing`:
+        # this node has none of the interfaces that its L2Advertisements name.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
         ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
@@ -68,6 +76,7 @@ class OwnState:
         return (
             member_metadata.ABILITIES
             | (Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY)
+            # A flag times False is 0.
             | Ability.KUBE_PROXY_FAILED * self.kube_proxy.has_failed
             | Ability.KEEPS_CONNECTIONS * self.bpf_program.keeps
             | Ability.BALANCES * self.bpf_program.spreads

@@ -1,4 +1,7 @@
-"""Performs the effects of `DataPlaneCore`, on the sockets of layer 2 and gossip."""
+"""Performs the effects of `DataPlaneCore`, on the sockets of layer 2 and gossip.
+
+An *effect* is the core's instruction for I/O; the core itself does none.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ class Performer(msgspec.Struct, frozen=True):
     macs: MacTable
     features: Sequence[DataPlaneFeature]
     on_responding: Callable[[str, bool], None]
-    """See `DataPlane`."""
+    """Called with a VIP and True before this node responds for it as owner, and with False when it stops."""
 
     def perform(self, effect: Effect) -> None:
         match effect:
@@ -60,6 +63,7 @@ class Performer(msgspec.Struct, frozen=True):
             case Command():
                 self._run(effect)
             case Snapshot():
+                # The snapshot is built later, when the control plane can read it.
                 self.reports.outbox.mark(effect.value)
             case MarkNodesLost(names):
                 for feature in self.features:
@@ -78,6 +82,7 @@ class Performer(msgspec.Struct, frozen=True):
         if effect.stand_in_for is None:
             self.on_responding(effect.address, True)
         else:
+            # Proxy ARP for a node whose speaker is down: the replies contain that node's MAC addresses.
             owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
         self.l2.start_responding(pack(effect.address), effect.interfaces, owner_macs)
 
@@ -114,6 +119,10 @@ class Performer(msgspec.Struct, frozen=True):
                 self._set_filter(effect)
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
+        """Let the kernel pass only frames about VIPs and about the nodes that get ARP pings.
+
+        The filter works with *blocks*: small, aligned ranges of addresses, by the address length in bytes.
+        """
         blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
         for address in effect.pinged_nodes:
             blocks.setdefault(len(address), set()).add(block(address))

@@ -2,6 +2,8 @@
 
 trio waits with epoll, which rounds each timeout up to whole milliseconds.  With `--failover-time=10ms`, a
 takeover waits for three ARP pings 0.5 ms apart, so the rounding would delay it by up to 3 ms.
+
+A `Wakeup` is an event that one task waits for, with a deadline.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ class PreciseWakeup(Wakeup):
             with closing(KernelTimer()) as self._timer:
                 while True:
                     await trio.lowlevel.wait_readable(self._timer.fd)
+                    # Disarm the timer, or its descriptor would stay readable.
                     self._timer.set(math.inf)
                     self.set()
         finally:

@@ -9,16 +9,22 @@ from speaker.settings import ConflictPolicy, Settings
 
 
 class DataPlaneSettings(msgspec.Struct, frozen=True):
-    """Each field stands for the speaker's flag of that name.  Times are seconds, and 0 disables a feature."""
+    """Each field has the value of the speaker's flag of that name.  Times are seconds; 0 means off."""
 
     node_name: str
     conflict_policy: ConflictPolicy = ConflictPolicy.DEFEND
+    """What to do if another host uses a VIP."""
     probe_time: float = 0.0
+    """Duration of the ARP probes for a new VIP.  The flag is in milliseconds."""
     self_check_interval: float = 0.0
+    """Time between two ARP requests for each VIP, which test who replies."""
     stand_in_time: float = 0.0
+    """How long a node keeps its VIPs without its speaker, while a peer does proxy ARP for it."""
     failover_time: float = DEFAULT_FAILOVER_TIME
     metallb_election: bool = False
+    """True if owners are elected by MetalLB's hash alone, without the controller's placement."""
     balance: bool = False
+    """True if the owner of a VIP passes a part of the new connections on to other nodes."""
 
     @classmethod
     def from_flags(cls, flags: Settings) -> DataPlaneSettings:

@@ -7,6 +7,9 @@ restarted.
 A control plane is starting until it sends its first message.  On a slow machine that can take any time.  So
 a control plane that is starting hangs only if it also gets no processor time.  The kubelet's probes end a
 start that never ends.
+
+This code runs in the data plane, the speaker's process that replies to ARP and NDP.  The control plane is its
+child, and watches the Kubernetes API.
 """
 
 from __future__ import annotations
@@ -62,8 +65,10 @@ class _Start:
     """Measures the work of a control plane until it sends its first message."""
 
     def __init__(self, pid: int) -> None:
-        self._clock = ~pid << 3 | 2  # as clock_getcpuclockid(3) makes it
+        # the ID of the process's CPU-time clock, as clock_getcpuclockid(3) makes it
+        self._clock = ~pid << 3 | 2
         self._used = 0
+        """Nanoseconds of CPU time at the last call."""
         self.is_over = False
 
     def has_advanced(self) -> bool:
@@ -136,6 +141,7 @@ class Supervisor:
         async with stream:
             self.starts += 1
             log.info("controlplane_started", pid=process.pid, starts=self.starts)
+            # Four tasks run until the first returns a reason to end this control plane.
             causes: list[str] = []
             start = _Start(process.pid)
             try:
@@ -203,10 +209,13 @@ async def _wait(process: Process) -> None:
 
 
 async def _wait_until_hung(sock: socket.socket, start_has_advanced: Callable[[], bool]) -> str:
-    """Wait until the control plane has neither read nor started for `HANG_TIMEOUT`.  Return the reason."""
+    """Wait until the control plane has for `HANG_TIMEOUT` neither read a message nor made progress with its
+    start.  Return the reason.
+    """
     waiting, since = 0, trio.current_time()
     while True:
         await trio.sleep(_CHECK_INTERVAL)
+        # TIOCOUTQ: the amount of sent data that the control plane has not read yet.
         (now_waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))
         # Fewer bytes than before, or none: the control plane reads.
         if start_has_advanced() or now_waiting == 0 or now_waiting < waiting:

@@ -4,7 +4,7 @@ Each speaker tests its own node, and publishes the results by gossip.  `Availabi
 one value for each node and network.  The election, balancing, BGP and the command `crier` all read that
 value.
 
-A *network ID* (`Vip.network_id`) stands for a set of interfaces and subnets, such as one VLAN.  A node that
+A *network ID* (`Vip.network_id`) is a hash of a set of interfaces and subnets, such as one VLAN.  A node that
 has lost this VLAN reports the ID, and is then skipped for all VIPs with the ID.
 """
 
@@ -104,7 +104,9 @@ class Availability:
         return in_networks | self.unable.keys() | set(self.without_kube_proxy)
 
     def list_other_results(self, before: Availability) -> set[str]:
-        """Return the nodes whose tests of kube-proxy or of the LAN had other results `before`."""
+        """Return the nodes whose results in the tests of kube-proxy or of the LAN differ from those in
+        `before`.
+        """
         pairs = (
             *(self.unheard ^ before.unheard),
             *(self.cut_off ^ before.cut_off),
@@ -134,6 +136,7 @@ class Availability:
     def has_interface(self, node: str, network_id: int) -> bool:
         """Return False if the node reports that its interfaces for this network have failed."""
         unable = self.unable.get(node)
+        # In a normal list, the network works if it is not listed.  With `ALL_BUT`, it works if it is listed.
         return unable is None or (network_id in unable) is (ALL_BUT in unable)
 
     @classmethod

@@ -2,6 +2,10 @@
 
 If one node changes, the lists of 10,000 VIPs can change.  So the control plane sends no lists, but the
 eligible nodes of whole groups of VIPs (`GroupedVips`).  The data plane builds the lists, a batch at a time.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  A VIP's *candidates* are the nodes that may own it, best first.  A *tier* is a
+group of equally preferred candidates.
 """
 
 from __future__ import annotations
@@ -17,9 +21,10 @@ def add_candidates(
 ) -> Vip | None:
     """Return the VIP with its candidates, or None if it has none.  Raises IndexError if its group is missing.
 
-    `order`: at least all nodes, in MetalLB's order for `vip.hashed`.
+    `order`: at least all nodes, in MetalLB's order: by the hash of their name and the address `vip.hashed`.
     """
     group = cluster.groups[vip.group]
+    # The node that the controller has chosen comes first in its tier.  "" if it chose none, or a deleted one.
     placed_on = vip.placed_on if vip.placed_on in cluster.nodes else ""
     candidates, tiers = sort_candidates(order, group.tiers, placed_on, only_on=vip.only_on, not_on=vip.not_on)
     if not candidates:

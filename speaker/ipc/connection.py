@@ -1,4 +1,9 @@
-"""The control plane's connection to the data plane."""
+"""The control plane's connection to the data plane.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  The *desired state* is the list of VIPs and BFD sessions that the data plane must
+serve.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +41,12 @@ class DataPlaneConnection:
         self._stream = stream
         self._frames = FrameReader(stream)
         self._waiting: dict[type[ControlPlaneMessage] | PingMember, ControlPlaneMessage] = {}
+        """The messages to send, by their type.  A `PingMember` is its own key, so pings of different members
+        do not replace each other.
+        """
         self._news = trio.Event()
         self._sent_state: DesiredState | None = None
+        """The last desired state that was sent.  The next one may be sent as its changes from this one."""
 
     @classmethod
     def inherit(cls, fd: int) -> DataPlaneConnection:

@@ -37,7 +37,7 @@ class Connectivity(msgspec.Struct, frozen=True, gc=False):
     """Says how many of the speakers this speaker reaches."""
 
     reached: int = 1
-    """Number of speakers that run, or whose nodes are away.  It includes this speaker."""
+    """Number of speakers that run, or whose node still works without them.  It includes this speaker."""
     known: int = 1
     """Number of all speakers."""
 

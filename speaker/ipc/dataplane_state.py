@@ -1,4 +1,9 @@
-"""Keeps the newest state that the data plane has reported, for example of VIPs and gossip members."""
+"""Keeps the newest state that the data plane has reported, for example of VIPs and gossip members.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  This class lives in the control plane.  A *generation* is the serial number of a
+list of VIPs that the control plane has sent.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +45,8 @@ class DataPlaneState:
     """Which nodes can serve VIPs, by the newest `members`."""
 
     def __post_init__(self) -> None:
+        # Before the first report, no speaker is reachable.  Without gossip (`membership`), None makes all
+        # count as reachable.
         self.availability = Availability(frozenset() if self.hello.membership else None)
         if self.members is not None:
             self.record(self.members)
@@ -68,7 +75,9 @@ class DataPlaneState:
         if self.vips is None:
             return
         known, changed, generation = self.vips.vips, changes.vips, changes.generation
-        if generation is None:  # new counters must not add a VIP before its generation is reported
+        # Only counters or results of self-checks have changed.  Such a report must not add a VIP before the
+        # VIP's generation is reported.
+        if generation is None:
             changed = tuple(each for each in changed if find_entries(known, each.address))
             generation = self.vips.generation
         self.vips = VipStatuses(generation, replace_entries(known, changed, changes.removed))
@@ -106,7 +115,9 @@ class DataPlaneState:
         )
 
     def has_older_speaker(self, nodes: Container[str]) -> bool:
-        """Return whether a speaker runs that needs the annotations; see `MemberStatus.needs_annotations`."""
+        """Return whether an older speaker runs, which reads other nodes' facts only from annotations, not
+        Leases.
+        """
         return any(
             member.needs_annotations and member.name in nodes and member.name != self.hello.node
             for member in self.member_statuses
@@ -152,6 +163,7 @@ class DataPlaneState:
         """
         owners = {state.owner for state in find_entries(self.vip_statuses, vip.address)}
         others = [name for name in vip.candidates if name not in owners]
+        # `find_owner` elects among the remaining nodes that may own the VIP.
         return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
 
     def reports_node(self, node: str) -> bool:
@@ -159,6 +171,8 @@ class DataPlaneState:
 
         All speakers see the problem, but only one reports it: the speaker of that node, or, if that speaker
         is not reachable, the first reachable speaker by name.
+
+        For a problem of no node, pass "": the first reachable speaker reports it.  Without gossip, none does.
         """
         reachable = self.availability.reachable
         if reachable is None or node in reachable:

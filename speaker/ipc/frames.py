@@ -1,4 +1,8 @@
-"""Reads frames from the socket between the data plane and the control plane."""
+"""Reads frames from the socket between the data plane and the control plane.
+
+These are the two processes of a speaker.  A *frame* is one message: `HEADER` bytes with the length, and then
+the body.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,7 @@ class FrameReader:
         return body
 
     async def _fill(self, size: int) -> bool:
+        """Read until the buffer has `size` bytes.  Return False if the socket is closed before."""
         while len(self._buffer) < size:
             try:
                 data = await self._stream.receive_some(READ_SIZE)

@@ -1,11 +1,18 @@
 """Messages between the control plane and the data plane.
 
+These are the speaker's two processes: the data plane replies to ARP and NDP and runs gossip and BFD, and the
+control plane watches the Kubernetes API.
+
 A socketpair carries frames: a 4-byte big-endian length, then a msgpack map whose key `type` names the
 message.  Both sides treat their input as hostile.  `MessageError` is the only exception of the decoders.
 
 The control plane sends the *desired state*: the VIPs, and which nodes may own them.  With it, the data plane
 can fail VIPs over even while no control plane runs.  The data plane sends events, and snapshots of which only
 the newest matters.  Both are complete, except that a long list of VIPs is followed by its changes.
+
+A VIP's *record* is the versioned value in gossip that names its owner.  A *self-check* is an ARP request for
+a VIP, which shows who really replies.  *Connection persistence* is the BPF feature that keeps connections
+alive when a VIP moves.
 """
 
 from __future__ import annotations
@@ -122,6 +129,7 @@ class GroupedVip(msgspec.Struct, frozen=True, gc=False, array_like=True):
     not_on: tuple[str, ...] = ()
     """Nodes of the group that are no candidates."""
     in_subnet: bool = False
+    """See `Vip`; the same for `untried`."""
     untried: bool = False
 
 
@@ -288,9 +296,11 @@ class MemberStatus(msgspec.Struct, frozen=True):
     unheard: tuple[int, ...] = ()
     """The network IDs in which the member's ARP replies do not reach its peers."""
     kube_proxy_failed: bool = False
+    """True if `lacks_kube_proxy` is no short interruption."""
     cut_off: tuple[int, ...] = ()
+    """The network IDs in `unheard` in which the member gets no ARP replies from its peers either."""
     missing: tuple[int, ...] = ()
-    """For these three, see `Availability`."""
+    """The network IDs whose L2Advertisements name only interfaces that the member never had."""
 
 
 class Members(_Message, frozen=True):
@@ -527,6 +537,7 @@ class MemberPinged(_Message, frozen=True):
     problem: str = ""
     """Why no ping over UDP got an ack; "" if one did."""
     pings: int = 0
+    """Number of pings that have measured the loss, of which `lost` got no ack."""
     lost: int = 0
     has_other_key: bool = False
 

@@ -41,7 +41,10 @@ def find_entries(entries: tuple[Entry, ...], address: str) -> tuple[Entry, ...]:
 
 
 def find_changed_addresses(before: tuple[Entry, ...], after: tuple[Entry, ...]) -> set[str]:
-    """Return the addresses whose entries were added, removed or changed."""
+    """Return the addresses whose entries were added, removed or changed.
+
+    It walks both sorted lists as a merge does, and skips equal blocks with one comparison each.
+    """
     changed: set[str] = set()
     old = new = 0  # the positions in both lists
     while before is not after and (old < len(before) or new < len(after)):
@@ -50,8 +53,11 @@ def find_changed_addresses(before: tuple[Entry, ...], after: tuple[Entry, ...]) 
             continue
         while old < len(before) and new < len(after) and before[old] == after[new]:
             old, new = old + 1, new + 1
+        # The lists differ here, or one has ended, which gives an empty slice.  The smaller address has
+        # changed.
         address = min(each.address for each in (*before[old : old + 1], *after[new : new + 1]))
         changed.add(address)
+        # Advance in each list whose entry has this address.  True counts as 1.
         old += old < len(before) and before[old].address == address
         new += new < len(after) and after[new].address == address
     return changed

@@ -31,13 +31,14 @@ class CarrierMonitor:
         """The time since which each interface works, by its name and the length of the IP addresses; None
         while it does not work."""
         self._reaches: dict[str, Reach] = {}
-        """Where each interface leads, by its name."""
+        """Where each interface leads, by its name: to a LAN, through a tunnel, or only to pods."""
         self._updated_at = 0.0
 
     def update(self, links: Iterable[Link], now: float) -> None:
         """Apply the newest state.  `links`: the interfaces that exist and can be used for VIPs."""
         usable: dict[tuple[str, int], bool] = {}
         for link in links:
+            # `arp` and `ndp` say whether the interface supports that protocol.
             usable[link.name, IPV4] = link.carrier and link.arp
             usable[link.name, IPV6] = link.carrier and link.ndp
             self._reaches[link.name] = link.reach
@@ -77,7 +78,7 @@ class CarrierMonitor:
     def lost(self, interfaces: Interfaces, now: float, size: int = IPV4) -> bool:
         """Return whether this node had some of these interfaces and none of them works now.
 
-        Without names, the interfaces of pods do not count, and tunnels only on a node that has nothing else.
+        `interfaces` None means all, but not those of pods, and tunnels only if nothing else exists.
         Both keep their carrier when the cable is pulled.
         """
         known = [name for name, each in self._works_since if each == size and is_selected(name, interfaces)]

@@ -2,6 +2,11 @@
 
 For an ARP request, `_handle_frames` reads the frame and sends the reply that `respond.respond_arp` builds.
 After a takeover, `flush` sends the gratuitous ARP.
+
+`Layer2` has the state and builds the frames; this driver owns the sockets.  "Gratuitous ARP" includes the
+unsolicited neighbor advertisement of IPv6.  An *ARP ping* is a unicast request for another node's own
+address, which shows whether its kernel runs.  An argument `interfaces` has names or patterns; None means all
+interfaces.
 """
 
 from __future__ import annotations
@@ -55,8 +60,11 @@ MAX_SENDS: Final = 32
 """Largest number of gratuitous ARP transmissions before other tasks run."""
 
 _FULL_PAUSE: Final = 0.01
+"""Seconds to wait after a socket's buffer was full."""
 _ERROR_PAUSE: Final = 0.1
+"""Seconds to wait after a failed read."""
 _REOPEN_PAUSE: Final = 1.0
+"""Seconds between attempts to open an interface."""
 _ROUTE_PROBES: Final = 8
 """Number of addresses in a subnet whose routes are read.  The first ones can be addresses of this node."""
 
@@ -138,7 +146,11 @@ class Layer2Driver:
     def start_responding(
         self, address: bytes, interfaces: Interfaces, owner: Mapping[str, bytes] | None = None
     ) -> None:
-        """Respond for a VIP; see `Layer2.start_responding`."""
+        """Respond for a VIP; see `Layer2.start_responding`.
+
+        `owner`: if this speaker does proxy ARP for another node, that node's MAC address on each local
+        interface.
+        """
         self._apply(self.layer2.start_responding(address, interfaces, trio.current_time(), owner))
         self._gratuitous_due.set()
 
@@ -166,6 +178,7 @@ class Layer2Driver:
         self.layer2.stop_gratuitous(address)
 
     def schedule_gratuitous(self, address: bytes, rounds: int | None) -> None:
+        """Repeat a VIP's gratuitous ARP `rounds` times; if None, as often as after a takeover."""
         self.layer2.schedule_gratuitous(address, rounds, trio.current_time())
         self._gratuitous_due.set()
 
@@ -183,6 +196,8 @@ class Layer2Driver:
         address as its sender, if the node has one in the subnet.
         """
         sends = self.layer2.resolve(address, interfaces)
+        # `_request` sends the normal request.  What remains needs the prepared frame: an ARP probe, or the
+        # neighbor solicitation of IPv6.
         rest = [send for send in sends if len(address) != IPV4 or not self._request(address, send.link)]
         return self._send_once(rest) or len(rest) < len(sends)
 
@@ -203,6 +218,8 @@ class Layer2Driver:
         Otherwise, after a lost ARP request, the kernel would wait a second before its next request.  With
         IPv4, the other node learns this node's address from the same request.  With IPv6 it does not, so its
         speaker also calls this method.
+
+        `address`, `macs`: that node's IP address and its last known MAC addresses.
         """
         if len(address) != IPV4:
             self.resolve(address, None)
@@ -307,6 +324,7 @@ class Layer2Driver:
                 working, routed = ipv4 if subnet.size == IPV4 else ipv6, self._find_route(subnet)
                 order = sorted(names, key=lambda name: (name not in working, name != routed))
                 interfaces[subnet] = tuple(order)
+        # A subnet with VIPs stays lost, with its former interfaces, until an interface is in it again.
         lost = {each: names for each, names in self.subnets.lost.items() if each not in interfaces}
         new = find_lost(self.subnets.interfaces, interfaces)
         lost |= {each: names for each, names in new.items() if each in self.lans}
@@ -320,10 +338,12 @@ class Layer2Driver:
 
     def _find_route(self, subnet: Subnet) -> str:
         """Return the interface through which the kernel sends packets to a subnet; "" if it has no route."""
+        # The first host addresses, but no more than the subnet has.  `size` is in bytes, `prefix` in bits.
         for number in range(1, min(1 + _ROUTE_PROBES, 1 << 8 * subnet.size - subnet.prefix)):
             destination = subnet.host(number)
             with contextlib.suppress(OSError):
                 source = source_address(destination)
+                # The kernel's choice of source address shows the interface, unless the destination is local.
                 if source != destination:
                     return self._node_addresses.get(source, "")
         return ""

@@ -28,9 +28,12 @@ but one is enough.
 """
 
 Key = TypeVar("Key", bound=Hashable)
+"""Identifies one schedule.  The caller uses a VIP and an interface."""
 
 
 class _Run(Struct):
+    """The remaining rounds of one key.  A *round* is one transmission of its gratuitous ARP."""
+
     left: int
     """Number of rounds that are still to be sent."""
     due_at: float
@@ -45,7 +48,9 @@ class GratuitousSchedule(Generic[Key]):
     def __init__(self) -> None:
         self._runs: dict[Key, _Run] = {}
         self._fresh: deque[tuple[int, Key]] = deque()
+        """Ticket and key of each first round.  These are due at once."""
         self._repeats: list[tuple[float, int, Key]] = []
+        """A heap of time, ticket and key for all later rounds."""
         self._tickets = itertools.count()
 
     def __contains__(self, key: Key) -> bool:
@@ -58,6 +63,7 @@ class GratuitousSchedule(Generic[Key]):
         """Schedule `rounds` rounds for `key`, from 1 to `ROUNDS`.  The first is due now."""
         run = self._runs.get(key)
         if run is not None:
+            # The key has rounds left: extend them, and bring the next one forward if `MIN_INTERVAL` allows.
             run.left = max(run.left, rounds)
             if max(now, run.sent_at + MIN_INTERVAL) < run.due_at:
                 run.due_at, run.ticket = max(now, run.sent_at + MIN_INTERVAL), next(self._tickets)
@@ -81,6 +87,7 @@ class GratuitousSchedule(Generic[Key]):
         return keys
 
     def _take(self, key: Key, ticket: int, now: float, keys: list[Key]) -> None:
+        """Append the key of a valid queue entry to `keys`, and schedule its next round."""
         run = self._runs.get(key)
         if run is None or run.ticket != ticket:
             return  # stopped or rescheduled
@@ -91,6 +98,7 @@ class GratuitousSchedule(Generic[Key]):
             del self._runs[key]
             return
         # Count from the planned time, so that delays do not add up, but keep half of the gap.
+        # `GAPS` is indexed from its end, so a short run has only the long gaps.
         gap = GAPS[-run.left]
         run.due_at = max(run.due_at + gap, now + gap / 2)
         heapq.heappush(self._repeats, (run.due_at, ticket, key))

@@ -30,7 +30,9 @@ class MulticastGroups:
         self._index = index
         self._packet_socket = packet_socket
         self._joined: dict[bytes, socket.socket | None] = {}
+        """For each group, the IPv6 socket that holds its membership; None if that membership has failed."""
         self._room: dict[socket.socket, int] = {}
+        """For each IPv6 socket, the number of groups that it can still join."""
 
     def join(self, group: bytes) -> None:
         """Join a group if it is not joined yet.

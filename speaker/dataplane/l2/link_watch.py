@@ -35,15 +35,19 @@ class LinkFollower:
     """Keeps a `LinkTable` up to date.  Does no I/O.
 
     It requests a dump, applies the kernel's events, and requests another dump if events were lost.
+
+    A *dump* is the kernel's complete list.  It takes two requests: first the interfaces, then the addresses.
     """
 
     def __init__(self, table: LinkTable) -> None:
         self._table = table
         self._sequence = 0
-        self._links_asked = self._addresses_asked = 0
+        self._link_dump_sequence = self._address_dump_sequence = 0
         """Sequence numbers of the requests that are not answered completely; 0 if there is none."""
         self._interrupted = False
-        """True if something changed during the answer that arrives now."""
+        """True if the kernel has marked the running dump as inconsistent, because something changed
+        meanwhile.
+        """
         self.has_lost_events = False
         """True if a new dump is necessary.  The kernel drops further events, without saying so, until the
         socket is empty.  So call `ask` when all waiting messages have been read."""
@@ -51,20 +55,20 @@ class LinkFollower:
     @property
     def synced(self) -> bool:
         """Return whether the table is complete."""
-        asked = self._links_asked or self._addresses_asked
+        asked = self._link_dump_sequence or self._address_dump_sequence
         return self._sequence > 0 and not asked and not self.has_lost_events
 
     def lose_events(self) -> None:
         """Record that events were lost.  Answers to earlier requests do not matter any more."""
         self.has_lost_events = True
-        self._links_asked = self._addresses_asked = 0
+        self._link_dump_sequence = self._address_dump_sequence = 0
 
     def ask(self) -> bytes:
         """Return the request that starts a new dump."""
         self._table.begin_dump()
         self.has_lost_events = self._interrupted = False
-        self._links_asked, self._addresses_asked = self._next(), 0
-        return netlink.encode_link_dump(self._links_asked)
+        self._link_dump_sequence, self._address_dump_sequence = self._next(), 0
+        return netlink.encode_link_dump(self._link_dump_sequence)
 
     def handle(self, datagram: bytes) -> bytes | None:
         """Apply the kernel's messages.  Return the next request to send, or None.
@@ -74,24 +78,25 @@ class LinkFollower:
         request: bytes | None = None
         for message in netlink.decode(datagram):
             match message:
-                case DumpInterrupted(sequence) if self._is_asked(sequence):
+                case DumpInterrupted(sequence) if self._is_pending(sequence):
                     self._interrupted = True
-                case DumpDone(sequence, intact) if self._is_asked(sequence):
+                case DumpDone(sequence, intact) if self._is_pending(sequence):
                     request = self._done(intact and not self._interrupted)
                 case _:
                     self._table.handle(message)
         return request
 
-    def _is_asked(self, sequence: int) -> bool:
-        return sequence > 0 and sequence in (self._links_asked, self._addresses_asked)
+    def _is_pending(self, sequence: int) -> bool:
+        return sequence > 0 and sequence in (self._link_dump_sequence, self._address_dump_sequence)
 
     def _done(self, intact: bool) -> bytes | None:
+        """Handle the end of one part of a dump.  Return the next request, or start again if not `intact`."""
         if not intact:
             return self.ask()
-        if self._links_asked:
-            self._links_asked, self._addresses_asked = 0, self._next()
-            return netlink.encode_address_dump(self._addresses_asked)
-        self._addresses_asked = 0
+        if self._link_dump_sequence:
+            self._link_dump_sequence, self._address_dump_sequence = 0, self._next()
+            return netlink.encode_address_dump(self._address_dump_sequence)
+        self._address_dump_sequence = 0
         self._table.end_dump()
         return None
 
@@ -114,6 +119,7 @@ async def watch_links(
         bpf.attach(sock, routes.EVENTS)
         sock.bind((0, _GROUPS))
         sock.send(follower.ask())
+        # The table's version at the last call of `changed`; 0 before the first call.
         reported = 0
         while True:
             await trio.lowlevel.wait_readable(sock)

@@ -51,10 +51,11 @@ class Link:
     """Other MAC addresses with which the kernel may send the answers: those of a bond's ports, because
     the mode balance-alb puts them into ARP messages."""
     reach: Reach = field(default=Reach.LAN, compare=False)
+    """Where the interface leads: to a LAN, through a tunnel, or only to pods."""
     kind: str = field(default="", compare=False)
-    """See `LinkSeen`."""
+    """The kind that netlink reports, such as `bridge` or `vlan`; "" for hardware."""
     bridge_ports: tuple[int, ...] = field(default=(), compare=False)
-    """See `Topology.bridge_ports`."""
+    """The indexes of a bridge's ports, first those that lead to a LAN."""
 
     @property
     def on_lan(self) -> bool:
@@ -90,6 +91,7 @@ class Subnet(NamedTuple):
         if not 0 < self.prefix < 8 * self.size:
             return False
         first = (self.bits << 8 * self.size - self.prefix).to_bytes(self.size)
+        # 224.0.0.0 and above, or ff00::/8.  The bytes a9 fe below are 169.254.0.0/16.
         is_multicast = first[0] >= (224 if self.size == 4 else 0xFF)
         return not is_multicast and not _is_link_local(first) and first[:2] != b"\xa9\xfe"
 
@@ -176,6 +178,7 @@ class LinkTable:
         """Store an interface.  Return False if nothing has changed."""
         self._mark(link.index, None)
         before = self._links.get(link.index)
+        # Some messages, as after a Wi-Fi scan, have only a part of the attributes.
         if link.partial:
             link = _complete(link, before)
         if link == before:
@@ -225,6 +228,7 @@ class LinkTable:
         }
 
     def _mark(self, index: int, address: _Key | None) -> None:
+        """Note that the running dump contains this address, or with None, the interface itself."""
         if self._seen is not None:
             self._seen.add((index, address))
 
@@ -265,6 +269,7 @@ class LinkTable:
         return Topology(self._links, self._had_subnet | routed)
 
     def _qualify(self, seen: LinkSeen, topology: Topology) -> Link | None:
+        """Return the interface as a `Link`; None if it is down, or can do neither ARP nor NDP."""
         if not seen.flags & _IFF_UP or not _can_announce(seen):
             return None
         does_arp = bool(seen.flags & _IFF_BROADCAST)
@@ -345,4 +350,5 @@ def _prefix(seen: AddressSeen) -> int:
 
 
 def _is_link_local(address: bytes) -> bool:
+    """Return whether an address is in fe80::/10."""
     return len(address) == 16 and address[0] == 0xFE and address[1] & 0xC0 == 0x80

@@ -6,6 +6,9 @@ their order are MetalLB's, with two additions:
 - A unicast solicitation needs no source link-layer option, because the frame contains the sender's address.
   Hosts send it to check that an address is still reachable (RFC 4861 section 7.3).
 - If another host runs duplicate address detection for a VIP, this node answers that the address is in use.
+
+An *ARP ping* is a unicast request for another node's own address, which shows whether its kernel runs.  A
+*probe* is the duplicate address detection for a new VIP.
 """
 
 from __future__ import annotations
@@ -34,6 +37,8 @@ class Drop(Enum):
 
 
 class Reply(NamedTuple):
+    """The frame to send in reply to a request for the VIP `address`."""
+
     address: bytes
     frame: bytes
 
@@ -87,6 +92,7 @@ class ReplyTables:
     """MAC addresses of all interfaces of this node, since two may be on one network."""
 
     def refusal(self, address: bytes) -> Drop:
+        """Return why this interface does not reply for an address that is not in its tables."""
         return Drop.NOT_MATCH_INTERFACE if address in self.responding else Drop.ANNOUNCE_IP
 
 
@@ -127,6 +133,7 @@ def _arp_reply(message: arp.Arp, tables: ReplyTables) -> bytes | Drop:
         return Drop.ARP_REPLY
     if message.ether_destination not in (BROADCAST, tables.mac):
         return Drop.ETHERNET_DESTINATION
+    # The prepared part of the reply, which lacks only the requester's addresses.
     middle = tables.arp.get(message.target_ip)
     if middle is None:
         return tables.refusal(message.target_ip)
@@ -153,6 +160,7 @@ def respond_ndp(frame: bytes, tables: ReplyTables) -> Response:
 
 
 def _used_by_advertiser(message: ndp.NeighbourAdvertisement, tables: ReplyTables) -> Response:
+    """Classify a neighbor advertisement: a reply to a ping, another sender's use of a VIP, or irrelevant."""
     to_group = is_group(message.ether_destination)
     if message.target in tables.pinged_nodes and message.ether_destination == tables.mac:
         return NodeReplied(message.target, message.target_link_layer or message.ether_source)
@@ -168,6 +176,7 @@ def _ndp_reply(message: ndp.NeighbourSolicitation, tables: ReplyTables) -> Respo
     to_group = is_group(message.ether_destination)
     if not to_group and message.ether_destination != tables.mac:
         return Drop.ETHERNET_DESTINATION
+    # The unspecified source address (::) marks duplicate address detection.
     if not any(message.source):
         return _respond_to_probe(message, tables)
     asker = message.source_link_layer

@@ -3,6 +3,10 @@
 An interface sends gratuitous ARP when it starts to respond for a VIP.  That happens when the node takes the
 VIP over, and when the interface appears, changes its MAC address or gets its carrier back.  A stand-in, which
 responds with the MAC address of another node (proxy ARP), sends no gratuitous ARP.
+
+The methods return instructions (`LinkEffect`) and frames, which `driver.py` performs and sends.  An argument
+`interfaces` has names or patterns; None means all interfaces.  An *ARP ping* is a unicast request for another
+node's own address, which shows whether its kernel runs.
 """
 
 from __future__ import annotations
@@ -87,13 +91,16 @@ class Layer2:
     def __init__(self) -> None:
         self._interfaces: dict[int, _Interface] = {}
         self._responding: dict[bytes, Interfaces] = {}
+        """The VIPs for which this speaker responds, each with its selected interfaces."""
         self._vips: set[bytes] = set()
         self._owner_macs: dict[bytes, Mapping[str, bytes]] = {}
         """For the VIPs for which this speaker stands in: the owner's MAC address on each local interface."""
         self._pinged_nodes: set[bytes] = set()
         self._probed: dict[bytes, Interfaces] = {}
+        """The VIPs in duplicate address detection, each with its selected interfaces."""
         self._own_macs: set[bytes] = set()
         self._schedule: GratuitousSchedule[tuple[bytes, int]] = GratuitousSchedule()
+        """Its keys are a VIP and the index of an interface."""
         self.counters: dict[bytes, VipCounters] = {}
 
     # --------------------------------------------------------------------------------------- requests
@@ -147,6 +154,7 @@ class Layer2:
         The replies then contain that address, and no gratuitous ARP is sent.
         """
         effects: list[LinkEffect] = []
+        # The prepared replies contain the MAC address, so build them again if it changes.
         if owner_macs != self._owner_macs.get(address):
             for interface in self._interfaces.values():
                 self._remove_reply(interface, address, effects)
@@ -293,6 +301,11 @@ class Layer2:
         now: float,
         effects: list[LinkEffect],
     ) -> None:
+        """Prepare an interface's reply for a VIP, and schedule gratuitous ARP if the reply is new.
+
+        Remove the reply instead if the interface is not selected, or if a stand-in does not reach the owner
+        there.
+        """
         link = interface.link
         macs = self._owner_macs.get(address, {link.name: link.mac})
         if not is_selected(link.name, interfaces) or link.name not in macs:

@@ -25,6 +25,7 @@ _PROTOCOLS: Final = (2, 3, 4, 9, 16)
 DHCP.  A node may have a million routes of a routing daemon.  They all have a gateway, and the kernel leaves
 them out."""
 _ALL_TABLES: Final = 0
+"""RT_TABLE_UNSPEC.  The next two are RT_TABLE_MAIN and RTN_UNICAST; see rtnetlink(7)."""
 _MAIN_TABLE: Final = 254
 _UNICAST: Final = 1
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_MULTIPATH, _RTA_VIA = 1, 4, 5, 9, 18
@@ -57,6 +58,7 @@ class _Route(NamedTuple):
     prefix: int
     table: int
     values: Mapping[int, bytes]
+    """The route's netlink attributes, by their type (`_RTA_...`)."""
 
 
 def read_routes() -> KernelRoutes:

@@ -33,7 +33,10 @@ class AddressFilter(Struct, frozen=True):
 
     @classmethod
     def of(cls, blocks: Mapping[int, AbstractSet[int]]) -> AddressFilter:
-        """Create the filter from blocks of addresses (`bpf.block`), by the addresses' length in bytes."""
+        """Create the filter from blocks of addresses (`bpf.block`), by the addresses' length in bytes.
+
+        A *block* is a small, aligned range of addresses, given by its number.
+        """
         return cls(bpf.ranges(blocks.get(4, ())), bpf.ranges(blocks.get(16, ())))
 
 
@@ -95,6 +98,7 @@ class PacketSockets:
         source, mask = (
             fcntl.ioctl(self.arp, what, request)[_ADDRESS] for what in (_SIOCGIFADDR, _SIOCGIFNETMASK)
         )
+        # The target is in the interface's subnet if both addresses are equal under the netmask.
         is_near = all((a ^ b) & m == 0 for a, b, m in zip(source, target, mask, strict=True))
         if is_near:
             self.send(arp.unicast_request(self.link.mac, source, target, mac))

@@ -44,7 +44,10 @@ class Subnets:
     """The subnets of LANs with VIPs that this node has lost, with the interfaces that it had there."""
 
     def pairs(self) -> frozenset[tuple[Subnet, str]]:
-        """Return each subnet with each of its interfaces, and also with "" if none of them works."""
+        """Return each subnet with each of its interfaces, for the report to other nodes.
+
+        A subnet that is lost, or in which no interface works, also appears with the name "".
+        """
         pairs = {(subnet, name) for subnet, names in self.interfaces.items() for name in names}
         failed = {subnet for subnet, names in self.interfaces.items() if not self._any_works(subnet, names)}
         return frozenset(pairs | {(subnet, "") for subnet in self.lost.keys() | failed})
@@ -67,7 +70,8 @@ class Subnets:
     ) -> Iterator[tuple[Subnet, tuple[str, ...]]]:
         """Yield the subnets on the LAN of an address, the best first, with this node's interfaces in each.
 
-        `lan`: see `Vip.subnets`.  `interfaces`: those that may answer.
+        `lan`: the subnets that the cluster knows on this LAN.  If it has none of this IP version, this node's
+        own subnets that contain the address count.  `interfaces`: those that may respond; None means all.
         """
         for subnet in [each for each in lan if each.size == len(address)] or self._containing(address):
             names = self.interfaces.get(subnet) or self._find_similar(subnet)
@@ -82,15 +86,18 @@ class Subnets:
     def select(
         self, address: bytes, interfaces: Interfaces, *, in_subnet: bool, lan: Sequence[Subnet] = ()
     ) -> Interfaces:
-        """Return the interfaces that answer for a VIP.
+        """Return the interfaces that respond for a VIP; None means all.
 
-        `interfaces`: those that the L2Advertisements name.  `in_subnet`, `lan`: see `Vip`.
+        `interfaces`: those that the L2Advertisements name, or None.  `in_subnet`: True if several nodes
+        report a subnet that contains the VIP.  `lan`: see `_list`.
         """
         if interfaces is not None:
             return interfaces
         names = next((names for _, names in self._list(address, lan, None) if names), ())
         if in_subnet:
+            # Only the preferred interface, or none if this node is not in the subnet.
             return frozenset(names[:1])
+        # The preferred interface in the subnet, and all interfaces outside of it.
         return frozenset({names[0], *(self.links - set(names))}) if names else None
 
     def find_interface(self, address: bytes) -> str | None:
@@ -105,10 +112,15 @@ class Subnets:
         return not any(is_selected(name, interfaces) for name in self.links)
 
     def works(self, address: bytes, interfaces: Interfaces, lan: Sequence[Subnet] = ()) -> bool:
-        """Return whether an interface in the VIP's subnet works.  `interfaces`, `lan`: see `select`."""
+        """Return whether an interface in the VIP's subnet works.  `interfaces`, `lan`: see `select`.
+
+        The best subnet in which this node has an interface decides, by its preferred interface.  If the node
+        has lost a better subnet, a later one counts only on an interface that was in the lost one: any other
+        interface may lead to another LAN.
+        """
         before: tuple[str, ...] | None = None
         for subnet, names in self._list(address, lan, interfaces):
-            before = before or self.lost.get(subnet)  # only the same interface is still on this LAN
+            before = before or self.lost.get(subnet)
             if names and (before is None or not set(before).isdisjoint(names)):
                 return self._any_works(subnet, names[:1])
         return False

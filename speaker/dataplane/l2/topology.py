@@ -54,6 +54,7 @@ class Topology:
         self._links = links
         self._with_subnet = with_subnet
         self._ports: dict[int, list[LinkSeen]] = {}
+        """The ports of each bridge or bond, by its index."""
         for link in links.values():
             self._ports.setdefault(link.master, []).append(link)
 
@@ -93,6 +94,7 @@ class Topology:
         if link.kind in _TUNNELS:
             return Reach.TUNNEL if has_subnet else Reach.PODS
         if link.kind in _PAIRS and lower is not None:
+            # For a veth pair within this node, `lower` is the other end, and `master` the bridge of that end.
             switch = self._links.get(lower.master)
             return (
                 Reach.PODS if switch is None else self._follow(switch, has_subnet=has_subnet, visited=visited)

@@ -58,4 +58,10 @@ kubelet reports it, or if one speaker publishes it and a second speaker sees tha
 speaker's word is not enough, because a stolen token could then silence any VIP.
 
 `tests/speaker/scenarios` has short examples.
+
+The terms: A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the
+packets, and its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that
+may own it, best first.  A *tier* is a group of equally preferred candidates.  A VIP's *witnesses* are its
+first ten candidates whose speaker runs.  In a *handover*, a running speaker passes a VIP to a peer, its
+*successor*.
 """

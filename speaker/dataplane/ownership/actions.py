@@ -1,4 +1,13 @@
-"""The actions that `table` names.  They change the phase and the record, and request effects."""
+"""The actions of a VIP's state machine.  `table.py` says which of them run after each decision.
+
+They change the VIP's phase and record, and request *effects*, which are instructions for I/O.  A VIP's
+*record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and its
+*responder*, the speaker that replies to ARP for it.  The highest record wins, and "" in it means none.  A
+VIP's *candidates* are the nodes that may own it, best first.  In a *handover*, a running speaker passes a VIP
+to a peer, its *successor*.  An *ownership query* asks a peer by gossip whether it responds for a VIP.  A node
+is *away* if it works while its speaker is down; a peer then *stands in* for it with proxy ARP.  A *legacy
+speaker* is one of MetalLB, or of an early Crier, and keeps no records.
+"""
 
 from __future__ import annotations
 
@@ -112,6 +121,7 @@ class Actions:
             self._effects.append(StopResponding(step.vip.address))
 
     def update_interfaces(self, step: Step) -> None:
+        """Choose the VIP's interfaces again, and respond on the new choice if it differs."""
         vip, phase = step.vip, step.vip.phase
         assert isinstance(phase, (Probing, Responding))
         before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
@@ -124,6 +134,7 @@ class Actions:
         `StartResponding` sends it only on new interfaces, but the successor may have attracted the clients
         meanwhile.
         """
+        # `node` None: this node was the owner.  A former stand-in gets gratuitous ARP from `StartResponding`.
         if isinstance(step.before, HandingOver) and step.before.node is None:
             self._effects.append(SendGratuitous(step.vip.address, None))
 
@@ -147,6 +158,7 @@ class Actions:
     # ------------------------------------------------------------------------------------------ queries
 
     def query_predecessors(self, step: Step) -> None:
+        """Ask the legacy speakers whether they respond for the VIP, before this speaker starts."""
         assert isinstance(step.vip.phase, Waiting)
         self.send_queries(step.vip, step.vip.phase.queries)
 
@@ -168,6 +180,7 @@ class Actions:
         timeout = HANDOVER_TIMEOUT if leaving else NO_TIMEOUT
         ignores_queries = successor is not None and legacy_speakers.ignores_queries(self._election, successor)
         if successor is not None and ignores_queries:
+            # MetalLB's speaker never confirms, so only a timeout or its ARP reply ends the handover.
             timeout = min(timeout, legacy_speakers.find_timeout(self._election, successor, self._now))
         elif successor is not None and not legacy_speakers.is_legacy(self._election, successor):
             self.send_record(vip, successor)  # the successor must write a higher record
@@ -186,6 +199,7 @@ class Actions:
     # ------------------------------------------------------------------------------ notes for later decisions
 
     def decide_later(self, step: Step) -> None:
+        """Set a timer for the next decision, if this decision expires."""
         if step.decision.until < NEVER:
             self._timers.set(step.vip.address, step.decision.until, Overdue())
 
@@ -198,8 +212,11 @@ class Actions:
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
     def note_placement(self, step: Step) -> None:
-        """Remember that the API names the owner as first candidate.  If it names the former node again, the
-        VIP moves.
+        """Note that the owner is now the first candidate.
+
+        A VIP moves when the first candidate differs from `first_candidate_at_takeover`.  After a failover,
+        that is still the failed node.  Without this update, the VIP would not move if the controller later
+        placed it on that node again.
         """
         if step.vip.owner == step.vip.entry.candidates[0]:
             step.vip.first_candidate_at_takeover = step.vip.owner
@@ -232,6 +249,7 @@ class Actions:
             self.write(step.vip, node if node != self._me else "", "")
 
     def assign_owner(self, step: Step) -> None:
+        """Write the record on behalf of the speaker that the decision names as owner."""
         assert step.decision.owner is not None
         self.write(step.vip, step.decision.owner, step.decision.owner)
 
@@ -245,8 +263,11 @@ class Actions:
         """Replace the record by the next version, and broadcast it."""
         is_first = vip.record is None
         vip.replace(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
-        if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
+        # The VIP is new, so a better candidate has not failed, but may start later.  With the writer noted as
+        # first candidate, the real one counts as a change, and gets the VIP then.
+        if is_first:
             vip.first_candidate_at_takeover = node
+        # `membership` is False if gossip is disabled.
         if self._election.membership:
             vip.written_at = self._now
             self._context.retransmitter.broadcast(vip.address, self._now, self._effects)
@@ -266,4 +287,5 @@ class Actions:
 
 
 def _is_lone_owner(step: Step) -> bool:
+    """Return whether this node is the owner and reaches no peer.  Such an owner usually loses to a rival."""
     return step.facts.is_alone and step.vip.stand_in_for is None

@@ -11,6 +11,10 @@ only untried addresses (`Vip.untried`) that have no record yet, because no clien
 Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
 can forge gratuitous ARP (RFC 5227 section 2.4, rule c).
+
+The *desired state* is the list of VIPs that the speaker's control plane process sends.  An address is
+*untried* if the controller has just chosen it, and will replace it if another host has it.  A VIP's *record*
+names its owner in gossip; without one, no speaker has responded for it.
 """
 
 from __future__ import annotations
@@ -30,6 +34,7 @@ MAX_KNOWN: Final = 65536
 """Largest number of addresses that are remembered.  Further addresses are used without probes."""
 
 _GROUP: Final = 64
+"""Number of new addresses whose first probes leave together, so that thousands cause no burst."""
 _GROUP_INTERVAL: Final = 0.02
 """Seconds between the first probes of two groups of addresses that appeared at the same time."""
 

@@ -1,4 +1,10 @@
-"""The state that the rules of all VIPs share, and that lasts from one input to the next."""
+"""The state that the failover state machines of all VIPs share, and that lasts from one input to the next.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that may own it,
+best first.  An *entry* is one `Vip` of the desired state; an address has several if Services with different
+candidates share it.  In a *split brain*, two nodes own one VIP, until one of them loses.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,9 @@ class Context:
         self.probe_interval = probe_interval
         """Seconds between two ARP probes for a new VIP."""
         self.may_respond = not election.membership
-        """See `Ownership.may_respond`."""
+        """False while this speaker starts: until it has reached a peer, or has waited long enough.  Without
+        gossip (`membership` False), there is nothing to wait for.
+        """
         self.listens_until = NEVER if election.membership else LONG_AGO
         """Until when peers may still send their records to this speaker, which has just started."""
         self.subnets = Subnets()
@@ -39,7 +47,7 @@ class Context:
         self.repeat_gratuitous = TimerQueue()
         """For each VIP that had a split brain, the time of the next gratuitous ARP."""
         self.responding: dict[str, None] = {}
-        """The VIPs for which this speaker responds."""
+        """The VIPs for which this speaker responds, as an ordered set."""
         self.unsettled: dict[str, None] = {}
         """The VIPs that have no responder.  Each change of the members can affect them."""
         self.decided = 0
@@ -60,7 +68,10 @@ class Context:
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
     def may_start(self, vip: VipState) -> bool:
-        """Return whether this speaker may respond for the VIP when it is its turn."""
+        """Return whether this speaker is allowed and able to respond for the VIP, if it is elected.
+
+        If the node has the address itself, its kernel responds instead.
+        """
         me = self.election.me
         return (
             self.may_respond
@@ -77,10 +88,14 @@ class Context:
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
         """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
         entries.
+
+        None means all interfaces.
         """
         entries = tuple(entries)
         allowed = [entry.interfaces for entry in entries]  # None: all interfaces
         names = None if None in allowed else frozenset(name for names in allowed for name in names or ())
+        # Without named interfaces, the VIP's subnet decides.  `in_subnet`: several nodes report that subnet.
+        # `subnets`: all subnets on its LAN.
         in_subnet = any(entry.in_subnet for entry in entries)
         lan = parse_subnets(next((entry.subnets for entry in entries if entry.subnets), ()))
         return self.subnets.select(pack(entries[0].address), names, in_subnet=in_subnet, lan=lan)

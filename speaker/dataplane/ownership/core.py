@@ -8,6 +8,19 @@ A failover can affect 10,000 VIPs.  Each call decides about at most `BATCH_SIZE`
 
 A gossip message or a frame causes decisions only about the VIPs that it names.  Hundreds of messages are read
 in a row, and the acks for the failure detector's pings wait meanwhile.
+
+Terms:
+- The *desired state* is the list of VIPs that the speaker's control plane process sends.  An *entry* is one
+  `Vip` of the desired state; an address has several if Services with different candidates share it.
+- A VIP's *candidates* are the nodes that may own it, best first.  A VIP's *witnesses* are its first ten
+  candidates whose speaker runs.
+- A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+  its *responder*, the speaker that replies to ARP for it.  The highest record wins.  A *released* record
+  names neither.
+- A node is *away* if it works while its speaker is down; a peer then *stands in* for it with proxy ARP.
+- An *ownership query* asks a peer by gossip whether it responds for a VIP.
+- An *effect* is an instruction for I/O that the caller performs.
+- The *BPF program* of connection persistence keeps connections alive when a VIP moves.
 """
 
 from __future__ import annotations
@@ -79,15 +92,18 @@ class Ownership:
         self.me = me
         self._vips: dict[str, VipState] = {}
         self._election = OwnerElection(me, membership=membership)
-        self._new = NewAddresses(probe_time)
-        self._context = Context(self._election, policy, self._new.interval)
+        self._new_addresses = NewAddresses(probe_time)
+        self._context = Context(self._election, policy, self._new_addresses.interval)
         self._may_respond_at = NEVER if membership else AT_ONCE
+        """When this starting speaker stops waiting for peers or for the BPF program."""
         self._waits_for_bpf_program = False
-        self._complete = False
+        self._has_desired_state = False
         """True after the first complete desired state has arrived."""
         self._unknown_vip_records = UnknownVipRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
+        """The VIPs that wait for a decision, each with the reason."""
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
+        """The VIPs whose new entries are not applied yet; () removes a VIP."""
         self.unreported: set[str] = set()
         """The VIPs whose state may have changed.  The report to the control plane empties this set."""
 
@@ -126,9 +142,11 @@ class Ownership:
         for address, entries in changes.items():
             if self.entries(address) != entries:
                 self._changes.put(address, entries)
-            if not self._complete:
-                self._new.remember(address)
-        self._complete = self._complete or not more
+            # The VIPs of the first desired state are probably in use already, so they do not count as new
+            # addresses, which get ARP probes.
+            if not self._has_desired_state:
+                self._new_addresses.remember(address)
+        self._has_desired_state = self._has_desired_state or not more
         return self._decide_batch(now)
 
     def update_members(self, peers: PeerView, now: float) -> list[Effect]:
@@ -141,11 +159,16 @@ class Ownership:
             return []
         if self._waits_for_bpf_program and change.lost:
             self._may_respond_at = now  # a VIP without a responder is worse than lost connections
-        # A starting speaker gets all records in its push/pull.  One packet from each owner would flood it.
+        # Each peer in `returned` gets the records of this speaker's VIPs.  In a large cluster, omit the
+        # speakers that were only restarted: they get all records when they join gossip, and one packet from
+        # each owner would flood them.
         returned = frozenset(change.returned - was_away if peers.connectivity.is_large else change.returned)
+        # `worse`: the nodes that may have lost their VIPs.  `unsettled`: the VIPs without a responder.
         if change.worse:
             concerned = self._context.unsettled | self._list_vips_of(change.worse)
-        else:  # after a partition, hundreds of members return while thousands of VIPs wait already
+        # Skip the VIPs that are queued already: after a partition, hundreds of members return while thousands
+        # of VIPs wait.
+        else:
             concerned = dict.fromkeys(
                 filterfalse(self._undecided.keys().__contains__, self._context.unsettled)
             )
@@ -192,7 +215,7 @@ class Ownership:
         return []
 
     def _adopt(self, vip: VipState, record: Record, sender: str | None, now: float) -> bool:
-        """Store a record, and return True, if it is higher than the known one or shows that its responder is
+        """Store a record and return True if it is higher than the known one, or shows that its responder is
         back.
         """
         # After a partition, a responder's record can arrive before gossip reaches the responder.  The
@@ -261,7 +284,9 @@ class Ownership:
             was_probing = isinstance(vip.phase, Probing)
             self._handle(vip, ForeignFrame(sender, probing), now, effects)
             if was_probing and self._election.membership and not (sender.speaker or sender.is_other_host):
-                # If the unknown sender has ended the probes, the owner must report it and defend the VIP.
+                # The sender may be a speaker with an unknown MAC address, so the first call has ended the
+                # probes without a report.  Handle the frame again in the new phase: as the owner, this node
+                # reports the sender and defends the VIP.
                 self._handle(vip, ForeignFrame(sender, probing), now, effects)
         return effects
 
@@ -418,7 +443,10 @@ class Ownership:
         return {name for name in successors if name is not None}
 
     def list_examples(self, network_id: int, *, is_ipv6: bool | None = None) -> dict[str, str]:
-        """Return one VIP of each node that owns VIPs in a network.  `is_ipv6` None: of either IP version."""
+        """Return one example VIP for each owner, by the owner's name, among the VIPs of one LAN.
+
+        `network_id`: the hash that identifies the LAN.  `is_ipv6` None: VIPs of either IP version.
+        """
         return {
             vip.owner: vip.address
             for vip in self._vips.values()
@@ -451,7 +479,8 @@ class Ownership:
         if not self._undecided:
             self._undecided.put_all(addresses, cause)
             return
-        # most VIPs share one cause
+        # A VIP that is already queued gets the new cause, but keeps the returned peers of its old one.  The
+        # cache lets most VIPs share one object.
         add = cache(lambda returned: replace(cause, returned=cause.returned | returned))
         for address in addresses:
             before = self._undecided.get(address)
@@ -496,7 +525,8 @@ class Ownership:
             if vip is not None:
                 self._remove(vip, now, effects)
             return
-        is_new = vip is None and self._new.remember(address) and self.may_respond
+        # `remember` returns True if the address was never in the desired state, and needs ARP probes.
+        is_new = vip is None and self._new_addresses.remember(address) and self.may_respond
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
             if (record := self._unknown_vip_records.pop(address, now)) is not None and record != NO_RECORD:

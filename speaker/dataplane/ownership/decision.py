@@ -23,6 +23,9 @@ split brain is resolved: the owner with the lower record stops.  But if its side
 
 Any host can forge ARP and NDP messages.  So no frame makes a speaker stop responding: only gossip does.
 
+A VIP's *candidates* are the nodes that may own it, best first.  A node is *away* if only its speaker
+is down.  An address is *untried* if the controller has just chosen it, and awaits the result of ARP probes.
+
 After each event, `machine` takes three steps:
 
 1. `facts` collects what this speaker knows about its peers.
@@ -95,15 +98,17 @@ class Decision(msgspec.Struct, frozen=True, gc=False):
     until: float = NEVER
     """When the decision expires, even if nothing happens."""
     queried: frozenset[str] = frozenset()
-    """The peers that get an ownership query.  In a handover, that is the successor."""
+    """The peers that are asked by gossip whether they respond for the VIP.  In a handover, the successor."""
 
 
 def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     """Return what this speaker should do about a VIP."""
     if not vip.is_responding:
         return _decide_while_not_responding(vip, facts, cause, now)
+    # LET_GO: a handover ends without the successor's record, after a timeout or with a legacy speaker.
     if cause.trigger is Trigger.LET_GO:
         return Decision(Result.FOLLOW, facts.record.node if facts.responder_runs else vip.owner, cause.why)
+    # This speaker responds, but the highest record says something else.
     if (facts.record.node, facts.record.speaker) != (vip.stand_in_for or facts.me, facts.me):
         return _resolve_split_brain(vip, facts, now)
     return _decide_while_responding(vip, facts, cause.why)
@@ -111,6 +116,7 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
 
 def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     record, why = facts.record, cause.why
+    # OFFER: the responder hands the VIP over to this speaker.
     if cause.trigger is Trigger.OFFER and facts.may_start:
         return Decision(Result.RESPOND, facts.me, why)
     if facts.responder_runs:
@@ -168,6 +174,7 @@ def _take_turn(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decisio
 
 
 def _respond_or_stand_in(facts: Facts, why: str) -> Decision:
+    """Stand in if the node that should own the VIP is away; otherwise take the VIP."""
     # The MAC address of a node on another LAN would send the clients to a host that is not there.
     if facts.desired_node_is_away and facts.desired_node_is_on_lan:
         why = f"the speaker of {facts.desired_node} is away, and its node lives"
@@ -176,6 +183,7 @@ def _respond_or_stand_in(facts: Facts, why: str) -> Decision:
 
 
 def _decide_while_responding(vip: VipState, facts: Facts, why: str) -> Decision:
+    """Decide whether a responder with the highest record continues, hands the VIP over, or releases it."""
     if vip.stand_in_for and not facts.owner_works and facts.may_start:
         return Decision(Result.RESPOND, facts.me, why)  # at once, because no node gets the packets now
     if not facts.can_send:
@@ -203,6 +211,7 @@ def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
         if now < (turn_at := _find_turn(vip, 1, now)):
             return Decision(Result.AWAIT_TURN, vip.owner, f"{rival} may return", turn_at)
         return Decision(Result.REASSERT, node, f"{rival} does not run")
+    # A speaker that wanted to give the VIP away does not fight for it.
     has_offered = facts.is_leaving or (isinstance(vip.phase, HandingOver) and vip.phase.successor == rival)
     if not has_offered and _wins_partition(vip, facts, now):
         return Decision(Result.REASSERT, node, f"{rival} was cut off")
@@ -213,6 +222,8 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     """Return whether a partition separated the record's responder from this speaker, and this side keeps the
     VIP.
     """
+    # `partitioned_at`: when this speaker lost the rival; None if it noticed no partition.  `side`: the share
+    # of the speakers that it reached meanwhile.
     was_owner_before = facts.partitioned_at is not None and vip.written_at < facts.partitioned_at
     if facts.side is Side.ALONE:
         # Without frames from the LAN, this node has probably lost its cable, and its clients with it.
@@ -229,5 +240,8 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
 
 
 def _find_turn(vip: VipState, turn: int, now: float) -> float:
-    """Return the time at which this speaker acts in place of the peer that it waits for."""
+    """Return the time at which this speaker acts in place of the peer that it waits for.
+
+    `turn`: the number of peers that get `TURN_TIMEOUT` each to act first, counted from the start of the wait.
+    """
     return (now if vip.missed_since is None else vip.missed_since) + turn * TURN_TIMEOUT

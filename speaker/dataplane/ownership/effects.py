@@ -1,4 +1,11 @@
-"""The effects that `Ownership` returns for the data plane to perform.  Addresses are canonical texts."""
+"""The effects that `Ownership` returns for the data plane to perform.  Addresses are canonical texts.
+
+An *effect* is an instruction for I/O; `Ownership`, which decides about failovers, does none itself.  A VIP's
+*record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and its
+*responder*, the speaker that replies to ARP for it.  In a *handover*, a running speaker passes a VIP to a
+peer, its *successor*.  An *ownership query* asks a peer by gossip whether it responds for a VIP.  A node is
+*away* if it works while its speaker is down.  `interfaces` None means all interfaces.
+"""
 
 from __future__ import annotations
 
@@ -95,7 +102,7 @@ class CheckVipReplies(Struct, frozen=True):
 
 
 class NoteVipReply(Struct, frozen=True):
-    """Tell this node's self-check that a peer gets ARP replies for the VIP."""
+    """Note that a peer gets ARP replies for the VIP, as evidence in the test whether this node is cut off."""
 
     address: str
 
@@ -104,6 +111,7 @@ class ReportEvent(Struct, frozen=True):
     """Log the event and send it to the control plane."""
 
     what: str
+    """The name of the event, such as `took_over`.  `subject` is the VIP, member or interface."""
     subject: str
     why: str
     mac: str = ""

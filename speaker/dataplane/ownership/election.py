@@ -1,4 +1,12 @@
-"""Tracks which speakers and nodes work, and elects the node that should own a VIP."""
+"""Tracks which speakers and nodes work, and elects the node that should own a VIP.
+
+A VIP's *candidates* are the nodes that may own it, best first.  A *tier* is a group of equally preferred
+candidates.  A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the
+packets, and its *responder*, the speaker that replies to ARP for it.  A node is *away* if its kernel still
+replies to ARP while its speaker is down; it keeps its VIPs then.  A takeover is *provisional* while this node
+may itself be the one that is cut off.  A *network ID* is a hash of the interfaces and subnets that a VIP
+uses, so it identifies the VIP's LAN.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +45,7 @@ class MembershipChange:
     silent: AbstractSet[str]
     """Away nodes whose kernel has stopped replying, so that they lose their VIPs."""
     other_results: AbstractSet[str] = frozenset()
-    """Nodes for which `Availability.judge` may have changed for other reasons."""
+    """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
     forgotten: AbstractSet[str] = frozenset()
     """Dead members that gossip has removed, if this speaker no longer counts as cut off without them."""
 
@@ -80,8 +88,10 @@ class OwnerElection:
         """True if this node keeps its VIPs while `leaving` is True."""
         self.provisional = ProvisionalTakeovers()
         self.lan_activity = LanActivity()
+        """Shows whether frames still arrive while this speaker reaches no peer."""
         self.peers = PeerView(frozenset({me}) if membership else None)
         self.history = NodeHistory(me)
+        """When this speaker lost and regained each node."""
         self._last_takeover: tuple[str | None, Interfaces] = None, None
         """The node from which this node last took a VIP over, and the interfaces of that VIP."""
         self._isolated_until = LONG_AGO
@@ -91,16 +101,19 @@ class OwnerElection:
         """Store a new view of the peers, and return how it differs from the last view."""
         before = self.peers
         none: frozenset[str] = frozenset()
+        # None: gossip is disabled, so nothing ever changes.
         if before.reachable is None or peers.reachable is None:
             return MembershipChange(none, none, none, none)
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
+        # `away_macs` has the local interfaces on which each away node replies.  Here they have changed.
         other_lans = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
         for name in lost | returned | (was_away - away) | other_lans:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._update_isolation(peers.connectivity, now, has_grown=bool(returned))
         self._set(peers)
+        # This speaker has just lost its last peer.
         if (lost or was_away - away) and peers.reachable == {self.me}:
             self.lan_activity.start(now)
         # Without a new decision, no speaker would respond for the VIPs that this speaker has stayed out of.
@@ -108,6 +121,7 @@ class OwnerElection:
         return MembershipChange(
             lost=lost,
             returned=returned,
+            # `unable` has the network IDs for which each node has no working interface.
             other_interfaces={name for name, _ in before.unable.items() ^ peers.unable.items()},
             silent=was_away - away - returned,
             other_results=peers.list_other_results(before),
@@ -129,6 +143,9 @@ class OwnerElection:
         self._set(self.peers)
 
     def _set(self, peers: PeerView) -> None:
+        """Store the view.  If this speaker is leaving, it appears there as stopping, and its node perhaps as
+        away.
+        """
         if self.leaving:
             peers = replace(
                 peers, stopping=self.me, away=peers.away | {self.me} if self.staying else peers.away
@@ -163,7 +180,10 @@ class OwnerElection:
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
 
     def choose_entry(self, entries: tuple[Vip, ...]) -> Vip:
-        """Return the entry whose candidates count.  Services that share a VIP may differ in them."""
+        """Return the entry whose candidates count.  Services that share a VIP may differ in them.
+
+        The first entry for which some speaker can respond is chosen.
+        """
         if len(entries) == 1:
             return entries[0]
         return next(filter(self.find_speaker, entries), entries[0])
@@ -197,7 +217,7 @@ class OwnerElection:
 
     def find_speaker(self, vip: Vip, without: str | None = None) -> str | None:
         """Return the candidate whose speaker should respond for the VIP; None if none can."""
-        if not vip.tiers:  # MetalLB's election
+        if not vip.tiers:  # without tiers, the election is MetalLB's, which ignores the nodes' health checks
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
         return find_speaker(self.peers, others, vip.network_id)
@@ -205,8 +225,9 @@ class OwnerElection:
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.
 
-        The first candidate replaces the owner in the record if the API has named it since the takeover, or if
-        this node's takeover is only provisional.
+        Normally the owner in the record keeps the VIP.  The first candidate replaces it in two cases: the
+        controller has made another node the first candidate since the takeover, or this node's takeover is
+        only provisional.
         """
         vip, node = state.entry, state.record.node if state.record is not None else None
         prefer_first = vip.candidates[0] != state.first_candidate_at_takeover or (

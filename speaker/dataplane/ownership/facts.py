@@ -1,4 +1,11 @@
-"""Collects what this speaker knows about its peers, as far as it concerns one VIP.  Changes nothing."""
+"""Collects what this speaker knows about its peers, as far as it concerns one VIP.  Changes nothing.
+
+`decision.decide` reads these facts.  A VIP's *record* is a versioned value in gossip that names its *owner*,
+the node that gets the packets, and its *responder*, the speaker that replies to ARP for it.  A VIP's
+*candidates* are the nodes that may own it, best first.  A VIP's *witnesses* are its first ten candidates
+whose speaker runs.  A node is *away* if it works while its speaker is down.  In a split brain, the *rival* is
+the other speaker that responds.
+"""
 
 from __future__ import annotations
 
@@ -90,6 +97,8 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     facts = Facts(
         me=me,
         has_joined=context.may_respond,
+        # A speaker that is still starting does not know the members, so it elects nobody in place of an owner
+        # that seems dead.
         stays_out_until=election.stays_out_until(vip.entry) if context.may_respond or owner_works else NEVER,
         may_start=context.may_start(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
@@ -99,6 +108,7 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         is_untried=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
+        # In a record, the speaker "" means that there is no responder.
         responder_runs=record.speaker not in ("", me) and peers.can_respond(record.speaker, network_id),
     )
     if record.speaker not in ("", me) and now < vip.self_reported_at + TURN_TIMEOUT:
@@ -115,6 +125,9 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
 
 
 def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
+    """Add the facts about which node should own the VIP, which speaker should respond, and this speaker's
+    turn.
+    """
     election = context.election
     facts.desired_node = desired_node
     if desired_node is not None and desired_node in election.peers.away:
@@ -123,6 +136,7 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
     facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
     if election.membership:
+        # The node of a leaving speaker may keep the VIP.  Then the successor is a stand-in on another node.
         facts.successor = election.find_speaker(vip.entry) if election.leaving else desired_node
     if (
         facts.may_start
@@ -133,6 +147,7 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
 
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
+    """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
     witnesses = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
     # Speakers beyond the witnesses also wait for the turns of failed candidates, so they need not check each
     # one.
@@ -141,17 +156,24 @@ def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> in
 
 
 def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) -> None:
+    """Add the facts that decide a split brain: this speaker's side of a partition, and when it lost the
+    rival.
+    """
     election, speaker = context.election, facts.record.speaker
     rival = speaker if vip.is_responding and speaker not in ("", facts.me) else None
     # Peers return one by one.  A record that this speaker writes meanwhile must keep the mark `was_alone`.
     was_alone = facts.record.was_alone and speaker == facts.me
+    # Without a rival, and with a reachable peer, no partition matters.  `reachable` includes this speaker.
     if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
         return
     interfaces = vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own(vip)
+    # The keys of `abilities` are all known speakers.  `former.known` counts both sides of the partition.
     former = election.history.count_side(election.peers.abilities, rival, interfaces, now)
     facts.side = former.side
     facts.is_alone = former.side is Side.ALONE and former.known > 2
     if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
         facts.partitioned_at = gap.began
+        # Of two speakers, each was alone.
         facts.rival_was_alone = facts.record.was_alone or former.known == 2
+        # `gap` is the time without the rival.  `proven_at` must lie in it: by then, frames had arrived.
         facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)

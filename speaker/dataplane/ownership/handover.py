@@ -9,6 +9,9 @@ MetalLB's speakers and the oldest of Crier (`Ability`).  Gratuitous ARP from suc
 handover before the timeout.  The successor may have sent it before gossip knew of the successor, so this node
 also sends one ARP request.  A forged frame has the same effect, but then the successor is only late, and the
 old responder would have stopped within `RETURN_TIMEOUT` anyway.
+
+An *ownership query* is a gossip message that asks a peer whether it responds for a VIP.  The *candidates* are
+the nodes that may own the VIP, and the *successor* is the one that gets it.
 """
 
 from __future__ import annotations
@@ -54,4 +57,5 @@ class PendingQueries:
     def count(self, now: float) -> float:
         """Count a query that is sent now.  Return the time of the next query, or of the timeout."""
         self.sent += 1
+        # The limit of 9 only keeps the power from overflowing in a handover that lasts long.
         return min(now + min(QUERY_INTERVAL * 2.0 ** min(self.sent - 1, 9), MAX_QUERY_INTERVAL), self.until)

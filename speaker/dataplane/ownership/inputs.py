@@ -1,6 +1,12 @@
 """Handles the frames, ownership queries, ownership replies and timers of one VIP.
 
 An input never changes the VIP's phase.  It causes a message or a frame, or returns a `Cause` for `decision`.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
+it responds for a VIP.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  A *legacy
+speaker* is one of MetalLB, or of an early Crier, and keeps no records.  An address is *untried* if the
+controller has just chosen it, and will replace it if another host has it.
 """
 
 from __future__ import annotations
@@ -77,10 +83,15 @@ class Inputs:
         return None
 
     def confirms(self, vip: VipState, query: QueryReceived) -> bool:
-        """Return whether the ownership reply says that this speaker responds for the VIP."""
+        """Return whether the ownership reply says that this speaker responds for the VIP.
+
+        `query.takes_over` is True if the peer wants to start responding, and False if it wants to stop.
+        """
+        # The node has the address itself, so its kernel responds.
         if vip.address in self._context.node_addresses:
             return True
-        # if both want to stop, one must respond until a third speaker does
+        # This speaker wants to stop.  A peer that wants to start gets "no" only if it is the successor.  If
+        # the peer wants to stop too, one of both must respond until a third speaker does: the first by name.
         if isinstance(vip.phase, HandingOver):
             speaker = query.speaker
             return vip.phase.successor != speaker if query.takes_over else self._election.me < speaker
@@ -90,6 +101,8 @@ class Inputs:
 
     def _handle_frame(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender, phase = frame.sender, vip.phase
+        # Remember a host that uses the address, for the status.  A mere ARP probe counts only while this node
+        # probes, too.
         if sender.is_other_host and (isinstance(phase, Probing) or not frame.probing):
             vip.claimed_by, vip.claimed_at = sender.mac, self._now
         if isinstance(phase, Probing):
@@ -138,6 +151,7 @@ class Inputs:
             self._actions.send_record(vip, speaker)
 
     def _probe_again(self, vip: VipState) -> Cause | None:
+        """Handle the probe timer: start over after a conflict, finish, or send the next probe."""
         if not isinstance(vip.phase, Probing):
             return Cause("the other host may have gone", Trigger.NEW_ADDRESS)
         if not vip.phase.left:
@@ -148,6 +162,10 @@ class Inputs:
     # ------------------------------------------------------------------------------------------ queries
 
     def _handle_query(self, vip: VipState, query: QueryReceived) -> None:
+        """Handle a peer's query.  If the peer wants to stop, the query offers the VIP to this speaker.
+
+        The offer is accepted after `OFFER_DELAY`, unless a new record arrives meanwhile.
+        """
         election = self._election
         if vip.is_responding:
             if not is_legacy(election, query.speaker):
@@ -172,6 +190,7 @@ class Inputs:
         return None
 
     def _repeat_query(self, vip: VipState) -> Cause | None:
+        """Handle the query timer: repeat the queries, or after their timeout, go on without a reply."""
         phase, queries = vip.phase, _find_queries(vip)
         if queries is not None and self._now < queries.until:
             self._actions.send_queries(vip, queries)
@@ -181,6 +200,7 @@ class Inputs:
             return Cause(f"no reply from {silent}" if silent else "no other speaker has it")
         elif isinstance(phase, HandingOver):
             who = f"{phase.successor} did not confirm" if phase.successor else "no other speaker confirmed"
+            # `leave_to` writes the record on the successor's behalf, and makes this speaker stop.
             return self._legacy.leave_to(vip, phase.successor, f"{who} that it answers")
         elif isinstance(phase, Responding):
             phase.queries = None

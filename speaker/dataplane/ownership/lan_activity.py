@@ -2,6 +2,9 @@
 
 If both owners in a split brain were alone, counting the sides cannot tell which owner was cut off.  The frame
 counter can: a node behind a blocked switch port receives nothing until the partition ends.
+
+A *split brain* is a VIP with two owners after a partition, and the *rival* is the other owner.  Usually the
+owner whose side had more speakers keeps the VIP.
 """
 
 from __future__ import annotations
@@ -27,7 +30,9 @@ class LanActivity:
         self.proven_at = NEVER
         """If the rival returns after this time, the LAN has reached this node during the partition."""
         self._since = 0.0
+        """When this speaker lost its last peer."""
         self._frames: int | None = None
+        """The last reading of the counter; None before the first."""
 
     def start(self, now: float) -> None:
         """Read the frame counter from now on, until it changes."""
@@ -36,6 +41,7 @@ class LanActivity:
     def count(self, frames: int, now: float) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN."""
         before, self._frames, silence = self._frames, frames, now - self._since
+        # After the first reading, or one without new frames, read again: less often in a long silence.
         if before in (None, frames):
             self.due_at = now + find_reading_interval(silence)
         else:

@@ -1,4 +1,12 @@
-"""Turns the ownership replies and the frames of legacy speakers into records.  See `legacy_speakers`."""
+"""Handles the replies and frames of legacy speakers, and writes ownership records on their behalf.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  A *legacy speaker* is one of MetalLB, or of an early
+Crier, and keeps no records.  An *ownership query* asks a peer by gossip whether it responds for a VIP;
+MetalLB's speakers ignore it.  In a *handover*, a running speaker passes a VIP to a peer, its *successor*.  If
+a legacy speaker and another both respond, the first by name keeps the VIP.  A returned `Cause` makes the
+caller decide about the VIP again.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +54,11 @@ class LegacyReplies:
         """Return whether a frame probably comes from a successor that cannot confirm.  If so, end the
         handover soon.
         """
-        is_it = not sender.is_other_host and sender.speaker in (phase.successor, None)
+        # The sender is the successor, or has an unknown MAC address that may be the successor's.
+        may_be_successor = not sender.is_other_host and sender.speaker in (phase.successor, None)
         confirms = phase.successor is not None and not ignores_queries(self._election, phase.successor)
         # Any host can forge the frame.  So it counts only if there is no better evidence.
-        if not is_it or confirms or phase.queries is None:
+        if not may_be_successor or confirms or phase.queries is None:
             return False
         phase.queries.until = min(phase.queries.until, self._now + MIN_QUERY_INTERVAL)
         self._timers.set(vip.address, phase.queries.until, NextQuery())
@@ -74,6 +83,7 @@ class LegacyReplies:
         queries.speakers -= {speaker}
         if isinstance(vip.phase, Waiting):
             if reply.responds:
+                # No record exists yet.  Note locally, as version 1, that the peer is owner and responder.
                 vip.replace(Record(1, speaker, speaker))
                 return Cause(f"{speaker} answers")
             return None if queries.speakers else Cause("no other speaker has it")
@@ -85,8 +95,8 @@ class LegacyReplies:
         """Keep the owner that comes first by name, unless the legacy speaker does not yield."""
         if speaker < self._election.me or isinstance(phase.queries, FinalQueries):
             return self.leave_to(vip, speaker, f"{speaker} answers, too")
-        # A legacy speaker never yields to a node from which it has taken VIPs over.  The split brain would
-        # last.
+        # The legacy speaker should yield.  But it never yields to a node from which it has taken VIPs over,
+        # and the split brain would last.  So query it once more later, and stop if it still responds.
         query_at = self._now + YIELD_TIMEOUT
         phase.queries = FinalQueries(frozenset({speaker}), query_at + HANDOVER_TIMEOUT / 2)
         self._timers.set(vip.address, query_at, NextQuery())

@@ -3,6 +3,11 @@
 It wraps `decide`, which knows no legacy speakers.  This speaker writes the records on their behalf.  Crier's
 legacy speakers reply to ownership queries (`legacy_replies`).  MetalLB's ignore them, so only their frames
 and timeouts show what they do.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
+it responds for a VIP.  `decide` elects the responder from `Facts`.  If the elected speaker (`first_speaker`)
+writes no record in time, it is the next candidate's *turn*.
 """
 
 from __future__ import annotations
@@ -29,12 +34,16 @@ def ignores_queries(election: OwnerElection, speaker: str) -> bool:
 def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
     """Correct the facts that hold only for speakers with records."""
     holder = facts.record.speaker
+    # NEVER: gossip itself reaches the responder, so `responder_runs` does not expire.
     if facts.responder_runs and facts.responder_runs_until == NEVER and ignores_queries(election, holder):
         # MetalLB's speaker stops silently as soon as its election names another node.
         facts.responder_runs = election.find_desired_node(vip) == holder
+        # At least one turn: the elected speaker gets time to start before this one does.
         facts.turn = max(facts.turn, 1)
+    # `node_stays`: this speaker stops, and expects a peer to do proxy ARP for its node without being asked.
     if facts.node_stays and facts.successor is not None and is_legacy(election, facts.successor):
         facts.node_stays = False  # a legacy speaker stands in only after a query
+    # This speaker has just started, and waits for its peers' records.
     if now < facts.listens_until:
         others = election.list_speakers(vip.entry, without=facts.me)
         if all(is_legacy(election, name) for name in others):
@@ -49,9 +58,11 @@ def adapt_decision(
     begins = (
         decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD) and not vip.is_responding
     )
+    # Every other trigger, such as a handover or the end of ARP probes, already shows that the VIP is free.
     if not begins or cause.trigger is not Trigger.CHANGE:
         return decision
     if vip.record is None:
+        # Without a record, ask the legacy speakers first, and wait for their replies.
         if queried := _list_unqueried(election, vip):
             return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, queried)
     elif facts.me not in (facts.first_speaker, facts.record.speaker) and is_legacy(

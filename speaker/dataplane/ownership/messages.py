@@ -4,6 +4,10 @@ ARP and NDP messages could be forged, but gossip is encrypted and authenticated 
 ownership query has a random number that its reply repeats, so a replayed reply has no effect.
 
 The wire has the tag and the order of the fields, not their names.
+
+An *ownership record* is a versioned value that names the node which has a VIP.  A node is *away* if it works
+while its speaker is down.  A *push/pull* is gossip's exchange of the full state over TCP.  Addresses are
+packed.
 """
 
 from __future__ import annotations
@@ -117,7 +121,7 @@ def encode(message: PeerMessage) -> bytes:
 def decode(payload: bytes, limit: int = MAX_DATAGRAM) -> PeerMessage | None:
     """Decode a user message of gossip; None if another program sent it.
 
-    Raises BadHandoverMessage if it is invalid, or has more than `limit` bytes or `MAX_RECORDS` records.
+    Raises BadPeerMessage if it is invalid, or has more than `limit` bytes or `MAX_RECORDS` records.
     """
     if not payload.startswith(_MAGIC):
         return None

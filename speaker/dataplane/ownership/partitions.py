@@ -3,8 +3,11 @@
 When a partition has ended, both sides reach all speakers again.  So only the history shows which side was
 larger, and wins the split brain.
 
-The count is about the LAN of one VIP.  A node whose speaker is away counts as reached, but only if its kernel
+The count is about the LAN of one VIP.  A node whose speaker is down counts as reached, but only if its kernel
 replies to ARP on that LAN.  A node that has lost its cable may still reach all kernels on a second LAN.
+
+A *split brain* is a VIP with an owner on each side.  An argument `interfaces` selects the local interfaces on
+the VIP's LAN; None means all.  `LONG_AGO` and `NEVER` are minus and plus infinity.
 """
 
 from __future__ import annotations
@@ -71,8 +74,10 @@ class NodeHistory:
         began, ended = LONG_AGO, NEVER
         for change in self._changes.get(name, ()):
             if change.speaker_runs or (change.interfaces and is_on_lan(change.interfaces, interfaces)):
+                # The node was reached.  The first such change ends the gap.
                 ended = min(ended, change.at)
             elif ended < NEVER:
+                # The node was lost after it had been reached, so a new gap begins.
                 began, ended = change.at, NEVER
         return Gap(began, ended)
 
@@ -92,6 +97,9 @@ class NodeHistory:
         else:
             parted = self.find_gap(rival, interfaces)
             began = parted.began if parted.is_recent(now) else now
+        # This speaker, and all nodes that it has not missed recently.
         own_side = 1 + len(gaps) - len(missed)
+        # A missed node was on the other side if it has returned, or was lost when the partition began or
+        # later.
         other_side = sum(gap.ended < NEVER or gap.began >= began - CONVERGENCE_TIME for gap in missed)
         return Connectivity(own_side, own_side + other_side + (rival is not None))

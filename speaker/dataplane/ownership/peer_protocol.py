@@ -1,6 +1,11 @@
 """The protocol between speakers: exchanges ownership records and ownership queries by gossip.  Does no I/O.
 
 It passes the peers' messages to `Ownership`, and turns the effects of `Ownership` into messages.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
+it responds for a VIP.  A node is *away* if it works while its speaker is down.  A *push/pull* is gossip's
+exchange of the full state over TCP.  An *effect* is an instruction for I/O.
 """
 
 from __future__ import annotations
@@ -69,11 +74,15 @@ class PeerProtocol:
                 # changes of the members.
                 return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
+                # A member has missed pings, and may be declared dead soon.  This node and those that would
+                # take its VIPs start to ping its kernel by ARP now, to know by then whether only the speaker
+                # has failed.
                 effects = self.apply_member_changes(now)
                 if self._check_silent_node(node.name, now):
                     successors = self._ownership.list_successors(node.name) - {self._me}
                     effects.append(_send(sorted(successors), messages.SilentSpeaker(node.name)))
                 return effects
+            # A duplicate member name, or dropped events: neither changes a member.
             case Conflict() | Lagged():
                 return []
             case _:
@@ -89,6 +98,7 @@ class PeerProtocol:
         return self._ownership.update_members(self._peers.refresh(now), now)
 
     def _check_silent_node(self, name: str, now: float) -> bool:
+        """Start ARP pings to a node whose speaker is silent.  Return True if peers should do the same."""
         is_new = self._peers.away_nodes.handle_silent_speaker(name, now)
         self._peers.is_outdated |= is_new
         return is_new
@@ -98,11 +108,12 @@ class PeerProtocol:
             case messages.Records(sender, groups):
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
                 # That costs a new view of the peers, so it happens only if the message names some.
-                effects = self._learn_away(message, now) if message.away else []
-                return effects + self._learn(ungroup(groups, unix_time), sender or None, now)
+                effects = self._handle_away_nodes(message, now) if message.away else []
+                return effects + self._handle_records(ungroup(groups, unix_time), sender or None, now)
             case messages.OwnershipQuery(number, sender, addresses, takes_over):
                 vips = self._to_texts(addresses)
                 confirmed, effects = self._ownership.handle_query(vips, sender, now, takes_over=takes_over)
+                # None: this speaker has just started, and sends no reply, because it may not know the owners.
                 if confirmed is not None:
                     effects.append(
                         _send([sender], messages.OwnershipReply(number, tuple(map(pack, confirmed))))
@@ -110,6 +121,7 @@ class PeerProtocol:
                 return effects
             case messages.OwnershipReply():
                 return self._handle_reply(message, now)
+            # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
             case messages.AwayNodeUnreachable(owner):
                 self._peers.give_up(owner)
             case messages.SilentSpeaker(name):
@@ -131,13 +143,15 @@ class PeerProtocol:
         effects = self._ownership.handle_reply(confirmed, speaker, now, responds=True)
         return effects + self._ownership.handle_reply(others, speaker, now, responds=False)
 
-    def _learn_away(self, message: messages.Records, now: float) -> list[Effect]:
+    def _handle_away_nodes(self, message: messages.Records, now: float) -> list[Effect]:
         self._peers.handle_away_reports(
             ((node.name, Target(node.address, node.mac)) for node in message.away), now
         )
         return self.apply_member_changes(now)
 
-    def _learn(self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float) -> list[Effect]:
+    def _handle_records(
+        self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float
+    ) -> list[Effect]:
         named = ((self.texts.get(address) or str(ip_address(address)), each) for address, each in records)
         return self._ownership.handle_records(named, now, sender)
 
@@ -162,12 +176,13 @@ class PeerProtocol:
         """Handle a peer's push/pull, one batch of records at a time.  Raises BadPeerMessage."""
         message = messages.decode(state, messages.MAX_SIZE)
         if isinstance(message, messages.Records):
-            yield self._learn_away(message, clock())
+            yield self._handle_away_nodes(message, clock())
             records = ungroup(message.groups, unix_time)
             while part := tuple(islice(records, BATCH_SIZE)):
-                yield self._learn(part, None, clock())
+                yield self._handle_records(part, None, clock())
 
     def _list_away(self, names: Iterable[str]) -> tuple[AwayNode, ...]:
+        """Return these away nodes for a message, each with one address at which it replies to ARP."""
         targets = self._peers.away_nodes.targets
         away = (AwayNode(name, *target) for name in sorted(names) for target in targets(name)[:1])
         return tuple(islice(away, MAX_AWAY_REPORTS))
@@ -176,7 +191,9 @@ class PeerProtocol:
 
     def route_effects(self, effects: Sequence[Effect], now: float) -> Iterator[Effect]:
         """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
+        # The VIPs to query, by peer and `takes_over`: True if this speaker wants to start, False to stop.
         queries: dict[tuple[str, bool], list[bytes]] = {}
+        # The records by receiver.  None means all peers that keep records.
         records_to_send: dict[str | None, dict[bytes, Record]] = {}
         others: list[Effect] = []
         for effect in effects:
@@ -190,6 +207,7 @@ class PeerProtocol:
                 case SendGossip():
                     others.append(effect)
                 case StartResponding(_, _, away) if away:
+                    # This speaker does proxy ARP for the away node, so it pings that node at the full rate.
                     self._peers.away_nodes.stand_in(away, now)
                     yield effect
                 case _:

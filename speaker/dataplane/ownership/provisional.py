@@ -2,8 +2,8 @@
 
 A speaker that loses the owner of a VIP cannot tell whether the owner or its own link has failed.  It must
 respond at once, because a quiet LAN sends nothing before the gratuitous ARP.  But if no frame arrives
-afterwards, no client has used this node.  Then the VIP goes back to the first candidate when that candidate
-returns.
+afterwards, no client has used this node.  Such a takeover is *provisional*: the VIP goes back to its most
+preferred node, normally the former owner, when that node returns.  A final takeover keeps the VIP here.
 """
 
 from __future__ import annotations
@@ -28,15 +28,28 @@ def find_reading_interval(silence: float) -> float:
 
 
 class ProvisionalTakeovers:
-    """The set of VIPs whose takeover is provisional.  It follows the counter of received frames."""
+    """The set of VIPs whose takeover is provisional.  It follows the counter of received frames.
+
+    All recent takeovers share one state:
+
+        idle      `due_at` is infinity, and the set is empty.  `add` leads to "silent".
+        silent    The counter is read again and again.  When it grows, "waiting" follows if there is doubt,
+                  and otherwise "idle": the takeovers are final.
+        waiting   `_has_received` is True.  The next reading, after `MIN_WAIT` to `MAX_WAIT`, leads to "idle".
+                  `add` leads back to "silent".
+
+    There is doubt (`_is_doubtful`) once a reading has shown no new frame, or was made without a majority.
+    Only then do the takeovers count as provisional.
+    """
 
     def __init__(self) -> None:
         self.due_at = float("inf")
         """The time at which to call `count`."""
         self._addresses: set[str] = set()
         self._since = 0.0
-        """The time of the last takeover."""
+        """The time of the takeover that has started the state "silent"."""
         self._frames: int | None = None
+        """The last reading of the counter; None before the first reading after a takeover."""
         self._is_doubtful = self._has_received = False
 
     def __contains__(self, address: str) -> bool:
@@ -45,17 +58,25 @@ class ProvisionalTakeovers:
     def add(self, address: str, now: float) -> None:
         """Note a takeover, and start to watch the frame counter."""
         self._addresses.add(address)
+        # If the readings of an earlier takeover still show silence, they count for this one, too.
         if self._frames is None or self._has_received:
             self.due_at, self._since, self._frames, self._has_received = now, now, None, False
 
     def count(self, frames: int, now: float, *, has_majority: bool) -> None:
-        """Handle a reading of the number of frames that this node has received from the LAN."""
+        """Handle a reading of the number of frames that this node has received from the LAN.
+
+        `has_majority`: True if this speaker reached more than half of the speakers when it lost the owner.
+        Without a majority, it may be on the small side of a partition, even if frames arrive.
+        """
         before, self._frames, silence = self._frames, frames, now - self._since
         self._is_doubtful |= frames == before or not has_majority
         if not self._has_received and before in (None, frames):
+            # Still silent, or the first reading, which has nothing to compare with.
             self.due_at = now + find_reading_interval(silence)
         elif not self._has_received and self._is_doubtful:
+            # The first frame after a doubt may be the end of a partition.  Give the owner time to return.
             self.due_at, self._has_received = now + min(max(silence, MIN_WAIT), MAX_WAIT), True
         else:
+            # There was no doubt, or the wait is over: the takeovers are final.
             self._addresses.clear()
             self.due_at, self._frames, self._is_doubtful = float("inf"), None, False

@@ -2,6 +2,9 @@
 
 Each speaker has a copy of all records.  A new record usually comes from the speaker that starts or stops
 responding for the VIP.  The highest record wins everywhere.
+
+A *stand-in* is a speaker that does proxy ARP for an owner whose own speaker is down.  The *desired state* is
+the list of VIPs that the speaker's control plane process sends.
 """
 
 from __future__ import annotations
@@ -35,7 +38,9 @@ class Record(msgspec.Struct, frozen=True, order=True, gc=False):
     speaker: str
     """The responder: the owner's own speaker, or its stand-in; "" if there is none."""
     was_alone: bool = False
-    """True if the responder lost all its peers while it responded.  Earlier releases drop this mark."""
+    """True if the responder lost all its peers while it responded.  It was probably cut off then, so it
+    usually loses against another owner.  Earlier releases drop this mark.
+    """
 
     def release(self) -> Record:
         """Return the next record, which says that no node has the VIP."""

@@ -1,4 +1,9 @@
-"""Retransmits ownership records, because datagrams can be lost and restarted speakers forget them."""
+"""Retransmits ownership records, because datagrams can be lost and restarted speakers forget them.
+
+A VIP's *ownership record* is a versioned value in gossip that says which speaker responds to ARP for it.  The
+methods send nothing themselves, but append `SendRecord` to `effects`; without a speaker, it goes to all
+peers.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +24,17 @@ class RecordRetransmitter:
     def __init__(self) -> None:
         self.due = TimerQueue()
         """For each VIP, the time of the next message."""
-        self._pauses: dict[str, tuple[float, ...]] = {}
-        """For each VIP whose record is broadcast again, the delays after the next broadcast."""
+        self._remaining_delays: dict[str, tuple[float, ...]] = {}
+        """For each VIP with a broadcast still to come, the delays of the broadcasts after that one.  So ()
+        means that the next broadcast is the last.  A VIP that is missing here gets only reminders.
+        """
         self._awaited: dict[str, str] = {}
+        """For each VIP, the peer that gets reminders."""
 
     def broadcast(self, address: str, now: float, effects: list[Effect]) -> None:
         """Send the record of a VIP to all peers, three times."""
         effects.append(SendRecord(address))
-        self._pauses[address] = RETRANSMIT_DELAYS[1:]
+        self._remaining_delays[address] = RETRANSMIT_DELAYS[1:]
         self.due.set(address, now + RETRANSMIT_DELAYS[0])
 
     def wait_for(self, address: str, speaker: str | None, now: float) -> None:
@@ -38,27 +46,28 @@ class RecordRetransmitter:
         if speaker is not None:
             self._awaited[address] = speaker
         # Each decision calls this.  If it always restarted the timer, the message might never leave.
-        if speaker != before and address not in self._pauses:
-            self._schedule(address, now)
+        if speaker != before and address not in self._remaining_delays:
+            self._schedule_reminder(address, now)
 
     def tick(self, now: float, effects: list[Effect], limit: int) -> None:
         """Send the messages that are due, for at most `limit` VIPs."""
         for address in self.due.due(now, limit):
-            pauses = self._pauses.pop(address, None)
+            pauses = self._remaining_delays.pop(address, None)
             effects.append(SendRecord(address, self._awaited[address] if pauses is None else None))
             if pauses:
-                self._pauses[address] = pauses[1:]
+                self._remaining_delays[address] = pauses[1:]
                 self.due.set(address, now + pauses[0])
             else:
-                self._schedule(address, now)
+                self._schedule_reminder(address, now)
 
     def stop(self, address: str) -> None:
         """Send nothing more about a VIP."""
-        self._pauses.pop(address, None)
+        self._remaining_delays.pop(address, None)
         self._awaited.pop(address, None)
         self.due.drop(address)
 
-    def _schedule(self, address: str, now: float) -> None:
+    def _schedule_reminder(self, address: str, now: float) -> None:
+        """Schedule the next reminder, or stop the VIP's timer if no peer is awaited."""
         if address in self._awaited:
             self.due.set(address, now + REMIND_INTERVAL)
         else:

@@ -2,6 +2,12 @@
 
 Entering a phase creates a new object and stops all timers of the VIP.  So no phase sees values of an earlier
 phase.
+
+A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that may own it,
+best first.  An *ownership query* asks a peer by gossip whether it responds for a VIP.  In a *handover*, a
+running speaker passes a VIP to a peer, its *successor*.  A node is *away* if it works while its speaker is
+down.  A *legacy speaker* is one of MetalLB, or of an early Crier, and keeps no records.
 """
 
 from __future__ import annotations
@@ -174,14 +180,16 @@ class VipState:
 
     address: str
     entries: tuple[Vip, ...]
-    """The VIP's entries in the desired state."""
+    """The VIP's entries in the list from the control plane: several, if Services with different candidates
+    share the address.
+    """
     entry: Vip
     """The entry whose candidates count (`OwnerElection.choose_entry`)."""
     record: Record | None = None
     """The highest record that this speaker knows."""
     first_candidate_at_takeover: str | None = None
-    """The first candidate when the owner got the VIP.  If the API names another first candidate, the VIP
-    moves.
+    """The first candidate when the owner got the VIP.  If the controller makes another node the first
+    candidate, the VIP moves there.
     """
     written_at: float = LONG_AGO
     """When this speaker last wrote the record."""

@@ -1,6 +1,16 @@
 """The state table of a VIP: for each phase and result of `decide`, the next phase and the actions.
 
 Each row names the failure that it prevents, and `test_table.py` has a test for that failure.
+
+A *phase* is this speaker's state for one VIP.  In `Owned`, `StandingIn` (proxy ARP for a node whose speaker
+is down) and `HandingOver` (until a peer, the *successor*, responds), it replies to ARP.  In `Idle`, `Waiting`
+(for a record), `Probing` (duplicate address detection) and `InUse` (by another host), it does not.  The
+*record* is a versioned value in gossip that names the VIP's owner.  A *rival* is a second speaker that
+responds.
+
+The less obvious results: FOLLOW, a peer responds; AWAIT_TURN, a peer should, and gets more time; RELEASE,
+write a record without a responder; ASSIGN, write it for a peer; REASSERT, outbid a rival's record; YIELD,
+leave the address to another host.
 """
 
 from __future__ import annotations

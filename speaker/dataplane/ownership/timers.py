@@ -24,6 +24,7 @@ class TimerQueue:
     def __init__(self) -> None:
         self._times: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
+        """Also has outdated entries, whose time differs from that in `_times`.  `next` drops them."""
 
     def __contains__(self, key: str) -> bool:
         return key in self._times
@@ -55,7 +56,10 @@ class TimerQueue:
 
 
 class Timers(Generic[Value]):
-    """Keeps timers that carry their reason.  A key has at most one for each class of reason."""
+    """Keeps timers that each carry a value, the *reason*, which `due` returns when the timer expires.
+
+    A key, such as a VIP, has at most one timer for each class of reason.  `kinds` lists these classes.
+    """
 
     def __init__(self, kinds: Iterable[type[Value]]) -> None:
         self._queues = {kind: TimerQueue() for kind in kinds}

@@ -12,6 +12,9 @@ If the kernel stops replying, the node loses its VIPs until its speaker runs aga
 enough, because a machine that boots replies to ARP long before it forwards packets.  A host that forges the
 replies can delay a failover, but at most for the stand-in time.
 
+A *stand-in* is the speaker that does proxy ARP for an away node's VIPs, at most for the *stand-in time*.  A
+node's *watchers* are the few peers that ping its speaker in gossip, and its *successors* would take its VIPs.
+
 Each node has one state:
 
     from                  to         when
@@ -109,6 +112,7 @@ class Peer:
         metadata = member_metadata.read(node.meta)
         return cls(
             node.name,
+            # The fields of `Peer`, in order.  An interface without an IP address is no target.
             tuple(Target(*pair) for pair in zip(metadata.addresses, metadata.macs, strict=False) if pair[0]),
             node.reachable and not metadata.stopping,
             node.state is State.SUSPECT,
@@ -151,6 +155,7 @@ class _ArpPinger:
     @property
     def lost_pings(self) -> int:
         """Number of lost pings in a row, on the interface that has lost the most."""
+        # The newest ping does not count, because its reply may be on its way.
         return self.pings - 1 - min((max(last.values()) for last in self.replies.values()), default=0)
 
     @property
@@ -240,6 +245,7 @@ class AwayNodes:
         self._pinged: dict[str, _Suspected | _Away] = {}
         self._failed: set[str] = set()
         self._unusual: dict[str, Peer] = {}
+        """The peers for which `Peer.is_unusual` holds."""
         self._speakers = frozenset({me})
         """The speakers that run."""
 
@@ -364,6 +370,7 @@ class AwayNodes:
         """
         for peer in self._unusual.values():
             if peer.stopping and peer.targets:
+                # A stopping speaker reports its own node.
                 self._adopt_report(peer.name, peer.targets, now)
         for name, report in self._reports.items():
             self._adopt_report(name, (report.target,), now)
@@ -444,6 +451,7 @@ class AwayNodes:
         """Choose the state of a node whose speaker gossip reaches."""
         node.had_second_chance = False
         state = node.state
+        # In this first case, gossip has no doubt about the speaker.  In the others, it suspects the speaker.
         if node.peer is not None and not node.peer.suspected:
             # ARP pings that a watcher has requested continue.  A watcher notices a silence before gossip
             # does.

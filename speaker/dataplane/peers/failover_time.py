@@ -8,6 +8,10 @@ Gossip derives all timeouts of its failure detector from the result (`memberlist
    connection persistence: then a needless failover ends no connection, whichever node takes the VIP.
 3. A short time also costs CPU.  So it applies only to nodes that own VIPs.  Each speaker watches about three
    peers, in a cluster of any size.
+
+*Connection persistence* is the BPF feature that keeps connections alive when a VIP moves.  A node's
+*watchers* are the peers that ping it, and *vote* on whether it is dead.  A node is *away* if it works while
+its speaker is down: *ARP pings* to its kernel show that, and a *stand-in* does proxy ARP for it.
 """
 
 from __future__ import annotations
@@ -53,6 +57,7 @@ class FailoverTimes:
     def for_member(self, member: Node) -> float | None:
         """Return the failover time for another member in seconds, or None for the default of gossip."""
         seconds = max(self.in_use, _read_setting(member))
+        # Rule 3.
         if seconds < DEFAULT_FAILOVER_TIME and not self._has_vips(member.name):
             return None
         return None if seconds == DEFAULT_FAILOVER_TIME else seconds
@@ -75,5 +80,6 @@ class FailoverTimes:
 
 def _read_setting(member: Node) -> float:
     """Return the `--failover-time` of a member.  Earlier releases and MetalLB publish none."""
+    # 0 in the metadata means the default.
     seconds = member_metadata.read(member.meta).failover_ms / 1000 or DEFAULT_FAILOVER_TIME
     return min(max(seconds, MIN_FAILOVER_TIME), MAX_FAILOVER_TIME)

@@ -1,4 +1,9 @@
-"""Makes this node a member of the gossip cluster, after it has received the first desired state."""
+"""Makes this node a member of the gossip cluster, after it has received the first desired state.
+
+Gossip is the memberlist protocol between speakers.  The *desired state* is the list of VIPs that the
+speaker's control plane process sends.  *Seeds* are the addresses of the speakers to join.  A *push/pull* is
+the exchange of the full state over TCP, which also carries the *records* that name each VIP's owner.
+"""
 
 from __future__ import annotations
 
@@ -50,13 +55,13 @@ class Hooks(Protocol):
     """Connects gossip with the data plane."""
 
     def reconnecting(self, address: str) -> None:
-        """See `Delegate`."""
+        """Prepare for packets to an IP address that has not replied for some time."""
 
     def inform_first(self, name: str) -> Collection[str]:
-        """See `Delegate`."""
+        """Return the members that must act if the member `name` fails, and so must learn of it first."""
 
     def failover_time(self, node: Node) -> float | None:
-        """See `Delegate`."""
+        """Return the seconds in which the failure of this member must be detected; None for the default."""
 
     def get_state(self, *, join: bool) -> bytes:
         """Return what another member must know after a push/pull.  `join`: one of both has just started."""
@@ -80,6 +85,7 @@ class _GossipDelegate(Delegate):
         return self.metadata
 
     def refuse_merge(self, nodes: tuple[Node, ...]) -> str | None:  # noqa: ARG002
+        # memberlist calls this with the peer's list of members in each join.  None accepts the join.
         self.got_list.set()
         return None
 
@@ -108,6 +114,7 @@ class _GossipDelegate(Delegate):
                 await self._hooks.merge_state(self._states.popleft())
 
     def decrypts_all_forms(self, node: Node) -> bool:
+        """Return whether a member accepts both keys that MetalLB's versions derive from one Secret."""
         return Ability.ALL_KEY_FORMS in find_abilities(node.meta)
 
 
@@ -167,6 +174,7 @@ class Gossip:
         """
         own = self._config.bind[0]
         self._interface = addresses.get(own, self._interface)
+        # The addresses of the same IP version on the interface that gossip uses.
         new = [
             each
             for each, name in addresses.items()
@@ -261,8 +269,8 @@ class Gossip:
     async def _report_joined(self, member: Member) -> None:
         while not any(node.reachable and node.name != self._config.name for node in member.members()):
             await self._members_changed.wait()
-        # Members that ping this one become known one after another.  With only some of them, it could ask the
-        # wrong one whether a VIP is free.
+        # Members that ping this speaker become known one after another.  With only some of them, it could ask
+        # the wrong member whether a VIP is free.  So wait for a complete list.
         with trio.move_on_after(LIST_TIMEOUT):
             await self._delegate.got_list.wait()
         self._joined()

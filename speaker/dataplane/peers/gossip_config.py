@@ -47,6 +47,7 @@ _SWITCHES: Final[Mapping[str, str]] = {
     "GossipVerifyOutgoing": "verify_outgoing",
     "EnableCompression": "compress",
 }
+"""The same for MetalLB's boolean settings."""
 
 
 def make(settings: Settings) -> Config:
@@ -59,6 +60,7 @@ def make(settings: Settings) -> Config:
         "name": settings.node_name,
         "bind": (str(settings.ml_bind_addr), settings.ml_bind_port),
         "keyring": _keyring(settings),
+        # `watch` enables the fast failure detector, and `ping_hosts` its pings of the members' hosts.
         "watch": settings.ml_watch,
         "ping_hosts": settings.ml_watch,
     }
@@ -82,6 +84,7 @@ def _keyring(settings: Settings) -> Keyring | None:
     try:
         secret = read(file)
     except FileNotFoundError as problem:
+        # The volume is mounted, but the controller has not created the Secret yet.
         if file.parent.is_dir():
             return Keyring()
         raise SettingsError(f"--ml-secret-key-path: {file.parent}: {problem.strerror}") from None

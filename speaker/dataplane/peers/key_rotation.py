@@ -44,7 +44,9 @@ class Rotation:
         assert keyring.primary is not None
         self._keyring = keyring
         self._wanted = keyring.primary
+        """The key that is in the file now."""
         self._use_at = float("inf")
+        """When `_wanted` becomes the primary key; infinity if it already is."""
         self._retired: dict[bytes, float] = {}
         """Replaced keys and the time until which they are accepted, the earliest first."""
 
@@ -53,6 +55,7 @@ class Rotation:
         if key == self._wanted:
             return False
         if self._wanted != self._keyring.primary:
+            # The previous key was replaced before this node used it, but other speakers may use it.
             self._retire(self._wanted, now)
         self._wanted = key
         self._retired.pop(key, None)
@@ -108,7 +111,10 @@ async def wait_for_key(keyring: Keyring, file: Path) -> None:
 
 
 async def follow(keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] = metallb_key) -> None:
-    """Apply changes of the key file until cancelled.  An empty or unreadable file changes nothing."""
+    """Apply changes of the key file until cancelled.  An empty or unreadable file changes nothing.
+
+    `derive` turns the file's content into the key.
+    """
     rotation = Rotation(keyring)
     reported = ""
     while True:

@@ -46,14 +46,20 @@ class MacTable:
     has_gossip: bool = True
     """False if no speaker can report its MAC addresses.  Then any sender may be one."""
     _names: Mapping[bytes, str] = field(default_factory=dict)
+    """Names of the speakers, by the MAC addresses that they report."""
     _macs: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
     """The MAC addresses of each speaker, by its IP address.  Contains dead speakers even after gossip
     has removed them."""
     _reported: frozenset[str] = frozenset()
+    """The keys of `_names` as text."""
     _unreported: tuple[MemberMacs, ...] = ()
+    """The members that report no MAC address, and must be looked up in the ARP table."""
     _resolved: Mapping[bytes, str] = field(default_factory=dict)
     """Names of the speakers that were found in the ARP table, by MAC address."""
     _all_resolved: bool = False
+    """True if the ARP table has all of these members that have not left.  Only then is a sender with an
+    unknown MAC address certainly no speaker.
+    """
     _read_at: float = -float("inf")
 
     def update(self, peers: Iterable[MemberMacs]) -> None:
@@ -102,6 +108,7 @@ def parse_arp_table(text: str) -> dict[str, str]:
     macs: dict[str, str] = {}
     for line in text.splitlines()[1:]:
         columns = line.split()
+        # The fourth column is the MAC address.  Skip link types with addresses of another length.
         if len(columns) < _MIN_COLUMNS or len(columns[3]) != len(render_mac(bytes(6))):
             continue
         try:

@@ -1,6 +1,10 @@
 """Encodes and decodes the gossip metadata of Crier's speakers: their interfaces, faults and abilities.
 
 MetalLB's speakers send no metadata, and ignore Crier's.  The decoder treats its input as hostile.
+
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  *ARP
+pings* are requests for a node's own address, which show whether its kernel runs while its speaker is down.
+An *ownership query* asks a peer whether it responds for a VIP.
 """
 
 from __future__ import annotations
@@ -21,6 +25,7 @@ log = logs.get(__name__)
 
 MAX_SIZE: Final = 512
 """Limit for the length of a member's metadata in bytes (MetaMaxSize in hashicorp/memberlist)."""
+# The largest number of items in each list of `MemberMetadata`.
 MAX_MACS: Final = 16
 MAX_UNABLE: Final = 64
 MAX_AWAY_NODES: Final = 16
@@ -74,7 +79,9 @@ ABILITIES: Final = (
     | Ability.READS_NODE_FACTS
     | Ability.KEEPS_RECORDS
 )
-"""The abilities of this version."""
+"""The abilities that every speaker of this version has.  `own_state.py` adds the flags about kube-proxy and
+the BPF program, which depend on the node's present state.
+"""
 IMPLIED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
 """The abilities of speakers that are older than the field `MemberMetadata.abilities`."""
 
@@ -106,7 +113,9 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     unable: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNABLE)
     ] = ()
-    """Values of `Vip.network_id` for which this node has no working interface now, from `list_unable`."""
+    """The network IDs for which this node has no working interface now.  If the list contains `ALL_BUT`, it
+    is inverted: all networks have failed but the listed ones.  See `list_unable`.
+    """
     addresses: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(max_length=16)], ...], msgspec.Meta(max_length=MAX_MACS)
     ] = ()
@@ -127,18 +136,21 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Without Kubernetes: for each VIP whose check has succeeded here, its number and this machine's rank
     among the candidates.  See `speaker/standalone/election.py`."""
     follows_placement: bool = False
-    """True if the speaker knows the annotation `crier.dev/node`.  Otherwise all speakers must elect owners as
-    MetalLB does."""
+    """True if the speaker obeys the annotation `crier.dev/node`, in which the controller names a VIP's node.
+    If one speaker does not, all must elect owners as MetalLB does.
+    """
     passed_over: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_PASSED_OVER)
     ] = ()
-    """Only earlier releases use this."""
+    """Unused; it only keeps its position on the wire.  Earlier releases list the nodes from which they have
+    taken VIPs over.
+    """
     abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(IMPLIED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
     unheard: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
-    """Values of `Vip.network_id` for which peers get no ARP replies from this node (`self_check`)."""
+    """The network IDs for which peers get no ARP replies from this node (`self_check`)."""
     cut_off: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
@@ -148,7 +160,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     missing: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_MISSING)
     ] = ()
-    """Values of `Vip.network_id` that name only interfaces which this node never had."""
+    """The network IDs whose L2Advertisements name only interfaces that this node never had."""
     failover_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
 
@@ -201,7 +213,8 @@ def decode(data: bytes | None) -> MemberMetadata:
 def read(data: bytes | None) -> MemberMetadata:
     """Decode a member's metadata.  If it is invalid, log that and return metadata without interfaces.
 
-    It can come from a later version of Crier.  So `follows_placement` is True, or all VIPs would move.
+    Invalid metadata can come from a later version of Crier.  So `follows_placement` is True in the result.
+    Otherwise all speakers would switch to MetalLB's election, and the VIPs would move.
     """
     try:
         return decode(data)
@@ -215,6 +228,7 @@ def list_macs(links: Sequence[Link], addresses: Mapping[str, bytes]) -> dict[byt
 
     `addresses`: the IPv4 address of each interface that has one.  The ports of bonds come last.
     """
+    # Without an IPv4 address, use `source`, the IPv6 link-local address.
     macs = {link.mac: addresses.get(link.name, link.source) for link in links}
     ports = {mac: addresses.get(link.name, link.source) for link in links for mac in link.ports}
     return macs | {mac: address for mac, address in ports.items() if mac not in macs}
@@ -227,6 +241,7 @@ def list_unable(failed: AbstractSet[int], network_ids: AbstractSet[int]) -> tupl
     many still work, the result omits some.
     """
     working = network_ids - failed
+    # Too many have failed for the list, so list the working ones instead.
     if len(failed) > MAX_UNABLE > len(working):
         return (*sorted(working), ALL_BUT)
     return tuple(sorted(failed))[:MAX_UNABLE]

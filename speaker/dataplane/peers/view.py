@@ -2,6 +2,11 @@
 
 An event only marks a member as changed.  `Peers.refresh` then reads only the changed members.  So many events
 cause one decision, and an event costs nearly the same in a cluster of any size.
+
+An *ARP ping* is a request for a node's own address.  A node is *away* if its kernel replies while its speaker
+is down; it keeps its VIPs then.  *Abilities* are the feature flags in a speaker's gossip metadata, and
+*ownership records* say which node has each VIP.  A *network ID* is a hash of the interfaces and subnets that
+a VIP uses, so it identifies the VIP's LAN.
 """
 
 from __future__ import annotations
@@ -23,12 +28,13 @@ from speaker.ipc.connectivity import Connectivity
 
 Value = TypeVar("Value")
 
-_SORTED_BY: Final = (
+_INDEXED_ABILITIES: Final = (
     Ability.KEEPS_RECORDS,
     Ability.HAS_KUBE_PROXY,
     Ability.LACKS_KUBE_PROXY,
     Ability.KUBE_PROXY_FAILED,
 )
+"""The abilities for which `Peers` keeps the set of speakers that have them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,22 +73,30 @@ class Peers:
         self.is_disabled = False
         """True if this speaker must respond for no VIP."""
         self.find_interface: Callable[[bytes], str | None] = lambda _: None
-        """See `Subnets.find_interface`."""
+        """Returns this node's interface in the subnet of an address, or None."""
         self._replying: Mapping[str, Mapping[str, bytes]] = {}
-        """`AwayNodes.nodes` when `view` was made."""
+        """When `view` was made: for each away node, the local interfaces on which it replied, and its MAC
+        address there.
+        """
         self._changed: set[str] = set()
         self._gone: set[str] = set()
         """Members that are dead or have left.  Gossip removes them without an event."""
         self._members: dict[str, Node] = {}
         self._macs: dict[str, MemberMacs] = {}
         self._abilities: dict[str, Ability] = {}
-        self._able: dict[Ability, set[str]] = {ability: set() for ability in _SORTED_BY}
+        self._speakers_by_ability: dict[Ability, set[str]] = {
+            ability: set() for ability in _INDEXED_ABILITIES
+        }
+        # From each node's metadata, the network IDs in which: no interface works, peers get no ARP replies
+        # from it, it gets none either, and it lacks the named interfaces.
         self._unable: dict[str, frozenset[int]] = {}
         self._unheard: dict[str, tuple[int, ...]] = {}
         self._cut_off: dict[str, tuple[int, ...]] = {}
         self._missing: dict[str, tuple[int, ...]] = {}
         self._stale: AbstractSet[str] = frozenset()
-        """Away nodes whose BPF program still balances connections to a node that has failed."""
+        """With `--balance`, a VIP's owner passes new connections on to other nodes, and only its speaker can
+        update that list.  These are the away nodes whose list still has a node that has failed.
+        """
 
     def notice(self, name: str) -> None:
         """Note that gossip has news about a member."""
@@ -123,7 +137,7 @@ class Peers:
         self._changed.clear()
         self.away_nodes.update(map(Peer.of, changed), self.leaving | self._stale, now)
         if self._balances and self._find_stale():
-            # Only a speaker can take a dead node out of the shares.  An away node would send flows to it.
+            # Update again, so that the newly stale nodes lose their VIPs, as leaving nodes do.
             self.away_nodes.update((), self.leaving | self._stale, now)
         self.is_outdated, self.view = False, self._make_view()
         return self.view
@@ -148,7 +162,7 @@ class Peers:
         abilities = Ability(metadata.abilities) if member_metadata.is_crier(node.meta) else None
         self._store(name, metadata, abilities)
         if has_left:  # it needs no records, unlike a speaker that hangs or is cut off
-            self._able[Ability.KEEPS_RECORDS].discard(name)
+            self._speakers_by_ability[Ability.KEEPS_RECORDS].discard(name)
         # The MAC addresses of dead members stay.  A returning member sends gratuitous ARP before gossip
         # reports its return, and the last frames of a leaving member arrive after gossip has reported that it
         # left.
@@ -156,12 +170,15 @@ class Peers:
         return node
 
     def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
+        """Index a member's metadata.  `abilities` None: it is not one of Crier's speakers, or gossip forgot
+        it.
+        """
         _put(self._abilities, name, abilities)
         _put(self._unable, name, frozenset(metadata.unable) or None)
         _put(self._unheard, name, metadata.unheard or None)
         _put(self._cut_off, name, metadata.cut_off or None)
         _put(self._missing, name, metadata.missing or None)
-        for ability, names in self._able.items():
+        for ability, names in self._speakers_by_ability.items():
             if abilities is not None and ability in abilities:
                 names.add(name)
             else:
@@ -180,13 +197,13 @@ class Peers:
         Nodes whose speaker is away count, or the restart of a speaker could make a broken node seem to work.
         """
         has, running, away = (
-            self._able[Ability.HAS_KUBE_PROXY],
+            self._speakers_by_ability[Ability.HAS_KUBE_PROXY],
             self.away_nodes.present,
             self.away_nodes.nodes,
         )
         if running.isdisjoint(has) and has.isdisjoint(away):
             return frozenset()
-        lacking = self._able[Ability.LACKS_KUBE_PROXY]
+        lacking = self._speakers_by_ability[Ability.LACKS_KUBE_PROXY]
         return frozenset(name for name in lacking if name in running or name in away)
 
     def _assume_macs(self, name: str) -> dict[str, bytes]:
@@ -209,7 +226,7 @@ class Peers:
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.minimum or self.is_disabled:
             # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
-            # split brain.
+            # split brain.  `ALL_BUT` alone in the set means that no interface works in any network.
             unable[self._me] = frozenset({ALL_BUT})
         without_kube_proxy = self._find_without_kube_proxy()
         # Gossip removes a dead member after some time, but its node may keep its VIPs for longer.  A speaker
@@ -223,13 +240,13 @@ class Peers:
             unable,
             frozenset(away),
             without_kube_proxy=without_kube_proxy,
-            kube_proxy_failed=without_kube_proxy & self._able[Ability.KUBE_PROXY_FAILED],
+            kube_proxy_failed=without_kube_proxy & self._speakers_by_ability[Ability.KUBE_PROXY_FAILED],
             unheard=pair_up(self._unheard.items()),
             cut_off=pair_up(self._cut_off.items()),
             missing=pair_up(self._missing.items()),
             away_macs=away,
             abilities=dict(self._abilities),
-            record_keepers=self._able[Ability.KEEPS_RECORDS] - {self._me},
+            record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,
@@ -237,6 +254,7 @@ class Peers:
 
 
 def _put(values: dict[str, Value], name: str, value: Value | None) -> None:
+    """Set the value of a name, or remove the name if the value is None."""
     if value is None:
         values.pop(name, None)
     else:

@@ -1,4 +1,8 @@
-"""Logs the data plane's events and sends them to the control plane, without delaying ARP replies."""
+"""Logs the data plane's events and sends them to the control plane, without delaying ARP replies.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  An event is, for example, the takeover of a VIP.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,7 @@ class EventLog:
     def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
         """Queue an event: its name, the VIP, member or interface that it is about, and the reason."""
         if len(self._waiting) == MAX_WAITING:
+            # The full queue drops its oldest event.
             self._outbox.lost += 1
         self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))
         self._wakeup.set()

@@ -43,10 +43,12 @@ class LoopLatency(trio.abc.Instrument):
         """Return the 99th percentile of the last minute in seconds.  Periods without an event count as 0."""
         oldest = time.perf_counter() - WINDOW
         delays = sorted((delay for began, delay in self._recent if began >= oldest), reverse=True)
+        # One percent of all periods in the window may have longer delays.
         rank = round(WINDOW / PERIOD / 100)
         return delays[rank] if len(delays) > rank else 0.0
 
     def _record(self, now: float, delay: float) -> None:
+        """Note a delay: as the maximum of the running period, or in a new period."""
         self._worst = max(self._worst, delay)
         recent = self._recent
         if recent and now - recent[-1][0] < PERIOD:

@@ -1,4 +1,9 @@
-"""Builds the data plane's report about the gossip members, which are the speakers, for the control plane."""
+"""Builds the data plane's report about the gossip members, which are the speakers, for the control plane.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  Each member's *metadata* in gossip lists its MAC addresses, faults and feature
+flags (`Ability`).
+"""
 
 from __future__ import annotations
 
@@ -17,6 +22,9 @@ class MemberReport:
     def __init__(self, me: str) -> None:
         self._me = me
         self._known: dict[str, tuple[Node, MemberStatus, tuple[bytes, ...]]] = {}
+        """The cache: for each member, gossip's object, the status that was built from it, and the MAC
+        addresses.
+        """
 
     def make(
         self, peers: PeerView, own: MemberMetadata
@@ -32,7 +40,9 @@ class MemberReport:
         statuses = {name: status for name, (_, status, _) in self._known.items()}
         # A node is away if it works while its speaker is down.  Gossip may have forgotten such a speaker, or
         # this speaker started after it had stopped.
+        # It then has no address and no port, and is not reachable.
         statuses |= {name: MemberStatus(name, "", 0, "dead", False) for name in peers.away - statuses.keys()}
+        # The cached statuses describe a reachable member whose kube-proxy works.  Correct all others.
         for name in statuses.keys() - ((peers.reachable or frozenset()) - peers.without_kube_proxy):
             statuses[name] = msgspec.structs.replace(
                 statuses[name],
@@ -46,7 +56,11 @@ class MemberReport:
 
 
 def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
+    """Return a member's status from its metadata, as if it were reachable.  `MemberStatus` explains the
+    fields.
+    """
     abilities, is_member = Ability(metadata.abilities), node.state not in (State.DEAD, State.LEFT)
+    # An older speaker reads other nodes' addresses and subnets from annotations, and not from Leases.
     is_older = member_metadata.is_crier(node.meta) and Ability.READS_NODE_FACTS not in abilities
     return MemberStatus(
         name=to_text(node.name),

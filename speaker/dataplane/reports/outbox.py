@@ -2,6 +2,9 @@
 
 Only the newest snapshot of each kind matters.  So the outbox only records that a snapshot is due, and creates
 it when the control plane is ready to read it.  Events are kept until there are too many.
+
+The outbox is in the speaker's data plane process.  A *snapshot* is the complete present state of one kind,
+such as all gossip members.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ class Outbox:
         """Start empty.  `snapshots` has a function for each kind; a new control plane gets all, in order."""
         self._snapshots = dict(snapshots)
         self._due: dict[str, None] = {}
+        """The names of the snapshots to send, as an ordered set."""
         self._events: deque[DataPlaneEvent | MemberPinged] = deque(maxlen=MAX_EVENTS)
         self._wakeup = Wakeup()
         self.lost = 0
@@ -61,6 +65,7 @@ class Outbox:
         gets all snapshots again, but not the lost events.
         """
         await self.wait()
+        # Snapshots come before events.  The loop only takes the oldest mark.
         for name in self._due:
             del self._due[name]
             return await self._snapshots[name]()

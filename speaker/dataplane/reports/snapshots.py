@@ -3,6 +3,9 @@
 The data plane and the control plane are the two processes of a speaker.  A *snapshot* is the complete present
 state of one kind.  The *query results* come from the self-checks, which send ARP requests for VIPs and see
 who replies.
+
+The *desired state* is the list of VIPs that the speaker's control plane process sends.  Its *generation* is
+its serial number.
 """
 
 from __future__ import annotations
@@ -101,7 +104,11 @@ class VipReport:
         return EncodedVipStatuses(generation=generation, vips=tuple(raw for _, raw in encoded.values()))
 
     def make_changes(self, addresses: Iterable[str], generation: int | None = None) -> VipChanges:
-        """Return the state of these VIPs.  See `VipChanges.generation`."""
+        """Return the state of these VIPs.
+
+        With a `generation`, the report also lists the addresses that are no VIPs any more.  None: only
+        counters or query results have changed, so the report adds and removes no VIP.
+        """
         vips = {address: self._ownership.vip(address) for address in sorted(addresses)}
         statuses = tuple(self._status(vip) for vip in vips.values() if vip is not None)
         if generation is None:
@@ -116,7 +123,8 @@ class VipReport:
         counters = self._layer2.counters.get(address)
         monitor: VipMonitor | None = self._monitor
         if self._monitor.blames_former_owner(vip.address, vip.owner):
-            monitor = None  # a reader would blame the new owner
+            monitor = None  # omit a fault from before the VIP moved, or users would blame the new owner
+        # Who replied to the last self-check, and the name of the fault or "".
         answered_by, anomaly = monitor.state(vip.address) if monitor is not None else ((), "")
         answered_at = monitor.evaluated_at(vip.address) if monitor is not None else None
         return VipStatus(
@@ -139,6 +147,9 @@ class VipReport:
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
+        """Return the Services that this node announces with the VIP.  Services that share it may differ in
+        their candidate nodes.
+        """
         me = self._ownership.me
         if not vip.is_responding or vip.owner != me:
             return ()
@@ -148,6 +159,7 @@ class VipReport:
         """Return the MAC address of another host that has used the VIP recently; "" if there is none."""
         if trio.current_time() - vip.claimed_at >= CLAIM_LIFETIME or self._macs.is_speaker(vip.claimed_by):
             return ""
+        # A later self-check got replies, but none from that host.
         if self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
             return ""
         return vip.claimed_by
@@ -259,6 +271,7 @@ class StatusReports:
 
     async def _vips(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs about which `Ownership` has decided since the last report, or all VIPs."""
+        # This is the set itself, so `clear` marks its VIPs as reported.
         decided = self._ownership.unreported
         total = len(self._ownership.addresses())
         if self._needs_all_vips or not is_worth_sending_changes(len(decided), total):

@@ -27,7 +27,11 @@ _IPV4: Final = 4
 def choose_control(
     nodes: Iterable[str], peers: PeerView, subnets: Subnets, interfaces: Interfaces
 ) -> tuple[Target, ...]:
-    """Return the addresses that some of these other nodes have on the LAN of these interfaces."""
+    """Return the addresses that some of these other nodes have on the LAN of these interfaces.
+
+    Only working nodes count: their speaker is reachable, or they are *away*, so that only the speaker is
+    down.  A `Target` is an IP address with its MAC address.  `interfaces` None means all.
+    """
     known = (name for name in islice(nodes, MAX_EXAMINED) if name in peers.members)
     working = (name for name in known if peers.is_reachable(name) or name in peers.away)
     found = (tuple(_list_on_lan(Peer.of(peers.members[name]), subnets, interfaces)) for name in working)
@@ -38,6 +42,8 @@ def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterat
     # A kernel may ignore requests for an address of another interface (`arp_ignore`), which proves nothing.
     for target in peer.targets:
         name = subnets.find_interface(target.address)
-        is_link_local = len(target.address) != _IPV4  # the interface has no IPv4 address
+        # A peer publishes its IPv6 link-local address only for an interface without an IPv4 address.  Such an
+        # address does not show its LAN, so it is always tried.
+        is_link_local = len(target.address) != _IPV4
         if is_link_local or (name is not None and is_selected(name, interfaces)):
             yield target

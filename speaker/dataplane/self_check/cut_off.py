@@ -57,7 +57,9 @@ class _Suspicion(Struct):
 
 
 class _Retest(Struct):
-    """The last queries of a node that is cut off."""
+    """The last queries of a node that is cut off: when they were requested, and for which VIPs of other
+    nodes.
+    """
 
     at: float
     addresses: tuple[str, ...] = ()
@@ -81,8 +83,11 @@ class CutOffTest:
         """For each network, the time before which no new suspicion begins.  The consulted speakers may have
         suspicions themselves, and would consult each other again and again."""
         self._retests: dict[int, _Retest] = {}
-        """The running retest for each network from which this node is cut off."""
+        """The running retest for each network from which this node is cut off.  So its keys are the list of
+        these networks.
+        """
         self._hold_downs: dict[int, HoldDown] = {}
+        """Dampens flapping: if a network fails again soon, its retests must succeed for longer."""
         self._requesters: dict[str, dict[str, float]] = {}
         """For each VIP, the speakers that want to know whether this node gets a reply, and since when."""
 
@@ -101,7 +106,9 @@ class CutOffTest:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Without a common subnet, the VIP may be on another LAN than this node and its clients.
+        # Without `tiers`, the VIP follows MetalLB's election, which ignores this test.  Without `in_subnet`,
+        # the nodes report no common subnet for it, so it may be on another LAN than this node and its
+        # clients.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return {}
         network_id = vip.entry.network_id
@@ -111,9 +118,11 @@ class CutOffTest:
             return {}  # the cause is known, and the node would stay out after its carrier has returned
         self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
         examples = self._ownership.list_examples(network_id)
+        # `examples` has one VIP on this LAN for each node that owns any, by the node's name.
         own_vip = examples.pop(self._ownership.me, None)
         self._suspicions[network_id] = _Suspicion(now, address, own_vip, self._query(examples.values(), now))
         others = speakers - {self._ownership.me}
+        # Prefer the nodes that may own the VIP, because they should be on its LAN.
         ordered = dict.fromkeys(
             name for name in chain(vip.entry.candidates, sorted(others)) if name in others
         )
@@ -122,6 +131,7 @@ class CutOffTest:
         return requests if own_vip is None else requests | {own_vip: consulted}
 
     def _query(self, addresses: Iterable[str], now: float) -> tuple[str, ...]:
+        """Request queries for the first few of these VIPs, and return those."""
         chosen = tuple(islice(addresses, MAX_PEERS_CONSULTED))
         for address in chosen:
             self._monitor.check_soon(address, now)
@@ -151,8 +161,10 @@ class CutOffTest:
         """
         changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._retests)))]
         for network_id, suspicion in tuple(self._suspicions.items()):
+            # The gossip metadata has room for only `MAX_UNHEARD` networks from which this node is cut off.
             has_room = len(self._retests) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
+            # Drop a suspicion that is too old, or that a reply for another node's VIP refutes (condition 3).
             if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_replying_vip(
                 suspicion.compared, suspicion.since
             ):
@@ -174,6 +186,7 @@ class CutOffTest:
         else:
             hold_down.fail(now)
         examples = self._ownership.list_examples(network_id)
+        # `examples`: one VIP on this LAN for each owner.
         if not hold_down.is_down or not examples:  # without VIPs, nothing could ever end the fault
             del self._retests[network_id]
             return Change(network_id, replying_vip, is_cut_off=False)
@@ -212,5 +225,8 @@ class CutOffTest:
 
 
 def _is_proven(suspicion: _Suspicion, now: float) -> bool:
+    """Return whether conditions 2 and 4 hold, and the replies that could refute condition 3 have had their
+    time.
+    """
     is_unheard = suspicion.own_vip is None or suspicion.is_own_vip_unanswered
     return suspicion.lan_works and is_unheard and now >= suspicion.since + EVIDENCE_TIME

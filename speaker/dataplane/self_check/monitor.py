@@ -67,6 +67,7 @@ class Query(Struct, frozen=True):
     address: str
     owner: str
     candidates: tuple[str, ...]
+    """The nodes that may own the VIP.  `interfaces`: where to send the query; None means all."""
     interfaces: Interfaces = None
     control: tuple[Target, ...] = ()
     """Addresses of other nodes that are queried at the same time, to test whether the LAN carries replies."""
@@ -119,6 +120,7 @@ class VipMonitor:
         self._waiting: deque[str] = deque()
         """VIPs in random order that are still to be queried in this interval."""
         self._round = min(max(interval / 12, 1.0), ROUND_INTERVAL)
+        """Seconds between two regular rounds: a twelfth of the interval, within limits."""
         self._credit = 0.0
         """Number of queries that may be sent now, so that each VIP is queried once per interval."""
         self._credited_at = -math.inf
@@ -154,9 +156,11 @@ class VipMonitor:
         for address in chosen:
             del self._recheck_at[address]
         elapsed = min(now - self._credited_at, 2 * ROUND_INTERVAL)
+        # This is an early round, for rechecks only.
         if elapsed < self._round / 2:
             return chosen
         self._credited_at = now
+        # The regular queries follow a token bucket: `_credit` grows by `rate` per second.
         rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
         self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
         for _ in range(MAX_EXAMINED):
@@ -171,6 +175,7 @@ class VipMonitor:
         return chosen
 
     def _begin_interval(self, addresses: AbstractSet[str]) -> None:
+        """Queue all VIPs in a new random order, and forget the VIPs that no longer exist."""
         shuffled = sorted(addresses)
         self._rng.shuffle(shuffled)
         self._waiting.extend(shuffled)
@@ -266,6 +271,9 @@ class VipMonitor:
         return bool(history.answered_by) and mac not in history.answered_by
 
     def _evaluate(self, open_query: _OpenQuery, now: float, findings: list[Finding]) -> None:
+        """Update a VIP's history with one query.  Schedule a recheck of a new fault, or report a confirmed
+        change.
+        """
         query, replies = open_query.query, open_query.replies
         address, owner = query.address, query.owner
         result = self._result(query, replies)
@@ -298,12 +306,14 @@ class VipMonitor:
         """Return the result of one query.  None: it shows nothing."""
         names = {sender.name for sender in replies}
         if query.owner == self._me:
+            # This node does not receive its own reply, so any reply comes from a second responder.
             return CheckResult.TWICE if names else CheckResult.OK
         if not names:
             # A node that is not a candidate may be on another network, where it receives no reply.
             return CheckResult.UNANSWERED if self._me in query.candidates else None
         if len(names) > 1:
             return CheckResult.TWICE
+        # A sender that is not `certain` has an unknown MAC address, which may be the owner's.
         sender = replies[0]
         return (
             CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST

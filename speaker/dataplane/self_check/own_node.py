@@ -4,6 +4,9 @@ Speakers send ARP requests for each other's VIPs (`monitor.py`), and tell each o
 are missing.  Two tests use this evidence: `cut_off.py` finds that this node gets no replies on a LAN, and
 `unheard.py` that its own replies get lost.  This node then publishes the LAN's network ID in its gossip
 metadata, and other nodes take its VIPs.
+
+A *network ID* is a hash of the interfaces and subnets that a VIP uses.  A *query* is one such ARP request.
+The returned *effects* are gossip messages and events for the caller to send.
 """
 
 from __future__ import annotations
@@ -49,19 +52,23 @@ class OwnNodeTests:
     def evaluate(self, now: float) -> list[Effect]:
         """Handle the replies of a round of queries.  `cut_off` and `unheard` change only here."""
         effects: list[Effect] = []
+        # For each VIP that got no reply twice: tell its owner, and ask some peers whether they get replies.
         for query in self._monitor.unanswered:
             effects += self._send_replies_missing(self._speakers & {query.owner}, query.address)
             for address, consulted in self._cut_off.handle_missing_reply(
                 query.address, self._speakers, now
             ).items():
                 effects += self._send_replies_missing(consulted, address)
+        # Tell the peers that have asked for which VIPs this node does get replies.
         for address, requesters in self._cut_off.take_replies(now).items():
             effects.append(SendGossip(requesters, messages.encode(messages.VipRepliesArrive(pack(address)))))
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
+        # Pairs of a node and a network ID in which the node has given up its VIPs.
         given_up = self._ownership.peers.unheard
+        # The result is the VIP whose lost replies have just been proven, or "".
         if address := self._unheard.decide(self._speakers, given_up, now):
             effects.append(ReportEvent("unheard", address, unheard.ADVICE))
         for change in self._cut_off.decide(self._speakers, given_up, now):
@@ -74,6 +81,8 @@ class OwnNodeTests:
 
     def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
         """Handle a peer's report that it gets no reply for a VIP.  The caller must query the VIP soon."""
+        # For another node's VIP, the report asks whether this node gets a reply.  For a VIP of this node, it
+        # is evidence for both tests, and further peers are asked to confirm it.
         if not self._ownership.owns(address):
             if speaker in self._speakers:
                 self._cut_off.handle_peer_request(address, speaker, now)
@@ -88,5 +97,6 @@ class OwnNodeTests:
         self._cut_off.handle_peer_got_reply(address)
 
     def _send_replies_missing(self, speakers: Collection[str], address: str) -> list[Effect]:
+        """Build the message that makes these speakers query a VIP themselves."""
         message = messages.VipRepliesMissing(self._ownership.me, pack(address))
         return [SendGossip(speakers, messages.encode(message))] if speakers else []

@@ -3,6 +3,9 @@
 A *query* is an ARP request or neighbor solicitation for a VIP.  `DataPlaneCore` runs a *round* every few
 seconds: it evaluates the replies to the last queries, and sends the next ones.  A speaker queries only the
 VIPs of which it is a *witness*: one of the first ten running speakers that could own the VIP.
+
+`monitor` chooses the VIPs and judges the replies.  `own_node` concludes whether this node itself cannot use a
+LAN.  The returned *effects* are gossip messages and events for the caller to send.
 """
 
 from __future__ import annotations
@@ -48,7 +51,9 @@ class SelfChecks:
         self.own_node = OwnNodeTests(ownership, self.monitor)
         self.round_at = now + self.monitor.pause() if self._is_enabled else NEVER
         self.control_addresses: frozenset[bytes] = frozenset()
-        """The other nodes' own addresses that the last round has resolved, as a control experiment."""
+        """The other nodes' own addresses that the last round has resolved, as a control experiment: if these
+        get no reply either, the switch isolates the nodes, and the VIP is not at fault.
+        """
         self._requested: dict[str, float] = {}
         """The VIPs of `request` without a result, and the time of each request."""
         self._claimed: frozenset[str] = frozenset()
@@ -63,8 +68,11 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
+                # This matters only if the owner's speaker is down and a peer does proxy ARP for it: the VIPs
+                # then fail over.
                 effects += self._peer_protocol.report_unreachable(owner)
         for query in self.monitor.replied_by_speaker:
+            # True if the owner's speaker is down, and its kernel replies only on other LANs than the VIP's.
             if self._peers.is_only_assumed(query.owner, query.interfaces):
                 # The replies of the owner's stand-in (proxy ARP) arrive, so the switch does not isolate the
                 # ports.  Yet the owner's kernel is silent, so it has lost that LAN.
@@ -79,6 +87,7 @@ class SelfChecks:
         return bool(done)
 
     def choose_queries(self, subnets: Subnets, now: float) -> list[Query]:
+        """Return the queries of this round; none while this speaker is still starting."""
         self._check_moved(now)
         if not self._ownership.may_respond:
             return []
@@ -166,5 +175,7 @@ class SelfChecks:
         vip = self._ownership.vip(address)
         if vip is None or vip.stand_in_for:
             return None
+        # `vip.owner` is the elected node, and `owns` says whether this speaker really responds.  They
+        # disagree during a move.
         is_owner = vip.owner == self._ownership.me
         return vip.owner if is_owner is self._ownership.owns(address) else None

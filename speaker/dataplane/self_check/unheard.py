@@ -10,6 +10,9 @@ VIPs.
 
 Without a VIP, nothing tests the node's replies.  So the decision holds until the speaker ends, and no VIP
 flaps.  The node still responds for a VIP until another node does.  This module does no I/O.
+
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  Here,
+"network" means the same.
 """
 
 from __future__ import annotations
@@ -36,6 +39,8 @@ ADVICE: Final = (
 
 @dataclass(slots=True)
 class _Suspicion:
+    """The evidence so far that this node's replies for the VIP `address` get lost."""
+
     address: str
     since: float
     compared: tuple[str, ...]
@@ -60,11 +65,14 @@ class UnheardOwner:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Without a common subnet, the witnesses may be on another LAN than this node and its clients.
+        # Without `tiers`, the VIP follows MetalLB's election, which ignores this test.  Without `in_subnet`,
+        # the nodes report no common subnet for it, so the witnesses may be on another LAN than this node and
+        # its clients.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
         others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
         network_id = vip.entry.network_id
+        # Only a node that may own the VIP counts as a witness, because it should be on the VIP's LAN.
         if witness not in others or network_id in self.network_ids:
             return []
         suspicion = self._suspicions.get(network_id)
@@ -77,6 +85,7 @@ class UnheardOwner:
         for each in suspicion.compared:
             self._monitor.check_soon(each, now)
         if not suspicion.compared:
+            # No other node has a VIP to compare with, so query other nodes' own addresses.
             self._monitor.check_soon(address, now, with_control=True)
         return [name for name in others if name != witness][:MAX_PEERS_CONSULTED]
 
@@ -92,6 +101,7 @@ class UnheardOwner:
         `unheard`: each node and network ID for which the node has given up its VIPs.
         """
         for network_id, suspicion in tuple(self._suspicions.items()):
+            # The gossip metadata has room for only `MAX_UNHEARD` networks.
             has_room = len(self.network_ids) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
             if now >= suspicion.since + SUSPICION_TIMEOUT:
