@@ -8,6 +8,11 @@ A long pass runs in batches (`allocator/steps.py`), so other tasks run in the mi
 - A pass reads a copy of the Services, which the watch does not change.
 - Only a pass changes the allocator.  Other tasks leave their input for the next pass.
 - The allocation table is incomplete during a pass.  Other tasks read it only with `table_lock`.
+
+A `Mirror` is the local copy of all objects of one kind.  A *node Lease* has what a speaker publishes about
+its node.  A *trial* is the time in which a new address waits for its ARP probe.  *Former* addresses are those
+that a Service has lost, and that stay reserved for it.  *Dynamic* pools get their addresses from the LAN, by
+DHCP or from its IPv6 prefix.
 """
 
 from __future__ import annotations
@@ -169,7 +174,9 @@ class Controller:
         self._taken_until = inf
         """Unix time at which the first report of an address that another host has expires."""
         self._had_peers = False
+        """True if the cluster had a BGPPeer in the last pass."""
         self._knows_slices = False
+        """True once the EndpointSlices have been listed."""
         self._placement = Placement(options)
         self._egress = EgressWarnings(options.lb_class)
         self._advertisements_seen: list[L2AdvertisementObject] = []
@@ -358,6 +365,7 @@ class Controller:
         """Queue the planned statuses with their nodes, then the writes that change only a VIP's node."""
         services, placement = self._pass_services, self._placement
         for write in plan.writes:
+            # `place` adds the node for the VIP to the write.
             self._send(placement.place(write, services[write.service]), changes.received_at, now)
             yield
         blocked = changes.busy | {*self._paused, *(write.service for write in plan.writes)}
@@ -382,12 +390,14 @@ class Controller:
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
         node_leases = combine(self.node_leases.objects.values(), states)
+        # `hosts`: gateways, BGP peers and API servers.  `own`: the nodes' present and recent addresses.
         hosts = find_other_hosts(node_leases, self.peers.objects.values())
         own = self._node_addresses.update(nodes.values(), node_leases, now)
         self.allocator.set_node_addresses({**hosts, **own})
         pools, peers = self.allocator.table.pools, self.peers.objects.values()
         self.allocator.set_node_entries(find_node_entries(pools, nodes.values(), node_leases, peers))
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
+        # The addresses at which another host has replied to a speaker's ARP probe.
         taken = find_taken((lease.taken for lease in node_leases), now)
         self._taken_until = min((each.until for each in taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
@@ -428,6 +438,7 @@ class Controller:
         """
         key, overwrites = write.service, self.overwrites
         service = self._pass_services[key]
+        # `is_shared`: another load balancer also writes this status, and the write must keep its addresses.
         shared = replace(write, others=self._find_others(write, service))
         if overwrites.is_shared(key) and is_in_place(shared, service):
             return
@@ -457,6 +468,7 @@ class Controller:
             for pool in objects
         )
         seen = (errors, self._dynamic_pools.addresses, *relevant)
+        # The watches keep only the labels that selectors use.  `need` is False until they have read these.
         if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
             return False
         self._pools_seen = seen

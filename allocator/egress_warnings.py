@@ -28,6 +28,7 @@ class EgressWarnings:
 
     def __init__(self, lb_class: str = "") -> None:
         self.reported = ReportedEvents()
+        """The warnings that apply to each Service.  Its `replace` returns only those that are new."""
         self._lb_class = lb_class
         self._requesting: set[str] = set()
         """The Services with a valid request."""
@@ -49,6 +50,7 @@ class EgressWarnings:
         exists only while its speaker runs.
         """
         running = {state.node for state in states if state.node}
+        # Only a speaker with `--egress` has the annotation with its source ports, even if that is empty.
         with_egress = {lease.node for lease in node_leases if lease.egress_ports is not None}
         is_disabled = bool(running) and running.isdisjoint(with_egress)
         if is_disabled != self._is_disabled:
@@ -70,6 +72,7 @@ class EgressWarnings:
         return new
 
     def _read(self, key: str, service: Service | None, now: float) -> list[ServiceEvent]:
+        """Track whether a changed Service requests egress.  Return a warning if its annotation is invalid."""
         try:
             requests_egress = (
                 service is not None and self._is_ours(service) and read_egress(service) is not None
@@ -79,6 +82,7 @@ class EgressWarnings:
             return self.reported.replace(key, [events.invalid_egress(key, mistake)])
         if not requests_egress:
             self._forget(key)
+        # Nothing has changed, so an earlier warning stays.
         elif key in self._requesting:
             return []
         else:

@@ -33,8 +33,9 @@ class ServiceEvent:
     why: str = ""
     """Why the Service gets no address; "" for other events."""
     remedy: Remedy = Remedy()
+    """What the user can do about `why`."""
     summary: str = ""
-    """The short form of the message that `crier` shows."""
+    """The short form of the message that the command `crier` shows; "" if there is none."""
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:

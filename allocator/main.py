@@ -75,9 +75,12 @@ async def run(api: Api, settings: Settings) -> None:
     """Run all tasks until a stop signal.  Nothing needs saving, because all state is in the API."""
     only_webhook = settings.webhook_mode == "onlywebhook"
     failover = None
+    # Pod failover takes the pods of a dead node out of all Services before Kubernetes does.
     if settings.pod_failover and not only_webhook:
         failover = PodFailover(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings)
+    # `Terms` runs the leader election and the allocation, and starts both anew after a lost leadership.
     terms = Terms(api, settings, failover=failover)
+    # These two paths are served on the health port and on the metrics port.
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
     routes = documents | PROBES
     if settings.status_page:
@@ -91,6 +94,7 @@ async def run(api: Api, settings: Settings) -> None:
         await nursery.start(protected)
         if settings.webhook_mode != "disabled":
             nursery.start_soon(run_webhook, api, settings)
+        # The Secret has the key that encrypts the speakers' gossip (memberlist).
         if settings.ml_secret_name and not only_webhook:
             nursery.start_soon(
                 keep_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment

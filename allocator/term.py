@@ -73,6 +73,7 @@ class Term:
         more = failover.metrics() if failover else ()
         self._metrics = registry(self.controller, self.is_leading, more)
         self._allocation = trio.CancelScope()
+        """Cancels the allocation, while the election goes on until the Lease is released."""
         self._has_begun = False
 
     def is_leading(self) -> bool:
@@ -82,6 +83,7 @@ class Term:
         return Response(200, self._metrics.render(), CONTENT_TYPE)
 
     def show_status(self, rivals: Sequence[str] = ()) -> Response:
+        """Return the document `/status`.  `rivals`: the pods for whose end this controller waits."""
         controller, elector, failover = self.controller, self.elector, self._failover
         table = controller.allocator.table
         document = ControllerDocument(
@@ -91,6 +93,7 @@ class Term:
             leader=elector.candidate.holder if elector else self._settings.pod_name,
             pools=list_pools(table),
             services=list_allocations(controller),
+            # A Service that lacks only its second IP family is not listed.
             pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
             problems=tuple(controller.problems),

@@ -46,6 +46,7 @@ class AddressRange:
         return IPv4Address(number) if self.version == 4 else IPv6Address(number)
 
     def _is_buggy(self, number: int) -> bool:
+        # The last byte is 0 or 255.
         return self.skip_buggy and number & 0xFF in (0x00, 0xFF)
 
     def take(self, number: int) -> None:
@@ -59,6 +60,7 @@ class AddressRange:
 
     def lowest_free(self) -> int | None:
         """Return the lowest free address, or None if all are taken."""
+        # `take` leaves an address on the heap, so drop the taken ones here.
         while self._heap:
             if self._heap[0] not in self._taken:
                 return self._heap[0]

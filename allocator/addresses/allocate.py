@@ -3,6 +3,11 @@
 `choose.py` picks an address, and this module enters it into the allocation table.  An address that the
 controller has picked is *untried* until a speaker's ARP probe shows that no other host has it (`trials.py`).
 If an untried address turns out to be unusable, the Service gets another one.
+
+A `ServiceReview` holds what the pass has found out about one Service; stage 1 has set its `decision`.  An
+address is *unusable* if its `Risk` of a conflict is `UNUSABLE` or higher, for example because a host has
+replied to the probe.  It is *pending release* if a Service has lost it, but still has it in its status.  The
+generators yield after each Service, so that the controller's other tasks can run.
 """
 
 from __future__ import annotations
@@ -45,17 +50,20 @@ class NewAddresses:
             match review.decision:
                 case Allocate(request) if self._table.get(request.service) is None:
                     self._allocate(review, request)
+                # `Keep` has a request only if a PreferDualStack Service lacks its second address.
                 case Keep(AddressRequest() as request):
                     self._add_second_family(review, request)
             yield
 
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
+        """Give a Service without addresses new ones, or record in the review why it gets none."""
         key = request.service
         pending_release = self._table.pending_release(key)
         self._table.set_pending_release(key, ())  # a Service may get the addresses in its own status
         choice = choose(request, self._table)
         review.refusal = choice if isinstance(choice, Refusal) else None
         if isinstance(choice, Choice):
+            # If the address is still in another Service's status, wait until that status is written.
             review.is_deferred = self._table.awaits_release(choice.addresses, key)
             if not review.is_deferred:
                 self._begin_trial(review, request, choice)
@@ -100,6 +108,7 @@ class NewAddresses:
             if address in avoided.node_entries:
                 continue  # the address is a node's own on purpose, and no speaker probes it
             risk, is_new = avoided.find(address).risk, address not in used_before
+            # The Service gets a doubtful address only because no better one is free.  Say so in an Event.
             if risk >= UNUSABLE or (risk > Risk.NONE and is_new and not self._table.holders(address)):
                 review.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))
             if risk < UNUSABLE and is_new:
@@ -113,9 +122,11 @@ class NewAddresses:
         """
         key, request, avoided = review.service.key, review.resolved_request, self._table.avoided
         untried, assignment = self._trials.addresses(key), self._table.get(key)
+        # A CERTAIN risk, such as a node's address, is not handled by a trial.
         unusable = [each for each in untried if UNUSABLE <= avoided.find(each).risk < Risk.CERTAIN]
         if not unusable or assignment is None or request is None:
             return
+        # A *mirroring* node replies to the probes for all addresses, so another address would not help.
         why_futile = self._trials.explain_futile_retry(key, map(avoided.find_mirroring_node, unusable))
         choice = None if why_futile else choose_instead(assignment, unusable, request, self._table)
         if choice is None or self._table.awaits_release(choice.addresses, key):

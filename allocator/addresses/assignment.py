@@ -16,7 +16,7 @@ class SharingKey:
     sharing: str = ""
     """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
     backend: str = ""
-    """The pod selector if externalTrafficPolicy is Local, else ""."""
+    """The pod selector if externalTrafficPolicy is Local, else "".  Only nodes with such pods get the VIP."""
     namespace: str = ""
     """The Service's namespace if the pool forbids sharing across namespaces, else ""."""
     any_backend: bool = False

@@ -128,7 +128,7 @@ class AvoidedAddresses:
         return taken.node if sum(each.node == taken.node for each in same_family) > 1 else ""
 
     def report_kept(self, service: str, address: Address, why: str) -> ServiceEvent:
-        """Return the Event for a Service that gets a suspect address."""
+        """Return the Event for a Service that gets a suspect address.  `why`: why it gets no other one."""
         if taken := self.taken.get(address):
             return events.taken_kept(service, address, taken.host, why)
         return events.suspect_kept(service, address, self.find(address).what, why)

@@ -2,6 +2,14 @@
 
 The choice depends on the Service's request, the pools and the allocation table, and changes none of them.
 The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals start with MetalLB's.
+
+Terms:
+
+- A *node entry* is a node's own address that a pool offers on purpose.
+- A *reservation* keeps the addresses that a Service has lost for that Service.  It is *exclusive* if their
+  pool was removed.
+- The *risk* of an address says how likely it is that another host has it.
+- A pool of *suffixes*, such as `::200-::250`, gets its IPv6 prefix from the LAN.
 """
 
 from __future__ import annotations
@@ -146,7 +154,9 @@ def _choose_automatically(request: AddressRequest, table: AllocationTable) -> Ch
         return choice
     risk = max(table.avoided.find(address).risk for address in choice.addresses)
     if Risk.NONE < risk < request.refused_risk:
+        # Choose again without addresses of this risk.  The risk falls with each recursion.
         safer = _choose_automatically(replace(request, refused_risk=risk), table)
+        # A lower risk is not worth the loss of the second IP family.
         if isinstance(safer, Choice) and len(safer.addresses) >= len(choice.addresses):
             return safer
     return choice
@@ -180,6 +190,7 @@ def choose_in_pool(
     """Return the best address of one IP version that the Service can get from a pool, or None."""
     if version == 4 and table.pools.pools[pool].uses_dhcp:
         leased = find_lease(table.pools.pools[pool], request, table)
+        # A `LeaseKey` names a DHCP lease that a speaker has yet to get.
         if leased is None or isinstance(leased, LeaseKey):
             return None
         return leased if table.avoided.find(leased).risk < request.refused_risk else None
@@ -214,6 +225,7 @@ def _check_node_entries(
     """Return the refusal if one of the addresses is a node's own, and the Service may not get or keep it."""
     for entry in filter(None, map(table.avoided.node_entries.get, addresses)):
         if obstacle := entry.find_obstacle(request.listed_ports, is_new=is_new):
+            # If a Service without ports would be allowed, the ports are the only obstacle.
             is_about_ports = not entry.find_obstacle((), is_new=is_new)
             hint = ANOTHER_PORT_THAN_NODE if is_about_ports else ANOTHER_ADDRESS
             return Refusal(RefusalReason.IN_USE, obstacle, hint=hint)
@@ -268,6 +280,7 @@ def check_existing(
         text = f"{quoted(addresses)} is not allowed in config"
         missing, hint = tuple(_missing_in_pools(addresses, table)), _advise_on_pools(addresses, table)
         return Refusal(RefusalReason.NOT_ALLOWED, text, missing, hint)
+    # A mistake in the pool's serviceAllocation must not take addresses away from Services that have them.
     is_invalid = pool.allocation is not None and pool.allocation.invalid
     if not is_invalid and (refusal := _check_pool(pool, request)):
         return refusal
@@ -290,6 +303,7 @@ def _check_new(
         return refusal
     if isinstance(pool, Pool) and (refusal := _check_node_entries(addresses, request, table, is_new=True)):
         return refusal
+    # Here `pool` may still be the refusal of `check_existing`, which is then returned as it is.
     for address in addresses if isinstance(pool, Pool) else ():
         if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
             return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
@@ -320,6 +334,7 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
             f"requested loadBalancer IP(s) {quoted(request.addresses)} "
             f"does not match the ipFamily of the service, which is {request.family.value}",
         )
+    # A requested address that is still a bare suffix belongs to a pool whose prefix is not known yet.
     for of_suffix in map(table.pools.find_suffix, filter(is_suffix, request.addresses)):
         if of_suffix is not None and of_suffix.prefix is None:
             return refuse_exhausted(of_suffix, Family.IPV6)
@@ -327,6 +342,7 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
     if isinstance(pool, Refusal):
         return pool
     for address in request.addresses:
+        # An unused DHCP lease belongs to the Service for which it was requested.
         if address in pool.leases.values() and not table.holders(address):
             return Refusal(RefusalReason.IN_USE, f'"{address}" is a DHCP lease', hint=RESERVE_IN_ROUTER)
     if request.pool and request.pool != pool.name:

@@ -1,8 +1,8 @@
 """Finds the IPv4 address of a Service in a pool that gets its addresses by DHCP (entry `0.0.0.0/32`).
 
-Such a pool has no free addresses: each is the lease of one *client*, a name that stands for a Service or for
-a sharing key.  If the client has no lease yet, the Service is pending, and `allocator/dynamic_pools/` lets a
-speaker request one.
+Such a pool has no free addresses: each is the lease of one *client*.  A client is a Service, or all Services
+with the same sharing key (`metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service is
+pending, and `allocator/dynamic_pools/` lets a speaker request one.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
             and not table.find_obstacle(address, request.service)
         )
 
+    # A Service with a sharing key first tries the addresses that other Services, their *holders*, have.
     in_use = sorted(filter(table.holders, pool.leases.values())) if request.key.sharing else []
     if shareable := next(filter(is_usable, in_use), None):
         return shareable
@@ -45,13 +46,17 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
         address = pool.leases.get(client)
         if address is not None and is_usable(address):
             return address
+        # The client has no lease yet, or one whose address nobody can use.  Wait for a new one.
         if address is None or not table.holders(address):
             return LeaseKey(pool.name, client)
     return None
 
 
 def _list_clients(pool: Pool, request: AddressRequest) -> Iterator[str]:
-    """Yield the clients whose lease the Service may use.  Its own comes last, for conflicting ports."""
+    """Yield the clients whose lease the Service may use: that of its sharing key, then its own.
+
+    The Service needs its own lease if its ports conflict with those on the shared address.
+    """
     if request.key.sharing:
         scope = "" if pool.shares_across_namespaces else request.namespace
         digest = hashlib.sha256(f"{scope}/{request.key.sharing}".encode(errors="replace")).hexdigest()

@@ -2,6 +2,11 @@
 
 A Service keeps its addresses if a pool still allows them, the Service requests no others, and they conflict
 with no other Service.  If two Services can no longer share an address, the one that has changed loses it.
+
+A `ServiceReview` holds what the pass finds out about one Service.  This stage sets its `decision`: `Keep`,
+`Allocate` (needs new addresses), `Release` (must have none), or `KeepWithoutPool` (its pool is gone, and a
+grace period runs).  *Former* addresses are those that a Service has lost, and that stay reserved for it.  A
+*trial* is the time in which a new address waits for its ARP probe.  The generator yields after each Service.
 """
 
 from __future__ import annotations
@@ -67,12 +72,14 @@ class ExistingAddresses:
             old is not None
             and isinstance(request, AddressRequest)
             and old.ports == request.ports
+            # The table may have added the Service's namespace to the stored sharing key.
             and (old.key == request.key or replace(old.key, namespace="") == request.key)
         )
         sequence_number = self._state.sequence_number(review.service.key)
         return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
 
     def _decide(self, review: ServiceReview, *, is_first_pass: bool) -> Decision:
+        """Return what becomes of the Service's addresses.  Enter them into the table if it may keep them."""
         service, key, request = review.service, review.service.key, review.request
         if not service.is_load_balancer or not service.cluster_ips:
             self._state.has_new_capacity |= self._state.former.forget(key)
@@ -89,12 +96,15 @@ class ExistingAddresses:
         if service.ip_family_policy == "RequireDualStack" and len(service.cluster_ips) < 2:
             review.events.append(events.not_enough_cluster_ips(key, service.cluster_ips))
             return Release()
+        # A text instead of a request says why the Service's cluster IPs are invalid.
         if isinstance(request, str):
             review.events.append(events.no_service_family(key, service.cluster_ips, request))
             return Release()
         if request.addresses:
+            # A Service may request only an IPv6 suffix such as `::240`, which gets the prefix of its pool.
             requested = complete_suffixes(request.addresses, self._table.pools)
             request = replace(request, addresses=self._follow_prefix(review, requested))
+        # Add the addresses that the Service requests in spec.externalIPs.
         request = review.resolved_request = self._external.resolve(
             service, request, self._table, review.status_addresses, is_first_pass=is_first_pass
         )
@@ -157,6 +167,7 @@ class ExistingAddresses:
             # The last write did not take effect, or another client has undone it.
             review.events_after_write.append(events.assigned(key, assignment.addresses))
         lacks_second_family = request.prefer_dual and len(assignment.addresses) == 1 and not request.addresses
+        # A request in `Keep` makes stage 2 look for an address of the other IP family.
         return Keep(request if lacks_second_family and not request.invalid else None)
 
     def _wants_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:

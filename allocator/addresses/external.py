@@ -58,8 +58,12 @@ class ExternalAddresses:
         *,
         is_first_pass: bool,
     ) -> AddressRequest:
-        """Return the request with the external IPs that count.  `in_status`: the Service's addresses."""
+        """Return the request with the external IPs that count.  `in_status`: the Service's addresses.
+
+        `is_first_pass`: the controller has just started, and sees the Service for the first time.
+        """
         resolved = resolve_external(request, table)
+        # `resolve_external` returns the same object if the field does not apply.
         if is_first_pass and in_status and resolved is not request and {*resolved.addresses} != {*in_status}:
             self._ignored[service.key] = service.external_ips
         return request if self._ignored.get(service.key) == service.external_ips else resolved

@@ -83,19 +83,24 @@ class FormerAddresses:
             self._reserve(key, addresses, POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION, exclusive=True)
 
     def keeps_without_pool(self, service: Service, recorded: tuple[Address, ...]) -> bool:
-        """Return whether the Service keeps its addresses for now, although no pool contains them."""
+        """Return whether the Service keeps its addresses for now, although no pool contains them.
+
+        `recorded`: the addresses that the Service has.  This may also start or end its grace period.
+        """
         if not self._lacks_pool(recorded):
             self._keep_until.pop(service.key, None)
             return False
         pool = service.annotations.get(ALLOCATED_FROM, "")
+        # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
         if pool in self.faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
             return True
         dynamic = self._table.pools.pools.get(pool)
+        # A pool of IPv6 suffixes, such as `::200-::250`, has no addresses while the LAN's prefix is unknown.
         if dynamic is not None and dynamic.prefix is None and any(map(dynamic.has_suffix_of, recorded)):
             return True  # the Service gets its suffix again as soon as a node reports the LAN's prefix
         is_new = service.key not in self._keep_until
         if is_new and pool and pool not in self._table.pools.pools and is_assignable(recorded):
-            self.handle_pool_removal(service.key, recorded)  # removed before this controller started
+            self.handle_pool_removal(service.key, recorded)  # the pool went before this controller's start
         return self.now < self._keep_until.get(service.key, 0.0)
 
     def reserve_released(self, key: str, addresses: tuple[Address, ...]) -> None:

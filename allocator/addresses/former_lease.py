@@ -88,6 +88,7 @@ class FormerAddressesLease:
             self._stored = (meta.annotations or {}).get(ANNOTATION, "")
 
     async def _write(self, text: str) -> None:
+        """Create or replace the Lease.  If another client was faster, read its version, and raise."""
         metadata = {"name": NAME, "namespace": self._namespace, "annotations": {ANNOTATION: text}}
         body: dict[str, Any] = {"metadata": metadata, "spec": {}}
         try:

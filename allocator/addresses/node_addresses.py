@@ -36,8 +36,12 @@ class ReservedNodeAddresses:
     def update(
         self, nodes: Iterable[Node], node_leases: Collection[NodeFacts], now: float
     ) -> dict[Address, NodeAddress]:
-        """Return the addresses, each with the node that has it or had it.  `now`: the Unix time."""
+        """Return the addresses, each with the node that has it or had it.  `now`: the Unix time.
+
+        `node_leases`: what each speaker has published about its node.
+        """
         present = find_node_addresses(nodes, node_leases)
+        # A legacy speaker publishes in the annotations of its ConfigurationState, and not in a Lease.
         legacy = find_node_addresses((), (lease for lease in node_leases if lease.from_annotations))
         for address in self._legacy.keys() - legacy.keys():
             self._lost_by_legacy[address] = self._legacy[address], now + FORMER_ADDRESS_GRACE_PERIOD

@@ -2,6 +2,10 @@
 
 The allocator (`reconcile.py`) tries a pending Service again when an address becomes free, unless a free
 address would not help it, for example because its request is invalid.
+
+In each *pass* of the allocator, a `ServiceReview` collects the results for one Service.  A Service is pending
+if its review has a *refusal*, a reason why it gets no address, or if it is *deferred*: the address that it
+will get is still in the status of another Service, until the controller has written that status.
 """
 
 from __future__ import annotations
@@ -67,11 +71,17 @@ class PendingServices:
         self.awaited_leases.pop(service, None)
 
     def update(self, review: ServiceReview, *, has_reservation: bool) -> None:
-        """Record whether a Service is pending after this pass."""
+        """Record whether a Service is pending after this pass, and whether a freed address may help it.
+
+        `has_reservation`: addresses that the Service has lost are reserved for it.
+        """
         key, refusal = review.service.key, review.refusal
         if refusal is None and not review.is_deferred:
             self.forget(key)
             return
+        # No refusal means deferred.  A Service with a reservation is always retried, whatever the refusal:
+        # the allocator first tries to give it those addresses back, and they may be the ones that become
+        # free.
         self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
         if refusal is not None and refusal.awaited_lease is not None:
             self.awaited_leases[key] = refusal.awaited_lease
@@ -86,6 +96,8 @@ class PendingServices:
         if self.faulty_pools and refusal.reason in _OTHER_POOL_MAY_HELP:
             suffix = f"; not all pools are in use, {self._blame_faulty_pools()}"
         key, why = review.service.key, refusal.explain(suffix)
+        # A Service that keeps its address requests only one more: that of the other IP family
+        # (PreferDualStack).
         if isinstance(review.decision, Keep):
             return events.additional_failed(key, why)
         requested_pool = review.request.pool if isinstance(review.request, AddressRequest) else ""

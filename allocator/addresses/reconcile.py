@@ -9,6 +9,11 @@ A *pass* handles the Services that have changed, in three stages:
 
 An address that a Service loses goes to no other Service until the old Service's new status is written
 (`confirm_write`).  So two statuses never contain the same address, unless the Services can share it.
+
+A Service is *pending* while it lacks an address.  A *reservation* keeps lost addresses for their *former*
+Service.  A *trial* is the time in which a new address waits for its ARP probe.  A `ServiceReview` collects
+the results of one pass for one Service.  `has_new_capacity` says that an address may have become free, so
+that the pending Services must be tried again.
 """
 
 from __future__ import annotations
@@ -78,7 +83,9 @@ class Allocator:
         self._new = NewAddresses(self._state)
         self._pending = PendingServices(namespace)
         self._to_recheck: set[str] = set()
-        """The Services for whose addresses a speaker has reported or withdrawn a conflict or a problem."""
+        """The Services to include in the next pass, because a report about their address or lease has
+        changed.
+        """
         self._lease_problems: Mapping[str, str] = {}
         self._is_first_pass = True
 
@@ -106,8 +113,10 @@ class Allocator:
 
         `faulty_pools`: names of the pools with errors.  If no pool has ever been valid, no Service changes.
         """
+        # Skip this only if all pools have errors, and none has ever been valid.
         if pools or self.configured or not faulty_pools:
             self._former.now = now
+            # The table returns the assignments that no pool allows any more.
             for assignment in (yield from self.table.configure_in_steps(pools)):
                 self._former.handle_pool_removal(assignment.service, assignment.addresses)
                 yield
@@ -208,6 +217,7 @@ class Allocator:
         self._to_recheck.clear()
         reviews = yield from self._review_existing(services, keys)
         yield from self._new.allocate_all(reviews.values())
+        # An allocation can free or share further addresses, so repeat until nothing changes.
         while state.has_new_capacity:
             state.has_new_capacity = False
             retries = [key for key in self._pending.list_to_retry() if key not in reviews and key not in busy]

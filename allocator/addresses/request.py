@@ -58,11 +58,13 @@ class AddressRequest:
     pool: str = ""
     """The pool that the Service names, or ""."""
     ports: frozenset[ServicePort] = frozenset()
+    """The ports that must not conflict with those of other Services; empty if the Service does not share."""
     listed_ports: tuple[ServicePort, ...] = ()
     """The Service's ports, even without sharing.  They decide whether it may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
     """The Service's first TCP ports.  They show whether it is in front of the API server."""
     key: SharingKey = NO_KEY
+    """What another Service must have in common with this one to share an address."""
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
     refused_risk: Risk = Risk.CERTAIN
@@ -121,6 +123,8 @@ def sharing_key(service: Service) -> SharingKey:
     must be equal.  The rule is exactly MetalLB's, or a migration would take addresses away.  It also admits
     Services whose pods differ: those of two namespaces, and one without a selector beside one with the policy
     Cluster.  Speakers then prefer a node that has pods of all.
+
+    The selector becomes the key's field `backend`.
     """
     selector = service.selector if service.is_local else {}
     backend = ",".join(f"{name}={selector[name]}" for name in sorted(selector))

@@ -62,7 +62,8 @@ class ServiceReview:
     refusal: Refusal | None = None
     """Why the Service does not get all addresses that it needs."""
     is_deferred: bool = False
-    """True if the Service must wait, because its new address is still in the status of another Service."""
+    """True if its new address is still in another Service's status.  It waits until that is rewritten."""
     events: list[ServiceEvent] = field(default_factory=list)
     """The Events to record at once."""
     events_after_write: list[ServiceEvent] = field(default_factory=list)
+    """The Events to record once the Service's new status is written."""

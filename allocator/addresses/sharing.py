@@ -67,6 +67,7 @@ class HolderIndex:
         if key.sharing and is_first:
             shared = self._shared.setdefault((key.group, address.version), _SharedAddresses())
             bisect.insort(shared.numbers, int(address))
+            # Searches must not start beyond the new address, which may have free ports.
             shared.conflict_below = {
                 search: min(number, int(address)) for search, number in shared.conflict_below.items()
             }
@@ -108,6 +109,8 @@ class HolderIndex:
         if other is None:
             return ""
         scoped_key, own = self.scope_key(address, service, key), holders.get(service)
+        # `_keys` lacks an address whose only holder does not share.  The Service's own old key is no
+        # conflict.
         for holder_key, count in self._keys.get(address, {other.key: 1}).items():
             is_only_own = own is not None and own.key == holder_key and count == 1
             if not is_only_own and not scoped_key.matches(holder_key):
@@ -154,6 +157,7 @@ class HolderIndex:
             return below
         search = address_range.start, ports
         start = max(address_range.start, shared.conflict_below.get(search, 0))
+        # The cache may skip an address only for a conflict of ports.  Other obstacles depend on the Service.
         has_only_port_conflicts = True
         for number in itertools.islice(shared.numbers, bisect.bisect_left(shared.numbers, start), None):
             if number >= below:

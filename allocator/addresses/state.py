@@ -1,4 +1,8 @@
-"""Holds the state that the stages of the allocator (`reconcile.py`) share and keep from pass to pass."""
+"""Holds the state that the stages of the allocator (`reconcile.py`) share and keep from pass to pass.
+
+A *pass* handles the Services that have changed.  A *pending* Service lacks an address.  A *reservation* keeps
+the addresses that a Service has lost, so that it can get them back.
+"""
 
 from __future__ import annotations
 
@@ -53,12 +57,15 @@ class AllocatorState:
     def note_change(self, before: Assignment | None, after: Assignment | None) -> None:
         """Set `has_new_capacity` if the change of an assignment may let a pending Service get an address."""
         is_shareable = after is not None and bool(after.key.sharing)
+        # A changed or removed assignment may free an address or a port.  A new one helps only if it is
+        # shared.
         if before != after and (before is not None or is_shareable):
             self.has_new_capacity = True
 
     def update_pending_release(self, review: ServiceReview) -> None:
         """Block the addresses that the Service has lost until they are removed from its status."""
         key = review.service.key
+        # The Service's pool is gone.  It has no assignment, but keeps its status for a grace period.
         if isinstance(review.decision, KeepWithoutPool):
             kept = review.status_addresses
         else:

@@ -35,7 +35,7 @@ class StatusWrite:
     untried: str = ""
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
     others: frozenset[str] = frozenset()
-    """Addresses of another load balancer that stay in the status; "" for host names."""
+    """Entries of another load balancer that stay in the status: its addresses, and "" for any host name."""
     events: tuple[ServiceEvent, ...] = ()
     """Events to record after the write."""
     document: bytes = field(default=b"", repr=False)
@@ -70,6 +70,7 @@ def plan_status_write(
     has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
     if has_addresses and has_pool and has_untried:
         return None
+    # Warn of deprecated annotations only when the addresses change, and not with each write.
     old_names = () if has_addresses else deprecated(service.annotations)
     warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
     return StatusWrite(

@@ -132,7 +132,10 @@ class AllocationTable:
         return ""
 
     def _is_api_server_vip(self, address: Address, host: OtherHost, tcp_ports: Iterable[int]) -> bool:
-        """Return whether the API server gets this address from a Service on purpose.  Others may share it."""
+        """Return whether the address is the API server's VIP, which a Service provides on purpose.
+
+        That holds for a Service with the API server's port.  Once a Service has the VIP, others may share it.
+        """
         return host.is_behind(tcp_ports) or (bool(host.ports) and address in self._holders)
 
     @property
@@ -186,6 +189,7 @@ class AllocationTable:
             return former
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
             for address_range in ranges:
+                # `best` beyond the range's end means that there is none.  A shareable address may be lower.
                 free = address_range.lowest_free() if address_range.risk is risk else None
                 best = address_range.end + 1 if free is None else free
                 if key.sharing:
@@ -352,6 +356,8 @@ class AllocationTable:
         changed = self.avoided.cluster_ips.put(service, cluster_ips)
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
+        # Only a cluster IP can keep a Service pending.  An external IP merely makes an address the last
+        # choice.
         return any(map(self._index.containing, changed))
 
     def awaits_release(self, addresses: Iterable[Address], service: str) -> bool:
@@ -369,6 +375,7 @@ class AllocationTable:
             self._pending_release[service] = after
         for address in before ^ after:
             services = self._releasing_services.setdefault(address, set())
+            # Add the Service for a new address, and remove it for an old one.
             services ^= {service}
             if not services:
                 del self._releasing_services[address]

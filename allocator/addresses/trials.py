@@ -53,7 +53,9 @@ class Trials:
 
     def __init__(self) -> None:
         self.expects_probe: Callable[[Service, str], bool] = lambda _service, _pool: True
-        """Returns whether a speaker may send an ARP probe for the address that a Service gets from a pool."""
+        """Returns whether a speaker may probe the address that a Service gets from a pool.  The caller sets
+        it.
+        """
         self._announced: dict[str, tuple[Address, ...]] = {}
         self._trials: dict[str, _Trial] = {}
         self._timers: list[tuple[float, str]] = []
@@ -94,6 +96,7 @@ class Trials:
 
         `mirroring_nodes`: for each unusable address, the node that replies to all ARP probes, or "".
         """
+        # `max` picks any name that is not "".
         if node := max(mirroring_nodes):
             return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
         if self._trials[service].retries >= MAX_RETRIES:

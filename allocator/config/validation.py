@@ -3,6 +3,9 @@
 Each speaker reports the same faults in its own ConfigurationState.  The controller reports them once for the
 whole cluster, so that people find all faults in one place.  It also records an Event about the invalid
 object.
+
+The results are *findings*: *faults*, for which speakers refuse an object, and warnings.  Each `read_*`
+function returns the valid objects and, second, the error texts.
 """
 
 from __future__ import annotations
@@ -163,6 +166,8 @@ def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Itera
         names = l2_ad.spec.ip_address_pools
         yield from pools.check(resources.L2_ADVERTISEMENTS, l2_ad, "ipAddressPools[{}]", names)
     for ad in objects.bgp_advertisements:
+        # A community with a colon is a number and no alias.  "" skips it, and keeps the indexes of the
+        # others.
         used = ["" if ":" in text else text for text in ad.spec.communities or ()]
         yield from pools.check(
             resources.BGP_ADVERTISEMENTS, ad, "ipAddressPools[{}]", ad.spec.ip_address_pools
@@ -177,6 +182,7 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
     """Find ranges that cover addresses of nodes, and CIDRs such as 192.0.2.7/24 (starts at 192.0.2.0)."""
     node_in_pool: dict[str, str] = {}
     for address, node in find_node_addresses(objects.nodes, ()).items():
+        # An entry that is exactly a node's address offers it on purpose.
         if (found := pools.containing(address)) and not pools.has_single_entry(address):
             node_in_pool.setdefault(found.name, f"{address} of {node}")
     for pool in objects.pools:

@@ -57,6 +57,7 @@ class ConfigWatch:
         self._changed = changed
         self._namespace = namespace
         self._seen: tuple[ConfigObjects, PoolIndex] | None = None
+        """The inputs of the last validation, whose result is in `_findings`."""
         self._findings: tuple[ConfigFinding, ...] = ()
 
     @property
@@ -67,6 +68,7 @@ class ConfigWatch:
         ours = partial(watch, self._api, namespace=self._namespace)
         async with trio.open_nursery() as nursery:
             for resource, mirror in self._kinds():
+                # The controller already watches these two kinds.
                 if mirror is not self.l2_advertisements and mirror is not self.peers:
                     nursery.start_soon(ours, resource, mirror, self._changed)
 

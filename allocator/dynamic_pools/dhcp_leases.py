@@ -3,6 +3,11 @@
 A lease is wanted while a Service waits for it or has its address.  Then it is *released*: it stays in the
 list for a while, so that a speaker sends the RELEASE.  Until then it counts for the pool's limits, so a
 tenant cannot empty the server's range by creating and deleting Services either.
+
+One speaker for each pool is the DHCP client, and reports a *result* for each lease in its `LanReport`.  A
+result names the lease by its *revision*, a number that changes with each change of the lease.  A *grant* is
+an address that a server has granted.  The controller has the speaker *decline* an address that no Service may
+use.
 """
 
 from __future__ import annotations
@@ -61,7 +66,8 @@ class DhcpLeases:
         table, awaited = allocator.table, allocator.awaited_leases
         self.problems, self.next_at = {}, inf
         by_time = sorted((result for report in reports for result in report.leases), key=lambda each: each.at)
-        self._results = {result.revision: result for result in by_time}  # a dead node's report stays
+        # The newest result wins, because the report of a dead node stays in its Lease.
+        self._results = {result.revision: result for result in by_time}
         waiting: dict[LeaseKey, list[str]] = {}
         for service, key in awaited.items():
             waiting.setdefault(key, []).append(service)
@@ -100,14 +106,17 @@ class DhcpLeases:
             if is_new_address and _find_obstacle(result.grant, lease.pool, table):
                 return self._revise(lease, now, declined=result.grant)
             if is_new_address and self._is_held(result.grant.address):
-                return lease  # the other lease gets a NAK and moves first
+                # Another lease still has the address.  Wait until that one has got a NAK and moved.
+                return lease
             return self._revise(lease, now, grant=result.grant, declined=None)
         is_renewed = result is not None and result.grant is not None and not result.problem
+        # The server had granted an unusable address, and has now renewed the old one after all.
         if is_renewed and lease.declined not in (
             None,
             lease.grant,
-        ):  # the server has returned to the old address
+        ):
             return self._revise(lease, now, declined=None)
+        # Another host has replied to the ARP probe for the new address.
         if lease.grant and not lease.declined and lease.grant.address in self._untried & table.taken.keys():
             return self._revise(lease, now, declined=lease.grant)
         return lease

@@ -1,6 +1,7 @@
 """Chooses the IPv6 prefix for each pool of suffixes, such as `::200-::250`, from the nodes' reports.
 
-Each node reports the prefixes that are still in use on the pool's LAN.  Does no I/O.
+Such a pool lists only the last 64 bits of its addresses, and follows the LAN's /64 prefix, which an ISP may
+change.  Each node's speaker reports the prefixes that are still in use on the pool's LAN.  Does no I/O.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 `allocator/controller.py` calls `update` after each of its passes over the Services, and gives the allocator
 the pools that `resolve` returns.  These have only addresses that the Lease in the API already has.  So the
 speakers and the next controller know the pool of every address in a Service's status.
+
+A pool is *dynamic* if it uses DHCP, or appends its IPv6 suffixes to the LAN's prefix.  The speakers *report*
+the DHCP leases and prefixes that they have learned.  The controller's *decision*, a `DynamicState`, has the
+prefix of each pool and the DHCP leases that it wants.
 """
 
 from __future__ import annotations
@@ -46,9 +50,11 @@ class DynamicPools:
     """Decides about the addresses of dynamic pools, and publishes them.  It is idle without such a pool."""
 
     def __init__(self, api: Api, namespace: str, start_pass: Callable[[], None]) -> None:
+        """Start idle.  `start_pass` makes the controller run a pass, and so call `update`."""
         self._api, self._namespace, self._start_pass = api, namespace, start_pass
         self._watch = DynamicStateWatch(api, namespace, self._handle_lease)
         self._is_needed = trio.Event()
+        """Set once a dynamic pool exists.  Before that, the Lease is not even watched."""
         self._write_due = Wakeup()
         self._wanted: DynamicState | None = None
         """The newest decision; None before the first."""
@@ -96,6 +102,7 @@ class DynamicPools:
         before = self._wanted or self._watch.state
         pools = allocator.table.pools.pools.values()
         dhcp = self._dhcp = self._dhcp or DhcpLeases(before.leases)
+        # The UID of kube-system identifies the cluster, so that two clusters make up different MAC addresses.
         cluster_id = namespaces["kube-system"].uid if "kube-system" in namespaces else ""
         dhcp.update(allocator, services, self._reports, cluster_id=cluster_id, now=now)
         if allocator.set_lease_problems(dhcp.problems):

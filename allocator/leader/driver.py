@@ -66,6 +66,8 @@ class LeaderElector:
         """Take part until this process loses the leadership.  Return the reason."""
         while True:
             await trio.sleep(max(0.0, self.candidate.next_deadline() - self._now()))
+            # An *effect* is an order of the election's state machine.  The result of a request can cause
+            # more.
             effects = self.candidate.tick(self._now())
             while effects:
                 more: list[LeaseEffect] = []
@@ -142,6 +144,7 @@ class LeaderElector:
         metadata: dict[str, Any] = {
             "name": LEASE_NAME,
             "namespace": self._namespace,
+            # Tells the speakers that this controller reads the data about their nodes from their Leases.
             "annotations": {READS_NODE_FACTS_ANNOTATION: "true"},
         }
         if write.resource_version:
@@ -150,6 +153,7 @@ class LeaderElector:
             "metadata": metadata,
             "spec": {
                 "holderIdentity": write.holder,
+                # Without a holder, the write releases the Lease.  The duration is then 1 s, as in client-go.
                 "leaseDurationSeconds": int(LEASE_DURATION) if write.holder else 1,
                 "acquireTime": write.acquired or now,
                 "renewTime": now,

@@ -91,6 +91,7 @@ class LeaseCandidate:
         """Time at which the leader must stop.  Only used while `leading` is True."""
         self._rng = rng
         self._ended = False
+        """True after this candidate has lost or released the Lease.  It then does nothing any more."""
         self._stale = True
         """True if the Lease may have changed since it was read.  Then it is read before the next write."""
         self._request_under_way = False
@@ -213,6 +214,7 @@ class LeaseCandidate:
         return WriteLease(resource_version="", holder=self.identity, transitions=0, acquired="")
 
     def _renewal(self, lease: Lease) -> WriteLease:
+        """Return the write that renews the Lease, or that takes it from another holder."""
         ours = lease.holder == self.identity
         return WriteLease(
             resource_version=lease.resource_version,

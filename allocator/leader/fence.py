@@ -65,4 +65,5 @@ class FencedTransport(WrappedTransport):
         self._fence = fence
 
     def around(self, method: str, /) -> AbstractContextManager[None]:
+        """Return the context in which one request with this HTTP method is sent."""
         return nullcontext() if method == "GET" else self._fence.enter()

@@ -58,6 +58,7 @@ class ControllerPod:
     """True if it runs a controller of MetalLB or Crier that allocates addresses, or is about to."""
     lb_class: str
     uses_lease: bool
+    """True if it runs with `--leader-elect`."""
     terminating: bool
 
     @classmethod
@@ -90,6 +91,7 @@ def _read_flags(command: Sequence[str]) -> dict[str, str]:
     flags = {}
     for word, following in zip_longest(words, words[1:], fillvalue=""):
         if match := re.fullmatch(r"--?([^=]+)(?:=(.*))?", word):
+            # Without `=`, the value is the next word, unless that is a flag.
             name, value = match.groups("" if following.startswith("-") else following)
             flags[name] = value
     return flags
@@ -106,6 +108,8 @@ class Rivals:
     def update(self, pods: Iterable[ControllerPod], now: float) -> None:
         """Replace the controller pods of the namespace."""
         before = self._runs_until
+        # Assume first that each known pod is gone, and give its process the grace period.  The loop then
+        # overrides that for the pods that still exist.
         self._runs_until = {
             name: min(end, now + EXIT_GRACE_PERIOD) for name, end in before.items() if end > now
         }

@@ -19,7 +19,10 @@ def tag(word: str, title: str = "") -> str:
 
 
 def node(name: str, colours: Mapping[str, int]) -> str:
-    """Return the name of a node, with a dot in its colour."""
+    """Return the name of a node, with a dot in its colour.
+
+    `colours`: the number of each node's colour in the style sheet.
+    """
     if not name:
         return "–"
     number = colours.get(name)
@@ -46,6 +49,7 @@ def table(caption: str, heads: Sequence[str], rows: Sequence[Row], nothing: str,
     """
     if not rows:
         return f'<p class="none">{escape(nothing)}</p>'
+    # A string times a boolean is the string, or "".
     names = [(escape(head.lstrip("#")), ' class="number"' * head.startswith("#")) for head in heads]
     first = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in names)
     starts = [f'<td data-head="{name}"{style}>' for name, style in names]

@@ -2,6 +2,9 @@
 
 The document contains its style and script, so it works offline.  The Content-Security-Policy allows only this
 style and this script, by their digests.  All text from the cluster is escaped.
+
+The `Overview` has one *line* for each VIP, node, pool and controller, and the problems that the diagnosis has
+found.  A VIP's *owner* is the node that responds to ARP and NDP for it.
 """
 
 from __future__ import annotations
@@ -75,6 +78,7 @@ def page(
     `connections`: the number of open connections that each node serves, where it is known.
     """
     notice = f'<p class="notice" role="alert">{escape(failure)}</p>' if failure else ""
+    # The values for the placeholders in `_FRAME`.  `find` is the attribute that hides the search field.
     parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
     parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
     if overview is not None:
@@ -172,6 +176,7 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
     for vip in vips:
         note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
+        # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
         meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else EXPLANATIONS[vip.health]
         rows.append(
             (
@@ -216,6 +221,8 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: M
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
     note = f"<br><small>{escape(line.note)}</small>" if line.note else ""
+    # `away`: the node serves while its speaker is down.  `asked` is the number of other speakers that have
+    # responded, and `reachable_for` the number of those that reach this node by gossip.
     state = "away" if line.away else line.state
     return (
         f"{node(line.name, colours)}{note}",

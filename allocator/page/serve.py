@@ -30,6 +30,7 @@ from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Response
 T = TypeVar("T")
 
 MAX_AGE: Final = 2.0
+"""Seconds for which the state of the cluster is reused."""
 SPEAKER_TIMEOUT: Final = 3.0
 """Longest wait in seconds for a speaker's response, so that a dead speaker delays the page little."""
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
@@ -75,6 +76,7 @@ class StatusPage:
         self._overview: Overview | None = None
         self._valid_until = 0.0
         self._connections: dict[str, int] = {}
+        """The open connections that each node serves, as of the last count."""
         self._count_at = -math.inf
 
     def routes(self) -> dict[str, Handler]:
@@ -91,6 +93,7 @@ class StatusPage:
         text = f"{found} The page tries again every few seconds."
         if self._overview is not None:
             text = f"{found} This is the state of {self._overview.at.replace('T', ' ')}."
+        # `found` is the text that says why the API could not be read.
         return await _in_thread(partial(self._render, self._overview, 503, text))
 
     async def document(self) -> Response:
@@ -152,6 +155,8 @@ class StatusPage:
 
         async def count(speaker: Speaker) -> None:
             with suppress(Unreachable):
+                # `keeping` is the part of the speaker's status about connection persistence, whose BPF
+                # program tracks the connections.
                 path = "/status?connections=now#view=own"
                 found = (await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
                 if found.connections is not None:
@@ -166,6 +171,7 @@ class StatusPage:
                     nursery.start_soon(count, speaker)
         finally:
             self._connections = counts
+            # Counting takes at most 1 % of the time.
             self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))
 
     async def _read_cluster(self) -> ClusterState:

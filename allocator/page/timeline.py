@@ -24,7 +24,7 @@ LETTER_WIDTH: Final = 6.6
 STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
 """The possible intervals between two marks on the time axis, in seconds."""
 NONE: Final = ""
-"""Stands for the node while none served the Service."""
+"""The node's name in an outage, when no node has announced the Service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +75,7 @@ def _draw(rows: Mapping[str, list[Announcement]], now: float, colours: Mapping[s
     height = 6 + size.row * len(rows) + AXIS
     scale = (size.width - size.left - 8) / span
 
+    # Converts a time to the horizontal position in pixels.
     def x(at: float) -> float:
         return round(size.left + (max(at, begin) - begin) * scale, 1)
 
@@ -101,6 +102,7 @@ def _bar(
     left, right = x(announcement.begin), x(announcement.end)
     width = max(2.0, round(right - left - 1, 1))
     name = announcement.node or "no node"
+    # CSS classes: the node's own colour, `never` for a node that has none, and `nobody` for an outage.
     colour = f"n{colours[name]}" if name in colours else "never" if announcement.node else "nobody"
     title = f"{name} from {clock(max(begin, announcement.begin))} to {clock(announcement.end)} UTC"
     bar = (
@@ -118,6 +120,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
     Events have whole seconds.  So an announcement or an outage can begin and end at the same time.
     """
     rows: dict[str, list[Announcement]] = {}
+    # The overview has the newest move first.  Each move ends the previous announcement.
     for move in reversed(overview.moves):
         at = _parse(move.at)
         if move.protocol == "layer2" and now - HOUR <= at <= now:
@@ -129,6 +132,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
     for outage in overview.outages:
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
+            # A Service that has not moved is drawn on its present node for the whole hour.
             before = rows.get(outage.service) or [
                 Announcement(owners.get(outage.service) or "?", now - HOUR, now)
             ]

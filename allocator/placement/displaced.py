@@ -62,7 +62,8 @@ class DisplacedVips:
     def note(self, service: str, announcing: str, annotated: str, *, is_requested: bool, now: float) -> bool:
         """Record that a Service is displaced.  Return whether its annotation should have followed already.
 
-        `is_requested`: the annotation has changed, and the VIP has not moved yet.
+        `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_requested`:
+        the annotation has just changed, and the VIP has not moved yet.
         """
         known = self._displacements.get(service)
         if known is not None and (known.announcing_node, known.annotated_node) == (announcing, annotated):
@@ -79,6 +80,7 @@ class DisplacedVips:
         while self.next_at <= now:
             _, service = heapq.heappop(self._timers)
             displacement = self._displacements.get(service)
+            # The timer is obsolete: the VIP has returned, or has a newer timer.
             if displacement is None or displacement.until > now:
                 continue
             minority_until = displacement.since + MINORITY_DELAY

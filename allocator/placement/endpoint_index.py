@@ -19,6 +19,7 @@ class SliceSummary(NamedTuple):
     service: str
     """The Service, as `namespace/name`; "" if the EndpointSlice belongs to none."""
     pods: PodNodes
+    """The nodes of its pods: at most two, which tells whether they are on no node, one or several."""
 
     @classmethod
     def decode(cls, data: bytes) -> SliceSummary:

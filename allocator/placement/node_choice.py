@@ -70,6 +70,7 @@ class NodeChooser:
         Each running speaker has one of the `states`, and publishes its node's subnets in its node Lease.
         """
         with_speaker = {state.node for state in states if state.node}
+        # What each speaker has published about its node.  Older speakers use their ConfigurationState for it.
         facts = combine(node_leases, states)
         subnets = find_node_subnets(nodes, facts)
         self.in_minority = {each.node for each in facts if each.in_minority} & with_speaker
@@ -95,10 +96,13 @@ class NodeChooser:
         """Return the node for a Service with these addresses from this pool.
 
         The `requested` node wins if it is a candidate.  Next comes `pod_node`, the node of all its pods.
+
+        `requested` and `pod_node` may be "".  `vip_counts`: the number of VIPs on each node.
         """
         selection = self._select_nodes(service, pool)
         if selection is None:
             return NodeChoice()
+        # With the policy Cluster and no EndpointSlices, `elect` excludes no node for the lack of a pod.
         anywhere = replace(service, external_traffic_policy="Cluster") if service.is_local else service
         decision = elect(anywhere, tuple(map(parse_address, addresses)), (), selection)
         if not decision.candidates:
@@ -132,6 +136,9 @@ class NodeChooser:
         self, selection: NodeSelection, addresses: tuple[str, ...]
     ) -> tuple[frozenset[str], frozenset[str]]:
         """Return the most preferred candidates for these VIPs, and the usable ones among them."""
+        # A *zone* identifies the node subnets that contain an address; `within` keeps the nodes that are in
+        # them.  The *tiers* are sets of equally preferred nodes, the best first.  `drained`: by `crier
+        # drain`.
         zones = selection.subnets.locate(map(parse_address, addresses))
         drained = selection.find_draining(addresses)
         tiers = (tier.difference(drained) for tier in selection.within(zones).tiers)
@@ -150,6 +157,7 @@ class NodeChooser:
             return None
         if ads not in self._selections:
             prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
+            # "" is the local node, which the controller does not have.
             selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)
             if not selection.tiers:
                 # If all nodes are excluded, probably only the speakers run with --ignore-exclude-lb.

@@ -8,6 +8,9 @@ Service's ServiceL2Status.  The controller changes the annotation in three situa
 - All ready pods of the Service are on another node (`pod_moves.py`), unless a user has set the annotation.
 
 Services that share an address form a *group*: they have one node, and their pods count together.
+
+A group is named by its *first* Service in alphabetical order.  A *pass* is one round of the controller over
+the changed objects.  A generator of the type `Steps` yields after each Service, so that other tasks can run.
 """
 
 from __future__ import annotations
@@ -66,6 +69,7 @@ class Placement:
         """Services that got an address from this controller, but no node, because no L2Advertisement selected
         them or no node existed."""
         self._should_place_unplaced = False
+        """True if nodes or L2Advertisements have changed since the `_unplaced` Services were last tried."""
 
     @property
     def next_at(self) -> float:
@@ -120,6 +124,8 @@ class Placement:
             self._forget(key)
             return
         annotated, announcing = service.annotations.get(NODE_ANNOTATION, ""), self._announcing_node(key)
+        # `self.vips` still has the previous annotation.  If that named the announcing node, a difference now
+        # means that the annotation was edited, and not that the VIP has failed over.
         is_move_requested = annotated in self.chooser.nodes and self.vips.node(key) == announcing
         self.vips.put(key, addresses, annotated or announcing)
         self._to_review.add(key)
@@ -133,7 +139,10 @@ class Placement:
             self._due_annotations[key] = announcing  # the last write did not take effect
 
     def _review_sharers(self, key: str, addresses: tuple[str, ...]) -> None:
-        """Review the group that a Service leaves: the pods of the remaining Services may be on one node."""
+        """Review the group that a Service leaves: the pods of the remaining Services may be on one node.
+
+        One Service of each address is enough, because a review covers its whole group.
+        """
         for address in addresses:
             self._to_review.update(
                 islice((other for other in self.vips.holders([address]) if other != key), 1)
@@ -179,11 +188,13 @@ class Placement:
         if not write.addresses:
             return write
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
+        # The Service keeps its first address, and so its node.
         if write.addresses[0] in service.ingress_ips:
             return replace(write, node=annotated or self.vips.node(key))
         # Another client may have removed the address and the annotation.  The VIP still is where it was.
         requested = annotated or self._announcing_node(key)
         node, refusal = self._choose(service, write.addresses, write.pool, requested)
+        # No Service has had this address, so it has no connections, and may follow its pods at once.
         if not requested and next(self.vips.holders(write.addresses), None) is None:
             self._pod_moves.note_new_address(key)
         self.vips.put(key, write.addresses, node)
@@ -256,6 +267,7 @@ class Placement:
         self._refused_moves.discard(first)
         members = [services[key] for key in group if key in services]
         move = self._pod_moves.review(first, self._read_vip_state(group), now)
+        # `is_pinned`: a user has set the annotation.
         if move is None or not self.vips.node(first) or any(each.is_pinned for each in members):
             return
         if all(self._may_move(each, move.node) for each in members):
@@ -266,6 +278,7 @@ class Placement:
     def _read_vip_state(self, group: set[str]) -> VipState:
         placed_on = self.vips.node(min(group))
         statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
+        # A move is safe only if the speaker of the annotated node reports the same target for all Services.
         targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
         safe_target = targets.pop() if len(targets) == 1 else ""
         idle_at = max((status.idle_at for status in statuses), default="")

@@ -63,6 +63,7 @@ class PodMove(NamedTuple):
     valid_until: float = inf
     """Unix time from which the move might reset a connection."""
     is_in_use: bool = False
+    """True if the VIP may have connections, so that the move relies on the speaker's report."""
 
 
 @dataclass(slots=True)
@@ -160,6 +161,7 @@ def _update_pod_node(history: _History, pods: PodNodes, now: float) -> None:
     if not pods.ready or pods.ready_node == history.pod_node:
         return  # while no pod is ready, the delay goes on, so a VIP also reaches a pod whose probe flaps
     duration = now - history.since
+    # The ready pods have been on several nodes for longer than a rolling update of one pod takes.
     if history.pod_node == "" and duration > MAX_SURGE_TIME:
         history.min_delay = max(history.min_delay, REPLICAS_DELAY)
     elif history.pod_node and duration >= HOLD_DOWN_DELAY:

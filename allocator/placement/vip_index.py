@@ -15,6 +15,7 @@ class VipIndex:
         self.counts: Counter[str] = Counter()
         """The number of VIPs on each node."""
         self._shared = SharedAddresses()
+        """The addresses of each Service, and the Services of each address."""
         self._nodes: dict[str, str] = {}
 
     def put(self, service: str, addresses: tuple[str, ...], node: str) -> None:
@@ -28,6 +29,7 @@ class VipIndex:
         self._count(touched, 1)
 
     def node(self, service: str) -> str:
+        """Return the node of a Service; "" if it has none."""
         return self._nodes.get(service, "")
 
     def addresses(self, service: str) -> tuple[str, ...]:
@@ -42,6 +44,7 @@ class VipIndex:
         return self._shared.groups(address for service in services for address in self.addresses(service))
 
     def _count(self, addresses: Iterable[str], amount: int) -> None:
+        """Add `amount` to the count of each address's node, which is that of its first Service."""
         for address in addresses:
             if holders := self._shared.services(address):
                 self.counts[self.node(next(iter(holders)))] += amount

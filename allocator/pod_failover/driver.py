@@ -6,6 +6,9 @@ the node get the condition Ready=False, and Kubernetes' EndpointSlice controller
 This runs in every controller and not only in the leader, because the leader may run on the failed node.  The
 others wait a moment, and find nothing left to do.  Nothing needs to be stored: the reason of the condition
 shows which pods a controller has changed, so that another one can undo it (`forgotten_pods.py`).
+
+The permission to change pods is limited by admission *policies* (`pod_policies.py`).  Without them, nothing
+is changed.  A node is *handled* from when its pods are made unready until its speaker is reachable again.
 """
 
 from __future__ import annotations
@@ -156,6 +159,7 @@ class PodFailover:
         if self._policies.problem == TOO_OLD:
             return TOO_OLD
         speakers = self._count_speakers()
+        # A majority would need the dead node's own speaker.
         if 0 < speakers <= count_majority(speakers):
             return "it needs three nodes with speakers, because more than half of them must report a node"
         return ""
@@ -271,6 +275,7 @@ class PodFailover:
         self._transport.close()  # an idle connection may lead to an API server on the dead node
         pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
         names = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
+        # Let the leader act first, unless its pod is on the failed node.
         if not leadership.is_leading() and leadership.leader not in names:
             await trio.sleep(STANDBY_DELAY)
             pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
@@ -321,6 +326,7 @@ class PodFailover:
                 return total, {}
             written = await self._write(wanted, ready=failed_at is None)
             total += written.changed
+            # Without progress, another round helps only for pods that have changed since they were read.
             if not (written.changed or written.invalid) and (written.refused or written.problem):
                 break
             pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))

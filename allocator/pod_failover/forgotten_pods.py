@@ -3,6 +3,10 @@
 When the speakers report a node as down, the controller makes its pods unready (`driver.py`), and ready again
 when the node returns.  But it remembers only the nodes for which it has finished that work.  If it dies, or
 the API fails in the middle, the pods would stay out of their Services until their kubelet notices.
+
+In `Evidence`, `nodes` says for each node whether Kubernetes considers it ready, and `handled` has the nodes
+whose pods this controller knows to have made unready.  A node is *reported* if enough speakers say that it is
+down.  A pod `is_ours` if its condition Ready is False with Crier's reason.
 """
 
 from __future__ import annotations

@@ -77,10 +77,12 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     # report many nodes at once, so their reports do not count.
     plausible = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // NODES_PER_FAILURE}
     majority = count_majority(evidence.speakers)
+    # The nodes that have just failed, by a majority of all speakers, or by enough chosen reporters.
     newest = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
     newest |= _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
     reported = find_reported(evidence)
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
+    # Nothing is to do for a node that Kubernetes has given up itself, or that is handled already.
     down = sorted(newest.keys() & ready - evidence.handled)
     returned = tuple(sorted(name for name in evidence.handled if name not in reported))
     if not down:

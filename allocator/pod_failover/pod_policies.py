@@ -63,13 +63,16 @@ class PolicyCheck:
                 log.warning("policies_not_checked", error=problem)
                 if has_started:
                     await trio.sleep(backoff(failures))
-                    continue  # a node with an API server may have failed, and its pods must become unready
+                    # Keep the last result: the failed node may have had an API server, and its pods must
+                    # still become unready.
+                    continue
                 why = f"the admission policies cannot be checked: {problem.message}"
             else:
                 failures = 0
             if not why and not has_started:
                 has_started = True
                 task_status.started()
+            # In the grace period after the start, a missing policy is not reported yet.
             if why != self.problem and (has_started or why == TOO_OLD or trio.current_time() > deadline):
                 self.problem = why
                 self._changed()
@@ -131,6 +134,8 @@ class PolicyCheck:
         try:
             self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
         except Forbidden as problem:
+            # The refusal names the policy, so it has an effect.  Any other refusal comes from RBAC or a
+            # webhook.
             if POLICIES[0] in problem.message:
                 return ""
             return f"the controller may not change pods: {problem.message}"

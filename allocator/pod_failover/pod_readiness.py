@@ -2,6 +2,8 @@
 
 Each change is a JSON patch that applies only if the pod and its condition are still as they were read.  So it
 never overwrites a kubelet's newer decision, and two controllers can do the same work at the same time.
+
+Pod failover makes the pods of a dead node unready, so that Kubernetes takes them out of all Services.
 """
 
 from __future__ import annotations

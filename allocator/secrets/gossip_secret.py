@@ -68,6 +68,7 @@ async def ensure_secret(api: Api, namespace: str, name: str, deployment: str, ke
 
 
 async def _ensure(api: Api, namespace: str, name: str, deployment: str, key: bytes) -> bytes:
+    """Return the Secret's key.  If the Secret is missing, create it with `key`, or with a new key."""
     try:
         found = await api.get(SECRETS, name, namespace=namespace)
     except NotFound:

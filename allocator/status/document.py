@@ -38,6 +38,7 @@ def capacity(pool: Pool) -> Usage:
         count = MAX_INT64 if bits >= _HUGE_HOST_BITS else 1 << bits
         if pool.avoid_buggy_ips and network.version == 4:
             if network.prefixlen <= 24:
+                # Each /24 loses its addresses .0 and .255.
                 count -= 2 << (24 - network.prefixlen)
             else:
                 ends = {int(network.network_address), int(network.broadcast_address)}
@@ -65,6 +66,8 @@ def pool_findings(
         name, _, text = problem.partition(": ")
         names = {name, *OTHER_POOL.findall(text)}
         faulty = [objects[each] for each in sorted(names) if each in objects]
+        # Each problem begins with its pool's name.  A pool that could not be decoded has no object and no
+        # UID.
         findings += [
             ConfigFinding(IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, text) for pool in faulty
         ] or [ConfigFinding(IP_ADDRESS_POOLS, namespace, name, "", text)]
@@ -75,6 +78,7 @@ def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
     """Return the Services that get no address, by reason.  The remedy names a group's first Service."""
     refused: dict[str, list[ServiceEvent]] = {}
     for event in controller.allocator.reported.warnings:
+        # Only an Event about a missing address has `why`.
         if event.why:
             refused.setdefault(event.why, []).append(event)
     return tuple(

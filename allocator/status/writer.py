@@ -64,6 +64,7 @@ class ConfigStatusWriter:
         self._namespace = namespace
         self._pod_name = pod_name
         self._owner: dict[str, Any] | None = None
+        """The owner reference of the ConfigurationState; {} without a Pod, None before the first look-up."""
         self._reported: tuple[ConfigFinding, ...] = ()
         self._wakeup = Wakeup()
         self._next_at = inf
@@ -210,6 +211,7 @@ class ConfigStatusWriter:
         state = self._controller.states.objects.get(key)
         existing = state.conditions if state is not None else ()
         condition = find_condition(status_document.CONDITION_TYPE, "; ".join(self._controller.problems))
+        # `judge` derives the fields `result` (Valid or Invalid) and `errorSummary` from the conditions.
         result, summary = judge([condition])
         is_written = condition in existing
         is_judged = state is not None and (state.result, state.error_summary) == (result.value, summary)
@@ -226,6 +228,7 @@ class ConfigStatusWriter:
             if not is_written:
                 await apply(document, field_manager=FIELD_MANAGER)
             if has_former:
+                # An empty apply removes the fields that this manager owns.
                 await apply({**document, "status": {}}, field_manager=FORMER_FIELD_MANAGER)
             if not is_judged:
                 await self._write_result(result, summary)

@@ -42,6 +42,7 @@ ExistingObjects: TypeAlias = Mapping[Resource, Sequence[Any]]
 """The existing objects of each kind, decoded."""
 
 DISABLE_MP: Final = "disable mp is deprecated and has no effect since it's the default behavior now"
+"""MetalLB's warning for the field `disableMP` of a BGPPeer."""
 
 DECODERS: Final[Mapping[Resource, Callable[[bytes], Any]]] = {
     IP_ADDRESS_POOLS: PoolObject.decode,
@@ -128,6 +129,7 @@ def _path(kind: str, version: str = "v1beta1") -> str:
     return f"/validate-metallb-io-{version}-{kind}"
 
 
+# Each `read_*` function returns the valid objects and, second, the error texts.
 RULES: Final[Mapping[str, Rule]] = {
     _path("ipaddresspool"): Rule(
         IP_ADDRESS_POOLS, lambda objects, _: read_pools(objects)[1], (IP_ADDRESS_POOLS,)

@@ -125,6 +125,8 @@ async def serve_webhook(
                 pem = _read(Path(directory)) if directory else await manager.ensure_certificate()
                 if pem != loaded:
                     load_pem(context, pem)
+                    # The server starts with the first certificate.  Later ones replace it in the same TLS
+                    # context.
                     if not loaded:
                         server = server_for(Webhook(api, namespace), context)
                         bound = await nursery.start(server.serve, "", port)
@@ -134,6 +136,7 @@ async def serve_webhook(
             except (ApiError, CertificateError, OSError, ssl.SSLError) as problem:
                 failures += 1
                 log.warning("webhook_not_served", error=problem, attempt=failures)
+            # `backoff` is 0 without failures.
             await trio.sleep(backoff(failures) or CHECK_INTERVAL)
 
 

@@ -1,4 +1,9 @@
-"""Keeps the webhook's certificate valid, and registers its authority with the API server."""
+"""Keeps the webhook's certificate valid, and registers its authority with the API server.
+
+The certificate and its certificate authority (CA) are in a Secret.  A child process checks and creates them
+(`certificates.py`), so that the cryptography library does not stay in the controller's memory.  To *register*
+the CA is to write it into the `caBundle` of the webhook configuration and of the BGPPeer CRD.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +67,7 @@ class CertificateManager:
         return data[KEY] + data[CERTIFICATE]
 
     async def _ensure_secret(self) -> Mapping[str, bytes]:
+        """Return the Secret's data, after creating or renewing the certificates if that is necessary."""
         document: dict[str, Any] | None = None
         stored: Mapping[str, bytes] = {}
         try:

@@ -39,6 +39,7 @@ MAX_OLD: Final = 3
 """Largest number of former authorities that stay trusted, because replicas may still use certificates from
 them."""
 _SKEW: Final = datetime.timedelta(hours=1)
+"""A certificate is valid from this long before its creation, because clocks differ."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +145,7 @@ def _new_authority(older: Sequence[x509.Certificate], now: datetime.datetime) ->
 
 def _issue(authority: _Authority, names: Sequence[str], now: datetime.datetime) -> tuple[bytes, bytes]:
     key = ec.generate_private_key(ec.SECP256R1())
+    # A common name has at most 64 characters.  Clients check the alternative names.
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:64])])
     end = min(now + LIFETIME, authority.certificate.not_valid_after_utc)
     issuer = authority.key.public_key()

@@ -83,6 +83,7 @@ class OverwriteDetector:
             last.is_undone = True
             last.undone = last.undone + 1 if now - last.written_at < UNDO_WINDOW else 0
             self.undone += last.undone > 0
+            # The second undone write: try a shared status before the first pause.
             if last.undone == MAX_UNDONE - 1:
                 self._shared.add(name)
             elif last.undone >= MAX_UNDONE:  # the other client accepts no shared status

@@ -42,6 +42,7 @@ class _Attempt:
     received_at: float
     """`monotonic()` when the watch delivered the change that led to the write."""
     number: int = 0
+    """The number of earlier attempts that have failed."""
 
 
 class WriteQueue:
@@ -103,6 +104,7 @@ class WriteQueue:
         """
         if restores != self._restores:  # the awaited versions are lost
             self._restores = restores
+            # So accept any version, and treat all waiting Services as changed.
             changed = self._awaited_versions = dict.fromkeys(self._awaited_versions, "")
         for service in self._awaited_versions.keys() & changed:
             self._end_waiting(service)

@@ -1,4 +1,9 @@
-"""Sends one write of a Service's status and annotations to the API.  `queue.py` decides when."""
+"""Sends one write of a Service's status and annotations to the API.  `queue.py` decides when.
+
+The annotations name the address's pool, the Service's node, the addresses that stay reserved after the
+Service has lost them (`ANNOTATION`, `write.former`), and the *untried* addresses, whose ARP probe is still to
+come.  `write.others` are the entries of another load balancer that must stay in the status.
+"""
 
 from __future__ import annotations
 
@@ -100,6 +105,7 @@ def is_in_place(write: StatusWrite, service: Service) -> bool:
         and annotations.get(ALLOCATED_FROM, "") == write.pool
         and annotations.get(ANNOTATION, "") == write.former
         and annotations.get(NODE_ANNOTATION, "") == write.node
+        # A missing annotation counts as correct: if a client has removed it, it is not written again.
         and annotations.get(UNTRIED_ANNOTATION, write.untried) == write.untried
     )
 
