@@ -25,6 +25,7 @@ class Arp(NamedTuple):
     ether_destination: bytes
     ether_source: bytes
     constant: bytes
+    """The bytes from the EtherType to the protocol length, which must equal `ETHERNET_IPV4`."""
     operation: int
     sender_mac: bytes
     sender_ip: bytes
@@ -60,8 +61,8 @@ def encode(arp: Arp) -> bytes:
 def reply_middle(mac: bytes, address: bytes, owner: bytes = b"") -> bytes:
     """Return the bytes of a reply that do not depend on the requester; `reply` adds the others.
 
-    `mac`: the MAC address that sends the reply.  `owner`: the MAC address that the reply names for
-    `address`, if it is another one.
+    A speaker prepares them once for each address.  `mac`: the MAC address that sends the reply.  `owner`: the
+    MAC address that the reply names for `address`, if it is another node's (proxy ARP).
     """
     return mac + ETHERNET_IPV4 + Operation.REPLY.to_bytes(2, "big") + (owner or mac) + address
 

@@ -19,7 +19,7 @@ LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN = 0x30, 0x28, 0x20, 0x06
 EQUAL, GREATER, NOT_LESS, HAS_BIT = 0x15, 0x25, 0x35, 0x45
 _INSTRUCTION: Final = struct.Struct("=HBBI")
 
-_ANCILLARY: Final = 0xFFFFF000  # SKF_AD_OFF
+_ANCILLARY: Final = 0xFFFFF000  # SKF_AD_OFF: offsets from here on select the kernel's data about the frame
 _PACKET_TYPE: Final = _ANCILLARY + 4
 _INTERFACE: Final = _ANCILLARY + 8
 
@@ -53,6 +53,7 @@ def ranges(blocks: Iterable[int]) -> Ranges:
     two blocks.
     """
     ordered = sorted(blocks)
+    # Split the blocks at their widest gaps.  `kept` has the block before and the block after each such gap.
     gaps = ((b - a, a, b) for a, b in itertools.pairwise(ordered) if b - a > 1)
     kept = sorted((a, b) for _, a, b in heapq.nlargest(MAX_RANGES - 1, gaps))
     firsts = [*ordered[:1], *(after for _, after in kept)]
@@ -80,12 +81,14 @@ def tcp_from(interface: int, address: bytes) -> bytes:
     It compares only the last 32 bits of an IPv6 address.  Segments with IPv6 extension headers are dropped.
     """
     last = int.from_bytes(address[-4:], "big")
+    # The offsets of the protocol and of the source's last 32 bits, in IPv4 and in IPv6.  Protocol 6 is TCP.
     protocol, source = (23, 26) if len(address) == 4 else (20, 34)
     return _program(interface, [(LOAD_BYTE, protocol, (6,))], [source], ((last, last),))
 
 
 def udp_to(interface: int, port: int) -> bytes:
     """Return a program for a socket of IPv4 that accepts UDP datagrams to this port, without IP options."""
+    # Version 4 with a header of 20 bytes, protocol 17 (UDP), and the destination port.
     tests = [(LOAD_BYTE, 14, (0x45,)), (LOAD_BYTE, 23, (17,)), (LOAD_HALF, 36, (port,))]
     return _program(interface, tests, [26], ((0, 0xFFFFFFFF),))  # from any address
 
@@ -107,6 +110,7 @@ def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) ->
         (LOAD_BYTE, 21, None, None),  # its origin
         *((EQUAL, protocol, "take", None) for protocol in protocols),
     ]
+    # The label "route" is the fourth instruction, which loads the flags.
     return assemble(code, {"route": 3})
 
 

@@ -39,6 +39,7 @@ _ATTRIBUTE_HEADER: Final = 4
 _SOURCE_OFFSET: Final = 3 * _ATTRIBUTE_HEADER
 """From the start of a tuple's attribute to its source address, which is nested three deep."""
 _TCP_STATE_OFFSET: Final = 2 * _ATTRIBUTE_HEADER
+"""From the start of CTA_PROTOINFO's value to the TCP state, which is nested two deep."""
 _TUPLE_LAYOUTS: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
 """The fields of a `FlowTuple`, between the headers of their attributes."""
 _RECEIVE_TIMEOUT: Final = 5.0
@@ -83,7 +84,9 @@ class Entry(NamedTuple):
     tcp_state: int
     """A value of the kernel's `enum tcp_conntrack`; 0 for other protocols."""
     encoded_original: bytes
+    """The original tuple as the kernel has encoded it, for `EntryKey`."""
     zone: bytes
+    """The encoded conntrack zone; b"" for the default zone."""
 
 
 class EntryKey(NamedTuple):
@@ -116,6 +119,7 @@ def decode(body: bytes, version: int) -> Entry | None:
 
 
 def peek_original_source(body: bytes, version: int) -> bytes:
+    """Return the flow's source before NAT.  The original tuple is always an entry's first attribute."""
     start = _NFGENMSG.size + _SOURCE_OFFSET
     return body[start : start + _ADDRESS_SIZES[version]]
 

@@ -27,12 +27,14 @@ async def probe_host(
     """
     own_mac, receiver = hardware_address(interface), bytes.fromhex(mac.replace(":", ""))
     index, first = socket.if_nametoindex(interface), next(iter(addresses))
+    # The socket's filter compares only the last 32 bits of an address, here with one range for all.
     endings = [int.from_bytes(each.packed[-4:]) for each in addresses]
     wanted = ((min(endings), max(endings)),)
     if first.version == 4:
         requests = [arp.probe(own_mac, each.packed, receiver) for each in addresses]
         sock = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, wanted))
     else:
+        # A solicitation normally goes to a multicast group.  Replace its destination MAC address.
         source = own_address(interface, first).packed
         requests = [
             receiver + ndp.solicit(own_mac, source, each.packed)[len(receiver) :] for each in addresses
@@ -45,5 +47,6 @@ async def probe_host(
         with trio.move_on_after(TIMEOUT):
             while True:
                 frame = await receive(sock)
+                # `decode_owner` returns the MAC address that an ARP reply or an advertisement gives for it.
                 found.update(each for each in addresses if decode_owner(frame, each) == mac)
     return found

@@ -22,6 +22,7 @@ from crier.net import netlink
 ROUTING, SOCK_DIAG = 0, 4
 """Protocols of netlink sockets."""
 _SOL_NETLINK, _STRICT_CHECK = 270, 12
+"""The socket option NETLINK_GET_STRICT_CHK, without which the kernel ignores the filter of a dump."""
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
 """A lock, because pyroute2 prepares each class when it is first used, and several threads may do that at
@@ -58,13 +59,13 @@ class SocketsWanted(nlmsg):  # type: ignore[misc]
 
 
 class Socket(nlmsg):  # type: ignore[misc]
-    """The beginning of `struct inet_diag_msg`."""
+    """The beginning of `struct inet_diag_msg`.  `before` skips the fields up to the peer's address."""
 
     fields = (("family", "B"), ("before", "23s"), ("peer", "16s"))
 
 
 def encode(kind: Any, attributes: Sequence[tuple[str, object]] = (), **fields: int) -> bytes:
-    """Return the body of a message of a class."""
+    """Return the body of a message.  `kind` is its pyroute2 class, and `fields` are its header."""
     with _CODEC:
         message = kind()
         message.update(fields, attrs=[list(each) for each in attributes])
@@ -91,7 +92,7 @@ def dump(
 
 
 def change(request: int, flags: int, body: bytes) -> None:
-    """Add or delete an object of the routing protocol, such as a filter."""
+    """Add or delete an object over rtnetlink, such as a filter, and wait for the acknowledgement."""
     with _open(ROUTING) as kernel:
         netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
 

@@ -21,7 +21,9 @@ _UNICAST: Final = 1
 _HAS_MAC: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states of a neighbor with a MAC address: all but INCOMPLETE, FAILED and NOARP."""
 _SYN_RECEIVED: Final = 1 << 3
+"""The bit of the state TCP_SYN_RECV."""
 _SOCKETS_OF_FAMILY: Final = 20
+"""The request SOCK_DIAG_BY_FAMILY."""
 
 
 class Route(NamedTuple):
@@ -69,6 +71,7 @@ def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:
         wanted = encode(
             SocketsWanted, family=family, protocol=socket.IPPROTO_TCP, states=_SYN_RECEIVED, port=port
         )
+        # `bool` as the filter keeps every entry.
         for each in dump(SOCK_DIAG, _SOCKETS_OF_FAMILY, wanted, Socket, bool, MAX_ENTRIES):
             hosts.add(_unmap(ip_address(each["peer"][:4] if family == socket.AF_INET else each["peer"])))
     return hosts

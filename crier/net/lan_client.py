@@ -29,6 +29,7 @@ TIMEOUT: Final = 0.2
 ETH_P_IP: Final = 0x0800
 USUAL_TTL: Final = 64
 _PORTS: Final = range(20000, 60000)
+"""The range for the source port of the first SYN."""
 
 
 class LanAttempt(Struct, frozen=True):
@@ -72,7 +73,8 @@ class LanClient:
                 if is_first:
                     own = self._query.mac
                     connected = bool(await self._connect(mac, own))
-                    # No node has this MAC address, so balancing treats the SYN as a client's.
+                    # With `--balance`, nodes spread only the connections of clients, and not those of other
+                    # nodes.  Flipping the locally administered bit gives a MAC address that no node has.
                     served_by = await self._connect(mac, bytes((own[0] ^ 0x02, *own[1:])))
         return LanAttempt(tuple(macs), connected, served_by)
 
@@ -105,7 +107,8 @@ class SynSender:
     async def send(
         self, targets: Iterable[tuple[str, int]], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
     ) -> list[Reply]:
-        """Send a SYN to each MAC address and port.  Return the replies within `timeout` seconds.
+        """Send a SYN from `own_mac` to each MAC address and port.  Return the replies within `timeout`
+        seconds.
 
         Raises OSError.
         """
@@ -114,6 +117,8 @@ class SynSender:
             head = bytes.fromhex(mac.replace(":", "")) + own_mac + self._ethertype.to_bytes(2)
             self._socket.send(head + segment.encode(ttl))
 
+        # The SYNs without a reply, by what their reply will have: source port, destination port and
+        # acknowledged number.  Each comes with its index among the targets, and its MAC address.
         waiting: dict[tuple[int, int, int], tuple[int, str, Segment]] = {}
         first_port = random.choice(_PORTS)
         for place, (mac, port) in enumerate(targets):
@@ -138,6 +143,7 @@ class SynSender:
 
 def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
     """Return the ports and the acknowledged number of a segment, and its flags; zeros if it is too short."""
+    # An IPv6 header has 40 bytes.  An IPv4 header has its length in its first byte, in words.
     start = HEADER + (40 if frame[HEADER] >> 4 == 6 else (frame[HEADER] & 0xF) * 4)
     if len(frame) < start + 14:
         return (0, 0, 0), 0

@@ -30,6 +30,7 @@ _TARGET_LINK_LAYER: Final = 2
 # then ICMPv6: type, code, checksum, flags (reserved in a solicitation), target.
 _LAYOUT: Final = struct.Struct("!6s6sHIHBB16s16sBBHB3x16s")
 _ICMP: Final = 54
+"""The offset of the ICMPv6 message: 14 bytes of Ethernet, and 40 of IPv6."""
 _MIN_PAYLOAD: Final = _LAYOUT.size - _ICMP
 _ETHERTYPE: Final = 0x86DD
 
@@ -80,6 +81,7 @@ def decode(frame: bytes) -> Neighbour:
         return NeighbourSolicitation(ether_destination, ether_source, source, destination, target, link_layer)
     if kind == NEIGHBOUR_ADVERTISEMENT:
         link_layer = _option(message, _TARGET_LINK_LAYER)
+        # An IPv6 multicast address begins with 0xFF.
         if destination[0] == 0xFF and flags & SOLICITED:
             raise BadFrame("a solicited advertisement to a multicast address")
         return NeighbourAdvertisement(
@@ -141,6 +143,7 @@ class Template(NamedTuple):
 
 
 _KIND: Final = bytes((NEIGHBOUR_ADVERTISEMENT, 0))
+"""The ICMPv6 type and code of an advertisement."""
 
 
 def template(mac: bytes, target: bytes, flags: int, owner: bytes = b"") -> Template:
@@ -148,6 +151,7 @@ def template(mac: bytes, target: bytes, flags: int, owner: bytes = b"") -> Templ
 
     Their source is `target`, as in the kernel's advertisements, because some tools and filters compare them.
     """
+    # An option's length counts units of 8 bytes.  The 2 below is the checksum, and 6 << 28 the IP version.
     after = bytes((flags, 0, 0, 0)) + target + bytes((_TARGET_LINK_LAYER, 1)) + (owner or mac)
     length = len(_KIND) + 2 + len(after)
     head = struct.pack("!HIHBB", _ETHERTYPE, 6 << 28, length, ICMPV6, _HOP_LIMIT)

@@ -30,12 +30,14 @@ class Segment(NamedTuple):
     target: bytes
     source_port: int
     port: int
+    """The destination port."""
     flags: int
     sequence: int
     acknowledged: int = 0
 
     def encode(self, ttl: int = 64) -> bytes:
         """Return the IP packet."""
+        # 5 << 4: a TCP header of five words.  Its checksum is in bytes 16 and 17, and covers a pseudo-header.
         numbers = self.source_port, self.port, self.sequence, self.acknowledged
         tcp, addresses = (
             struct.pack("!HHIIBBHHH", *numbers, 5 << 4, self.flags, _WINDOW, 0, 0),
@@ -44,5 +46,6 @@ class Segment(NamedTuple):
         tcp = tcp[:16] + checksum(add_words(addresses + struct.pack("!II", len(tcp), _TCP) + tcp)) + tcp[18:]
         if len(self.source) == 16:
             return struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, ttl) + addresses + tcp
+        # 0x45: version 4, and a header of five words.  Its checksum is in bytes 10 and 11.
         head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(tcp), 0, 0, ttl, _TCP, 0)
         return head[:10] + checksum(add_words(head + addresses)) + addresses + tcp

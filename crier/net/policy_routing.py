@@ -1,6 +1,7 @@
-"""Reads and writes routing rules and tables, as `ip rule` and `ip route` do.  All functions raise OSError.
+"""Reads and writes routing rules and tables, as `ip rule` and `ip route` do, for symmetric routing.
 
-They wait for the kernel's RTNL lock, so call them in a thread.
+It also lets the kernel resolve a gateway's MAC address, and sets the sysctl `src_valid_mark`.  All functions
+raise OSError.  They wait for the kernel's RTNL lock, so call them in a thread.
 """
 
 from __future__ import annotations
@@ -145,6 +146,7 @@ def resolve_neighbor(ifindex: int, address: IPv4Address | IPv6Address) -> bool:
     state = next((each["state"] for each in entries if ip_address(each.get_attr("NDA_DST")) == address), 0)
     if state & (NUD_REACHABLE | NUD_NOARP | NUD_PERMANENT):  # NTF_USE would make a static entry dynamic
         return True
+    # NTF_USE makes the kernel act as if it sent a packet there: it starts ARP or NDP, and does not wait.
     use = encode(ndmsg, [("NDA_DST", str(address))], family=family, ifindex=ifindex, flags=NTF_USE)
     change(rtnl.RTM_NEWNEIGH, NLM_F_CREATE, use)
     return bool(state & (NUD_STALE | NUD_DELAY | NUD_PROBE))
@@ -157,6 +159,7 @@ def has_src_valid_mark(interface: str) -> bool:
 
 def set_src_valid_mark(interface: str, *, on: bool) -> None:
     """Set an interface's `src_valid_mark`.  This uses netlink, because /proc/sys is read-only in a pod."""
+    # Nest the value in four attributes, from the innermost to the outermost.
     attribute = struct.pack("=I", on)
     for kind in (IPV4_DEVCONF_SRC_VMARK, IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):
         attribute = netlink.encode_attribute(kind, attribute)

@@ -35,6 +35,7 @@ def find_next_hop(destination: _Address, source: _Address | None = None) -> Next
     """
     query = {RTA_DST: destination.packed}
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
+        # The kernel routes a forwarded packet only with an input interface.  Use that of the route back.
         if source is not None and (back := _get_route(kernel, {RTA_DST: source.packed})):
             query |= {RTA_SRC: source.packed, RTA_IIF: back[RTA_OIF]}
         route = _get_route(kernel, query)
@@ -45,6 +46,7 @@ def find_next_hop(destination: _Address, source: _Address | None = None) -> Next
 
 
 def _get_route(kernel: socket.socket, query: dict[int, bytes]) -> dict[int, bytes] | None:
+    """Return the attributes of the route for a query; None unless it is unicast with an interface."""
     family = socket.AF_INET if len(query[RTA_DST]) == 4 else socket.AF_INET6
     header = _RTMSG.pack(family, 8 * len(query[RTA_DST]), 8 * len(query.get(RTA_SRC, b"")), 0)
     attributes = b"".join(netlink.encode_attribute(*each) for each in query.items())

@@ -42,6 +42,7 @@ _IFLA_LINKINFO, _IFLA_EXT_MASK, _IFLA_LINK_NETNSID = 18, 29, 37
 _IFLA_INFO_KIND, _IFLA_INFO_DATA = 1, 2
 _IFLA_VXLAN_LINK: Final = 3
 _SKIP_STATS: Final = 1 << 3
+"""RTEXT_FILTER_SKIP_STATS."""
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
 
 # family, hardware type, index, flags, change
@@ -201,5 +202,6 @@ def _address(kind: int, body: bytes) -> NetlinkMessage | None:
     peer = peer if peer != address else b""
     if kind == _DELADDR:
         return AddressGone(index, address, prefix, peer)
+    # The header has only the lowest 8 flags, and this attribute all 32.
     wide = values.get(_IFA_FLAGS)
     return AddressSeen(index, address, _U32.unpack(wide)[0] if wide else flags, prefix, peer)

@@ -44,7 +44,7 @@ async def is_fin_acknowledged(address: str, port: int, timeout: float) -> bool |
             return None
         sock.shutdown(socket.SHUT_WR)
         with trio.move_on_after(timeout):
-            # no event shows that a FIN was acknowledged
+            # No event shows that a FIN was acknowledged, so poll.  The first byte of TCP_INFO is the state.
             while sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in _FIN_UNACKNOWLEDGED:  # noqa: ASYNC110
                 await trio.sleep(_POLL_INTERVAL)
             return True

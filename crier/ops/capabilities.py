@@ -12,6 +12,7 @@ import struct
 from typing import Final, NamedTuple
 
 _VERSION_3: Final = 0x20080522
+"""_LINUX_CAPABILITY_VERSION_3, the layout of capget(2) with 64 bits for each set."""
 _SETS: Final = struct.Struct("=6I")
 """The lower 32 bits of the three sets, and then the upper ones."""
 

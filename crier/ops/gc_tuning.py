@@ -28,6 +28,7 @@ def freeze_after_slow_collections(limit: float = SLOW_COLLECTION) -> Callback:
         nonlocal started_at
         if phase == "start":
             started_at = time.thread_time()  # no other thread runs Python code during a collection
+        # Generation 2 is a full collection.
         elif info["generation"] == 2 and time.thread_time() - started_at > limit:
             gc.freeze()
 
@@ -52,5 +53,7 @@ async def collect_regularly(interval: float) -> None:
     """
     while True:
         await trio.sleep(interval)
+        # The count is 0 if the automatic collector has moved nothing into the oldest generation since the
+        # last full collection.
         if gc.get_count()[2] or not gc.isenabled():
             gc.collect()

@@ -26,7 +26,9 @@ class HoldDown:
     def __init__(self) -> None:
         self.is_down = False
         self._hold = 0.0
+        """The present hold time in seconds; 0 after a first failure."""
         self._succeeds_since = math.inf
+        """The time of the first success since the last failure; infinity if there is none."""
         self._recovered_at = -math.inf
 
     def fail(self, now: float) -> None:

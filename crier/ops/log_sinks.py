@@ -51,8 +51,10 @@ class NonBlockingSink:
         self.dropped = 0
         self._fd = fd
         self._own = False
+        """True if `_fd` was opened here, and so must be closed."""
         self._socket: socket.socket | None = None
         self._rest = b""
+        """The end of a line that was written only in part.  It goes out before the next line."""
         self._poll_first = False
         kind = os.fstat(fd).st_mode
         if stat.S_ISFIFO(kind) or os.isatty(fd):
@@ -85,6 +87,7 @@ class NonBlockingSink:
             self._socket.close()
 
     def _put(self, data: bytes) -> int:
+        """Write without waiting.  Return the number of written bytes, or raise BlockingIOError."""
         if self._socket is not None:
             return self._socket.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
         if self._poll_first:

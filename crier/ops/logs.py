@@ -64,6 +64,7 @@ SECRET_TEXT: Final = re.compile(
     r"|(?<=://)[^/\s:@]*:[^/\s@]+(?=@)"  # user:password in a URL
 )
 _FIELDS: Final = "crier_fields"
+"""The attribute of a LogRecord in which `Logger` passes the fields."""
 _LEVEL_NAMES: Final = {
     logging.DEBUG: "debug",
     logging.INFO: "info",
@@ -77,6 +78,7 @@ _RECORD_NAMES: Final = {
     "asctime",
     "taskName",
 }
+"""The attributes that every LogRecord has.  Any other is a field that a library has passed as `extra`."""
 _ADDRESSES: Final = (IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface)
 
 
@@ -103,6 +105,7 @@ class Logger:
 
     def _log(self, level: int, event: str, fields: Mapping[str, object]) -> None:
         if self._logger.isEnabledFor(level):
+            # stacklevel=3 makes `caller` the code that has called `info` or its siblings.
             self._logger.log(level, event, extra={_FIELDS: fields}, stacklevel=3)
 
 

@@ -138,6 +138,7 @@ def _escape(text: str, *, quote: bool = False) -> str:
 
 
 def _number(value: float) -> str:
+    # Only NaN differs from itself.
     if value != value:
         return "NaN"
     if value in (float("inf"), float("-inf")):

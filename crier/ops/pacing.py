@@ -16,8 +16,7 @@ MAX: Final = 30.0
 
 
 def backoff(failures: int, rng: random.Random | None = None) -> float:
-    """Return the seconds to wait after a number of failures in a row (exponential backoff); 0 without a
-    failure.
+    """Return the seconds to wait after this many failures in a row (exponential backoff); 0 for none.
 
     The limit doubles with each failure, from `FIRST` to `MAX`.  The result is a random value between half of
     the limit and the limit, so that clients which have failed together do not retry together.
@@ -41,9 +40,7 @@ async def yield_after(started_at: float) -> None:
 
 
 class RateLimit:
-    """A token bucket for each key: it allows `burst` events at once, and then one every `interval`
-    seconds.
-    """
+    """A token bucket for each key: it allows `burst` events at once, then one every `interval` seconds."""
 
     def __init__(self, burst: int, interval: float, max_keys: int) -> None:
         """Start with full buckets.

@@ -1,6 +1,7 @@
-"""Prepares text that comes from the cluster or the network for people.
+"""Prepares text for people: escapes and cuts it, shortens lists, finds `$(NAME)`, and formats ages.
 
-A hostile name must not change the terminal or the page on which it is shown.
+Much of the text comes from the cluster or the network.  A hostile name must not change the terminal or the
+page on which it is shown.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def some(names: Iterable[str], most: int = 3) -> str:
 
 
 def find_variable(text: str) -> str:
-    """Return the first `${NAME}` or `$(NAME)` in a text; "" if there is none."""
+    """Return the first `${NAME}` or `$(NAME)` in a text, which nothing has substituted; "" if none."""
     found = re.search(r"\$\{\w{1,100}(:?[-=][^{}]{0,100})?\}|\$\(\w{1,100}\)", text)
     return printable(found[0]) if found else ""
 

@@ -17,13 +17,16 @@ from typing import Final, NamedTuple, TypeAlias
 Buffer: TypeAlias = "ctypes.Array[ctypes.c_char]"
 
 _SYSTEM_CALLS: Final = {"x86_64": 321, "aarch64": 280, "riscv64": 280}
+"""The number of bpf(2) on each architecture."""
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _ATTRIBUTES: Final = 96
 """Bytes that the kernel gets with each command.  Those that a command does not use must be 0."""
 _BATCH: Final = 4096
 """Number of entries that one system call reads.  That takes less than a millisecond."""
 _HASH, _NO_PREALLOCATION, _IF_NEW = 1, 1, 1
+"""BPF_MAP_TYPE_HASH, BPF_F_NO_PREALLOC and BPF_NOEXIST."""
 _PER_CPU_TYPES: Final = (5, 6)
+"""BPF_MAP_TYPE_PERCPU_HASH and BPF_MAP_TYPE_PERCPU_ARRAY."""
 
 
 class Command(enum.IntEnum):
@@ -45,6 +48,7 @@ class Command(enum.IntEnum):
 
 
 def make_attributes(layout: str, *values: int | bytes) -> Buffer:
+    """Return a `union bpf_attr` that begins with these values.  `layout` is a format of `struct`."""
     return ctypes.create_string_buffer(struct.pack(layout, *values), _ATTRIBUTES)
 
 
@@ -102,6 +106,7 @@ class Map:
         self.fd = fd
         kind, self.id, self.key_size, self.value_size, self.max_entries = _read_info(fd, "=5I")
         if kind in _PER_CPU_TYPES:
+            # The kernel pads each CPU's value to a multiple of 8 bytes.
             self.value_size = (self.value_size + 7) // 8 * 8 * _count_possible_cpus()
 
     @classmethod
@@ -155,8 +160,11 @@ class Map:
         values = ctypes.create_string_buffer(_BATCH * self.value_size)
         position = ctypes.create_string_buffer(8)
         outputs = [ctypes.addressof(each) for each in (position, keys, values)]
+        # The kernel writes into `position` where to go on.  The first call starts at NULL, and the last one
+        # fails with ENOENT although it may return entries.
         start, is_last = 0, False
         while not is_last:
+            # in_batch, out_batch, keys, values, count, map_fd.  The kernel replaces `count` by the result.
             attributes = make_attributes("=4QII", start, *outputs, _BATCH, self.fd)
             try:
                 call(Command.MAP_LOOKUP_BATCH, attributes)
@@ -194,10 +202,13 @@ class Program:
         The kernel does not act on the verdict, so a redirected frame goes nowhere.
         """
         given, fields = _copy(frame, len(frame)), _copy(context, len(context))
+        # The program may make the frame longer.
         result = ctypes.create_string_buffer(len(frame) + 256)
         attributes = make_attributes(
             "=4I2Q4IQ",
+            # prog_fd, retval, data_size_in, data_size_out, data_in, data_out
             *(self.fd, 0, len(given), len(result), ctypes.addressof(given), ctypes.addressof(result)),
+            # repeat, duration, ctx_size_in, ctx_size_out, ctx_in
             *(repeat, 0, len(context), 0, ctypes.addressof(fields) if context else 0),
         )
         call(Command.PROG_TEST_RUN, attributes)

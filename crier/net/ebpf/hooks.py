@@ -21,6 +21,7 @@ _MAX_TCX_PROGRAMS: Final = 64
 _BEFORE, _AFTER, _BY_ID = 1 << 3, 1 << 4, 1 << 5
 """Flags for the position of a tcx program (BPF_F_BEFORE, BPF_F_AFTER, BPF_F_ID)."""
 _ALL_PROTOCOLS: Final = socket.htons(3)
+"""ETH_P_ALL.  The field `info` of a classic filter has the protocol in its low half, the priority above."""
 _FIRST_PRIORITY: Final = 1
 _HANDLES: Final = 0x8000_0000
 """The handle of a classic filter is this plus the id of its program.  Other software uses small handles."""
@@ -28,6 +29,7 @@ _HANDLES: Final = 0x8000_0000
 _NEW_QDISC, _DELETE_QDISC, _GET_QDISC = 36, 37, 38
 _NEW_FILTER, _DELETE_FILTER, _GET_FILTER = 44, 45, 46
 _CREATE_NEW: Final = 0x600
+"""NLM_F_CREATE and NLM_F_EXCL."""
 _CLSACT_HANDLE, _CLSACT_PARENT = 0xFFFF_0000, 0xFFFF_FFF1
 _DIRECT_ACTION: Final = 1
 _INDEX: Final = slice(4, 8)
@@ -86,6 +88,7 @@ class Tcx:
     def _query(self) -> tuple[list[int], int]:
         """Return the ids of the programs, and a number that grows with each change."""
         ids = ctypes.create_string_buffer(4 * _MAX_TCX_PROGRAMS)
+        # target_ifindex, attach_type, prog_ids, count.  The kernel writes `count` and `revision`.
         attributes = make_attributes(
             "=II8xQI", self._interface, self._type, ctypes.addressof(ids), _MAX_TCX_PROGRAMS
         )
@@ -108,6 +111,8 @@ class Tcx:
             return
         at = ids.index(attached.id)
         position, neighbor = (_AFTER | _BY_ID, ids[at - 1]) if at else (_BEFORE, 0)
+        # target_ifindex, attach_bpf_fd, attach_type, attach_flags, replace_bpf_fd, relative_id,
+        # expected_revision
         attributes = make_attributes("=6IQ", self._interface, 0, self._type, position, 0, neighbor, revision)
         call(Command.PROG_DETACH, attributes)
 
@@ -168,6 +173,7 @@ class ClassicTc:
             self._change_qdisc(_NEW_QDISC)
         elif qdisc == "ingress" and self._direction is Direction.EGRESS:
             raise OSError(errno.EOPNOTSUPP, "it has the qdisc `ingress` instead of `clsact`")
+        # All filters of one priority must have the same kind and protocol.
         taken = {
             each["info"] >> 16
             for each in self._read_filters()

@@ -1,4 +1,7 @@
-"""Loads the programs and maps of an object file into the kernel, with the library libbpf."""
+"""Loads the programs and maps of an object file into the kernel, with the library libbpf.
+
+Connection persistence loads its BPF program with it.  The library is called through ctypes.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +27,7 @@ _LAST_LINES, _LINE_LENGTH = 4, 200
 _STATISTICS: Final = re.compile(
     r"verification time |stack depth (max )?\d|(insns )?processed \d|subprog \d+ .* insns_self "
 )
+"""Matches the lines of the verifier's log that have only statistics."""
 _INSTRUCTION_SIZE: Final = 8
 
 _FUNCTIONS: Final = {
@@ -147,8 +151,6 @@ def _check(result: int, log: str = "") -> None:
 
 
 def _pick_last_lines(log: str) -> list[str]:
-    """Return the verifier's error, without its statistics, which differ between nodes that have the same
-    fault.
-    """
+    """Return the verifier's error, without its statistics, which would differ from node to node."""
     lines = (line.strip() for line in log.splitlines())
     return [line[:_LINE_LENGTH] for line in lines if line and not _STATISTICS.match(line)][-_LAST_LINES:]

@@ -50,6 +50,7 @@ NFT_NAT_SNAT: Final = 0
 NFPROTO_IPV4, NFPROTO_IPV6 = 2, 10
 TYPE_NFPROTO, TYPE_IPADDR, TYPE_IP6ADDR, TYPE_INET_SERVICE, TYPE_IFNAME = 2, 7, 8, 13, 41
 TYPE_BITS: Final = 6
+"""The type of a concatenation has this many bits for the type of each part."""
 IFNAMSIZ: Final = 16
 _SPORT_OFFSET, _DPORT_OFFSET, _TCP_FLAGS_OFFSET = 0, 2, 13
 _SYN, _ACK = 0x02, 0x10
@@ -97,9 +98,7 @@ def _u32(value: int) -> bytes:
 
 
 def _expression(name: str, numbers: dict[int, int], *others: bytes) -> bytes:
-    """Encode one expression.  `numbers` are its attributes of 32 bits, and `others` further encoded
-    attributes.
-    """
+    """Encode one expression.  `numbers`: its attributes of 32 bits.  `others`: encoded attributes."""
     attributes = (*(number(kind, value) for kind, value in numbers.items()), *others)
     return nest(NFTA_LIST_ELEM, text(NFTA_EXPR_NAME, name), nest(NFTA_EXPR_DATA, *attributes))
 
@@ -263,6 +262,7 @@ def fib_saddr_type_local() -> bytes:
 def numgen_random(modulus: int, below: int) -> bytes:
     """`numgen random mod MODULUS < BELOW`."""
     draw = {NFTA_NG_DREG: NFT_REG_1, NFTA_NG_MODULUS: modulus, NFTA_NG_TYPE: NFT_NG_RANDOM}
+    # `cmp` compares bytes from the left, so the number must be big-endian first.
     hton = {
         NFTA_BYTEORDER_SREG: NFT_REG_1,
         NFTA_BYTEORDER_DREG: NFT_REG_1,

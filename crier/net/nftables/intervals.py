@@ -26,6 +26,7 @@ def list_intervals(networks: frozenset[IPv4Network | IPv6Network], version: int)
     """Return the set elements for the networks of one IP version."""
     size = FAMILIES[version].size
     return frozenset(
+        # The bounds alternate: a start, then an end.
         Element(bound.to_bytes(size), ends_interval=bool(index % 2))
         for index, bound in enumerate(list_bounds(networks, version))
         if bound < 256**size  # an interval that includes the last address has no end

@@ -139,6 +139,7 @@ class Requests:
         for set_id, (name, each) in enumerate(table.sets.items(), 1):
             names = text(NFTA_SET_NAME, name) + number(NFTA_SET_ID, set_id)
             yield self._new(NFT_MSG_NEWSET, names, *_encode_set_type(each.type))
+        # Now the table has empty sets and empty base chains.  `change` adds all the rest.
         sets = {name: each._replace(elements=frozenset()) for name, each in table.sets.items()}
         yield from self.change(table._replace(sets=sets, chains=dict.fromkeys(table.hooks, ())), table)
 
@@ -156,6 +157,7 @@ class Requests:
             if rules and rules != after.chains.get(name):
                 yield self._encode(NFT_MSG_DELRULE, text(NFTA_RULE_CHAIN, name))
         for name, rules in after.chains.items():
+            # A chain that has changed was flushed above, and gets all its rules again.
             for rule in () if rules == before.chains.get(name) else rules:
                 attributes = text(NFTA_RULE_CHAIN, name), nest(NFTA_RULE_EXPRESSIONS, rule)
                 yield self._encode(NFT_MSG_NEWRULE, *attributes, flags=NLM_F_CREATE | NLM_F_APPEND)
@@ -169,7 +171,8 @@ class Requests:
 
     def _change_set(self, name: str, before: Set, after: Set) -> Iterator[bytes]:
         old, new = before.elements, after.elements
-        # The kernel would take new intervals for overlaps of the old ones.
+        # Refill a changed interval set as a whole: the kernel would refuse new intervals that overlap old
+        # ones.
         if before.version != after.version or (SetFlag.INTERVAL in after.type.flags and old and old != new):
             yield from self.refill(name, new)
             return

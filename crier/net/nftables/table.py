@@ -31,7 +31,9 @@ class KernelTable:
     def __init__(self, name: str, family: int = NFPROTO_INET) -> None:
         self._requests = Requests(family, name)
         self._written: Table | None = None
+        """The content of the last successful write; None if the kernel's content is unknown."""
         self._handle: bytes | None = None
+        """The kernel's number for the table.  It changes if another program deletes and creates the table."""
         self._socket: socket.socket | None = None
         """It stays open, because the kernel lets `close` wait for the end of the last transaction."""
 
@@ -44,6 +46,8 @@ class KernelTable:
         """Make the kernel's table equal to `table`.  Write all of it if another program has changed it."""
         before, self._written = self._written, None
         handle = self._read_handle()
+        # Send only the differences if the table still is the one that was written, and its hooks and set
+        # types, the `skeleton`, stay the same.
         if (
             before
             and before.skeleton == table.skeleton
@@ -59,9 +63,7 @@ class KernelTable:
         self._written, self._handle = table, self._read_handle()
 
     def refill(self, name: str, elements: Iterable[Element]) -> None:
-        """Flush and fill one set, also in a table that an earlier process has written.  Raises
-        FileNotFoundError.
-        """
+        """Flush and fill one set, even in an earlier process's table.  Raises FileNotFoundError."""
         self._commit(self._requests.refill(name, elements))
 
     def remove(self) -> None:

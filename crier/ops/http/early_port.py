@@ -33,6 +33,7 @@ def take(port: int) -> socket.socket | None:
         return None
     try:
         sock = socket.socket(fileno=int(text))
+        # The socket is meant for another server of this process.  `detach` leaves it open.
         if sock.getsockname()[1] != port:
             sock.detach()
             return None

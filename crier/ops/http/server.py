@@ -5,6 +5,9 @@
 
 The library h11 implements the protocol. This module adds the sockets and the limits. Any pod can connect to
 these ports. So if there are too many connections, the client that has the most loses one.
+
+A *page* is the response for one path.  Computing it may take only a share of the CPU, so it is cached for a
+while.  A *long* response is computed piece by piece while it is sent, within a *budget* of CPU time.
 """
 
 from __future__ import annotations
@@ -118,7 +121,7 @@ Handler: TypeAlias = Callable[[], Response | Awaitable[Response]]
 
 @dataclass(frozen=True, slots=True)
 class Queried:
-    """The handler of a path that also takes a query: `page` handles requests without one, and `answer` the
+    """The handler of a path that also takes a query.  `page` gets the requests without one, `answer` the
     rest.
     """
 
@@ -196,6 +199,7 @@ class _Budget:
 
     async def spend(self, seconds: float) -> None:
         """Count CPU time, and wait until more may be used."""
+        # Work of `seconds` uses up `seconds / MAX_LOAD` of time.  It may run ahead of that by one burst.
         self._paid_at = max(self._paid_at, trio.current_time()) + seconds / MAX_LOAD
         await trio.sleep_until(self._paid_at - MAX_BURST / MAX_LOAD)
 
@@ -268,9 +272,7 @@ class Server:
         max_body: int = 0,
         timeout: float = REQUEST_TIMEOUT,
     ) -> None:
-        """Prepare a server.  `max_body` limits a request's body, in bytes.  `REQUEST_TIMEOUT` describes
-        `timeout`.
-        """
+        """Prepare a server.  `max_body`: the limit for a body in bytes.  `timeout`: see `REQUEST_TIMEOUT`."""
         self.respond = respond
         self.methods = methods
         self.max_body = max_body
@@ -434,6 +436,7 @@ class _Connection:
                 await self._stream.send_all(body)
             has_more = not head_only
             while has_more and response.rest is not None and response.budget is not None:
+                # The timeout is for a slow client, and must not count the wait for the budget.
                 scope.deadline = math.inf
                 part, has_more = await response.budget.take(response.rest)
                 scope.deadline = trio.current_time() + self._server.timeout

@@ -88,7 +88,7 @@ class Tls:
     def stamp(self) -> object:
         """Return a value that is different after the certificate's files have changed.
 
-        Return None if the files cannot be read.
+        That is their modification times, "" for a self-signed certificate, and None if they cannot be read.
         """
         try:
             return self.directory and [

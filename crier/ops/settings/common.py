@@ -1,4 +1,8 @@
-"""Declares the flags that both of Crier's programs have: the controller, and the speaker on each node."""
+"""Declares the flags that both of Crier's programs have: the controller, and the speaker on each node.
+
+Each field declares its flag with a function of `flags.py`.  `needs` names the flag without which it has no
+effect, and `NEVER` marks one that is always ignored.
+"""
 
 from __future__ import annotations
 

@@ -42,6 +42,7 @@ def parse_duration(text: str) -> Fraction:
         number = match[1].rstrip(".")
         total += Fraction(f"0{number}") * _UNITS[match[2]]
         at = match.end()
+    # `at` is 0 if the text was empty.
     if not at or total > _MAX_SECONDS:
         raise ValueError("a duration must be like 90s, 1m30s or 500ms")
     return sign * total

@@ -354,8 +354,10 @@ def _parser(program: str, description: str, flags: Iterable[Flag]) -> _Parser:
     for flag in flags:
         notes = [f"variable {flag.env}"] if flag.env else []
         notes += ["required"] if flag.required else [f"default {flag.default}"] if flag.default else []
+        # A switch without a value means "true".
         options: dict[str, Any] = {"nargs": "?", "const": "true"} if flag.is_switch else {}
         parser.add_argument(
+            # Each name with two dashes and, as in Go, with one.
             *(name[dashes:] for name in (flag.name, *flag.other_names) for dashes in (0, 1)),
             dest=flag.name,
             action="append",

@@ -19,7 +19,9 @@ _NAMED_GROUP: Final = re.compile(r"\(\?P?<[A-Za-z_]\w*>")
 _REPETITION: Final = re.compile(r"\{[0-9]+(,[0-9]*)?\}")
 _POSIX: Final = re.compile(r"\[:(\^?)([a-z]+):\]")
 _UNICODE: Final = re.compile(r"\\([pP])(?:\{(\^?)(\w+)\}|(\w))")
+"""A Unicode class.  The groups: `p` or `P` (negated), `^` (negated), a name in braces, or a single letter."""
 _CODE: Final = re.compile(r"\\(?:x\{([0-9A-Fa-f]+)\}|x([0-9A-Fa-f]{2})|(0[0-7]{0,2}|[1-7][0-7]{1,2}))")
+"""A character by its code.  The groups: hexadecimal in braces, two hexadecimal digits, or octal."""
 _CONTROLS: Final = {"a": "\a", "f": "\f", "t": "\t", "n": "\n", "r": "\r", "v": "\v"}
 _CLASSES: Final = {
     "alnum": "09AZaz", "alpha": "AZaz", "ascii": "\x00\x7f", "blank": "\t\t  ", "cntrl": "\x00\x1f\x7f\x7f",
@@ -38,6 +40,7 @@ def compile_pattern(pattern: str) -> re.Pattern[str]:
 
 
 def _translate(pattern: str) -> str:
+    """Return the pattern in Python's syntax."""
     parts: list[str] = []
     flags: list[list[str]] = [[]]
     """For each open group, the flags that apply to its rest. Each of them is a group in the result."""
@@ -46,6 +49,8 @@ def _translate(pattern: str) -> str:
         match pattern[at]:
             case "(":
                 part, at = _open_group(pattern, at, flags)
+            # Go's `(?i)` lasts to the end of its group, even across `|`.  So close the groups that imitate it
+            # before the `|`, and open them again after it.
             case "|":
                 part, at = ")" * len(flags[-1]) + "|" + "".join(flags[-1]), at + 1
             case ")" if len(flags) == 1:

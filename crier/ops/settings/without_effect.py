@@ -17,6 +17,7 @@ from crier.ops.text import find_variable, printable
 log = logs.get(__name__)
 
 _OUR_VARIABLE: Final = re.compile(r"(METAL+I?B|CRIER)_(.{1,60})", re.IGNORECASE)
+"""Matches the names of Crier's variables, also with a misspelled METALLB.  Group 2 is the rest."""
 _SIMILAR: Final = 0.92
 """How similar a name must be to count as a misspelling.  It is high, because Kubernetes also sets variables
 such as METALLB_WEBHOOK_SERVICE_PORT.
