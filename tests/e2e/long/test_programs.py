@@ -28,6 +28,7 @@ SMALLEST = {
     "routed_failover": "--runs 1 --scenarios power-off",
     "scale": "--nodes 10 --vips 50",
     "speaker_cost": "--services 2 --seconds 1",
+    "endpoint_change": "--services 10 --changes 2",
     "pod_memory": "--services 2 --seconds 10",
 }
 """The programs of `make bench`, each with the arguments for a short run."""
