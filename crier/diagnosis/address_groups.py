@@ -30,6 +30,7 @@ def address_groups(cluster: ClusterState) -> tuple[AddressGroup, ...]:
     for address, services in cluster.vips.items():
         for service in services:
             addresses.setdefault(service, []).append(address)
+    # `shared.groups` yields the sets of Services that are linked by shared addresses, also indirectly.
     shared = SharedAddresses()
     for service, found in addresses.items():
         shared.put(service, tuple(found))

@@ -2,6 +2,10 @@
 
 The checks and `crier why` need this to judge a failed test connection: it proves no fault if the
 configuration blocks its source.  The policy CRDs of network plugins are not read.
+
+A VIP is an address of a Service.  Pods are not read, so a policy's pod selector is compared with the
+Service's selector.  A policy is *certain* if that shows that it selects the pods, and *possible* if it needs
+further labels.  As in Kubernetes, policies add up: a source is admitted if any policy of the pod admits it.
 """
 
 from __future__ import annotations
@@ -63,11 +67,15 @@ class Admission:
         filters the packets for a node's own pods before SNAT.  Policies that block all clients are not named,
         because then the failed test shows a real fault.
         """
+        # Only the addresses of the VIP's IP family can be the source.
         sources = [source for source in sources if (":" in source) == (":" in target)]
         if self.service.has_source_ranges and not _are_all_within(sources, self.service.source_ranges):
             return "loadBalancerSourceRanges"
         if self.blocks_all_clients:
             return ""
+        # Unlike `may_admit`, this asks whether the host is certainly admitted.  A possible policy may not
+        # apply, so it cannot lift the block of a certain policy.  But without a certain policy, a possible
+        # one may be the blocker.
         relevant_policies = self.policies or self.possible_policies
         for policy in relevant_policies:
             if sources and all(policy.admits(source, self.ports) for source in sources):
@@ -92,14 +100,15 @@ class Admissions:
                 self._slices.setdefault(each.service_key, []).append(each)
 
     def of(self, service: Service) -> Admission:
-        """Return the limits for the clients of a Service.  Pods are not read, so its selector stands for
-        their labels.
+        """Return the limits for the clients of a Service.  Pods are not read, so they are assumed to have the
+        labels in the Service's selector.
         """
         if not service.selector:  # its endpoints need not be pods
             return Admission(service)
         certain: list[NetworkPolicy] = []
         uncertain: list[NetworkPolicy] = []
         for policy, pods in self._policies.get(service.namespace, ()):
+            # Only the policy's requirements about labels in the Service's selector can be decided.
             known = [each for each in pods.requirements if each.key in service.selector]
             if not all(each.matches(service.selector) for each in known):
                 continue

@@ -24,7 +24,7 @@ PeersByNode = Mapping[str, tuple[str, ...]]
 
 
 def planned_peers(statuses: Iterable[ServiceBgpStatus]) -> dict[str, dict[str, tuple[str, ...]]]:
-    """Return the `PeersByNode` of each Service, by `namespace/name`."""
+    """Return for each Service, by `namespace/name`, the peers to which each node should announce it."""
     planned: dict[str, dict[str, tuple[str, ...]]] = {}
     for status in statuses:
         if status.node and status.peers:
@@ -45,6 +45,8 @@ def session_problem(session: SpeakerBgpSession) -> str:
     """Return why a session does not carry all its routes; "" if it does."""
     if session.state != ESTABLISHED:
         return f"the session with {session.peer} is {session.state}"
+    # `withheld` lists the IP versions whose routes the peer does not get.  `sent` and `wanted` count
+    # prefixes.
     if session.withheld or session.sent < session.wanted:
         return f"the session with {session.peer} does not carry all routes"
     return ""
@@ -94,5 +96,6 @@ class RouteReceivers:
         version = 6 if ":" in address else 4
         if session.state == ESTABLISHED and version not in session.withheld:
             return ""
+        # Older speakers report the error only as one text, which must be parsed.
         error = session.error or read_session_error(session.last_error)
         return describe_session_problem(session_problem(session), error, error.local)

@@ -2,6 +2,8 @@
 
 The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
 VIP.  This module finds out which kind of host that is, and words the remedy.
+
+A `Verdict` is the health of one VIP with its cause, and the grade `seen` says that this cause was observed.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ def find_conflict(observed: Observations) -> Verdict | None:
         remedy = advise_freeing_address(observed.address, observed.node_with_address, observed.namespace)
         return unhealthy("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES_CHECK))
     for node, report in observed.reports.items():
+        # `claimed_by` is the MAC address of the other host.  A router that does local proxy ARP, as in a
+        # private VLAN, forwards the packets, and so is no conflict.
         if report.claimed_by and not observed.is_proxy(report.claimed_by):
             cause = explain_other_host(
                 report.claimed_by,
@@ -86,6 +90,8 @@ def explain_other_host(
 
 def advise_freeing_address(address: str, node_address: NodeAddress, namespace: str) -> Remedy:
     """Return the remedy for an address that is in a pool and on an interface of a node."""
+    # The node needs the address that its kubelet reports (`is_main`), and without an interface there is no
+    # command to remove the address.
     if node_address.is_main or not node_address.interface:
         return Remedy("remove it from the pool", edit("ipaddresspools", namespace))
     words = f"remove it from the pool or, if {node_address.node} does not need it, on {node_address.node}"

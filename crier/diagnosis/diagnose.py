@@ -3,6 +3,9 @@
 For example, "no ARP reply for this address" is an effect of "this node is down" if both concern the same
 node.  A finding names what it concerns in `subjects`, its own `symptom`, and the symptoms that it `explains`.
 The subcommands of `crier` and the status page all call `diagnose`, and select from its result.
+
+Subjects are the nodes, addresses, Services and BGP peers that a finding concerns.  Its `suspects` are further
+places where its cause can be.  The grade `possible` marks a finding whose cause is only a guess.
 """
 
 from __future__ import annotations
@@ -74,6 +77,7 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
     # A cause can be an effect, too.  It comes last, so that it has collected its own effects before it passes
     # their subjects on.
     for index, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
+        # For each subject or suspect of the effect: the index of the finding that explains the symptom there.
         causes = {
             subject: cause
             for subject in (*effect.suspects, *effect.subjects)
@@ -82,6 +86,8 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
         }
         if _is_explained(effect, causes):
             first = next(iter(causes.values()))
+            # A merged finding has a remedy for each of its nodes or Services.  `with_remedy_for` picks one
+            # that concerns this effect.
             cause = linked[first]
             linked[first] = _add_effect(cause, linked[index])
             linked[index] = _make_effect(linked[index], cause.with_remedy_for(causes))

@@ -27,6 +27,7 @@ Grade: TypeAlias = Literal["seen", "follows", "possible"]
   `causes`.  The remedy is the one command that tells the causes apart, and it changes nothing.
 """
 Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
+"""The kinds of subjects.  The only `Program` is Crier's controller."""
 
 
 class Subject(NamedTuple):
@@ -165,7 +166,10 @@ class Finding:
 def step(
     check: str, severity: Severity, text: str, remedy: Remedy = Remedy(), *, grade: Grade = "possible"
 ) -> Finding:
-    """Return a finding without subjects, such as one step of `crier why`."""
+    """Return a finding without subjects, such as one step of `crier why`.
+
+    `check` is the name under which it is printed.
+    """
     return Finding(severity, text, remedy, check=check, grade=grade)
 
 

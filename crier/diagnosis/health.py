@@ -8,6 +8,14 @@ Speakers are Crier's pods on the nodes.  In layer 2, one of the VIP's candidate 
 the packets.  The responder sends the ARP and NDP replies: normally the owner's own speaker, but a stand-in on
 another node (proxy ARP) while that speaker is down.  The other speakers regularly send an ARP request or
 neighbor solicitation for the VIP (a self-check), and report who replied.
+
+A node whose speaker is down, but which still works, is *away*.  `observed.reports` has each speaker's report
+about the VIP, by node.  Its `anomaly` says that self-checks get a wrong reply or none, and `answered_by`
+lists the hosts that replied.
+
+`unhealthy` takes the health first: `several` responders, `moving` to another node, `unanswered` by any host,
+`anomaly` for inconsistent replies, or `unknown`.  `symptom_finding` describes a fault whose cause was not
+observed; its last arguments are the nodes on which the cause can be.
 """
 
 from __future__ import annotations
@@ -29,6 +37,7 @@ from crier.ops.text import format_age, some
 
 def judge(observed: Observations) -> Verdict:
     """Return the health of a VIP, with its evidence or its cause."""
+    # If the VIP is a node's own address, no speaker announces it, and `node_entries.py` has judged the path.
     verdict = observed.serving_node_verdict or _judge_path(observed)
     return judge_serving_nodes(observed, verdict) if verdict.health == "ok" else verdict
 
@@ -46,6 +55,8 @@ def _judge_path(observed: Observations) -> Verdict:
         )
     if responders:
         return _judge_owner(observed, responders[0])
+    # Without candidates, the VIP is not meant for layer 2.  `announced_by` and `route_faults` show that it is
+    # meant for BGP.
     has_candidates = any(report.candidates for report in observed.reports.values())
     if not has_candidates and (observed.announced_by or observed.route_faults):
         return _judge_routes(observed)
@@ -91,6 +102,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
     expected = {responder, owner}
     replying_hosts = {host for report in observed.reports.values() for host in report.answered_by}
     unexpected_hosts = replying_hosts - expected
+    # In a private VLAN, the router replies to all ARP requests, so self-checks prove nothing.
     if unexpected_hosts and all(map(observed.is_proxy, unexpected_hosts)):
         why = "a router does local proxy ARP (a private VLAN?)"
         return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
@@ -101,6 +113,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
         return Verdict(
             "ok", note, evidence=f"{some(sorted(ages))} got its reply {format_age(min(ages.values()))}"
         )
+    # No node confirms a reply.  The remaining cases decide whether one should have.
     if responder not in observed.reporting_nodes:
         return unhealthy(
             "unknown",
@@ -109,6 +122,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
         return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+    # Only another candidate with a working interface on the VIP's LAN can run a self-check.
     off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
     other_nodes = (node for node in observed.reporting_nodes if node not in expected and node not in off_lan)
     if not any(node in observed.reports[responder].candidates for node in other_nodes):
@@ -213,6 +227,7 @@ def _judge_without_responder(observed: Observations) -> Verdict:
         return unhealthy(
             "unknown", symptom_finding("no speaker responded", Remedy("find out why", DOCTOR_COMMAND))
         )
+    # An obstacle is a reason in the configuration or the endpoints why no node may announce the VIP.
     if observed.obstacle is not None:
         return Verdict("unanswered", observed.obstacle.text, observed.obstacle, is_obstacle=True)
     for node, report in sorted(observed.reports.items()):

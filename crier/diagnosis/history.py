@@ -77,7 +77,9 @@ def _read_starts(events: Iterable[Event], owners: Mapping[str, str]) -> list[Mov
             continue
         last_second[event.about] = max(last_second.get(event.about, ""), event.first, event.last)
         for at in {event.first, event.last} - {""}:
+            # The resource version dates only the Event's last occurrence.
             revision = event.revision if at == event.last else 0
+            # `_add_predecessors` fills in `before`, which is "" here.
             starts.append((revision, Move(at, event.about, found.node, found.protocol, "", found.why)))
 
     def order(start: tuple[int, Move]) -> tuple[object, ...]:
@@ -119,6 +121,7 @@ def _mark_second_owners(history: Sequence[Move], owners: Mapping[str, str]) -> l
             why = f"{move.node} was a second owner"
             if move.why:
                 why += f": {move.why}"
+            # The Service has not moved, so the entry names the owner as both the old and the new node.
             marked[index] = replace(move, node=owner, before=owner, why=why, second=move.node)
     return marked
 
@@ -133,6 +136,8 @@ def _count_second_owners(nodes: Sequence[str], owner: str) -> int:
 
 def outages(events: Iterable[Event]) -> tuple[Outage, ...]:
     """Return the periods in which no node served a Service, sorted by their start."""
+    # Each change is (time, resource version, Service, whether it ends an outage, reason).  `facts` are the
+    # Event's annotations.
     changes = sorted(
         (at, event.revision, event.about, event.reason in OUTAGE_END_REASONS, event.facts.get(WHY, ""))
         for event in events

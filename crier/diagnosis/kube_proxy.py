@@ -2,6 +2,8 @@
 
 Crier only attracts a Service's packets to a node; kube-proxy forwards them to the pods.  So each speaker
 (Crier's pod on a node) polls kube-proxy's health port, and reports the result as a `KubeProxyStatus`.
+
+The grade of a finding is `seen` if its cause was observed, and `possible` if it is a guess.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ def kube_proxy_problem(status: KubeProxyStatus | None, now: float) -> str:
     """
     if status is None or abs(now - status.at) > MAX_STATUS_AGE:
         return ""
+    # `absent`: nothing listens on the port.  `silent`: it accepts the connection, but sends no response.
     if status.state == "absent":
         return "does not run" if status.has_worked else ""
     return {"silent": "does not answer", "unhealthy": "reports that it does not work"}.get(status.state, "")
@@ -36,7 +39,11 @@ def name_proxy(*, has_kube_proxy: bool) -> str:
 
 
 def kube_proxy_fault(node: str, problem: str, *, has_kube_proxy: bool) -> Finding:
-    """Return the finding for a node on which kube-proxy's health port shows a problem."""
+    """Return the finding for a node on which kube-proxy's health port shows a problem.
+
+    `has_kube_proxy` is False if no speaker has identified kube-proxy itself.  A network plugin may then serve
+    the port, so the finding is only a warning, and does not advise a restart.
+    """
     text = f"its {name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
     if not has_kube_proxy:
         next_step = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", HEALTH_URL))

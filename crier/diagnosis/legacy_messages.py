@@ -3,6 +3,9 @@
 Current pods report the same facts in fields of their JSON documents and Events, and most functions here use
 the field if it is set.  The command `crier` needs both forms during a migration or a rolling update.  If a
 check needs a new fact, add a field; do not parse another text.
+
+A speaker is Crier's or MetalLB's pod on a node.  A `Fix` is a remedy whose shell command depends on the
+Service, and an Event's `facts` are its annotations.
 """
 
 from __future__ import annotations
@@ -56,7 +59,9 @@ def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation
             local = address
             break
     problem, _, remedy = error.partition(". Remedy: ")
+    # These words in the remedy show that a setting on the speaker's side can be wrong.
     concerns_local_settings = bool(re.search(r"\b(here|address)\b", remedy))
+    # A likely cause is a guess, unless the router itself has sent the error.
     is_guess = ". Likely cause: " in problem and not problem.startswith("the router sent")
     return Explanation(problem, remedy, concerns_local_settings, local, is_guess)
 
@@ -70,6 +75,7 @@ def read_mistake(message: str, cluster: ClusterState) -> Mistake:
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
     name = find_object(text)
+    # The kind is known only if exactly one object has this name.
     kinds = ["BGPAdvertisement" for each in cluster.bgp_advertisements if each.name == name]
     kinds += ["BGPPeer" for each in cluster.peers if each.name == name]
     return Mistake(text, kinds[0], name) if len(kinds) == 1 else Mistake(text)

@@ -35,6 +35,7 @@ TONES: Final[Mapping[str, str]] = {
 }
 """How good or bad each state in a table is.  The terminal and the status page choose its colour by that."""
 MAX_INT64: Final = 2**63 - 1
+"""Limit for counts of addresses.  An IPv6 pool can have more than a 64-bit integer holds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,9 +161,11 @@ class VersionLine:
 
 def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine, ...]:
     """Return a line for each node that the API server or gossip knows."""
-    # during an update, a node can have an old and a new pod
+    # During an update, a node can have an old and a new pod.  The one that has responded comes last, and
+    # wins.
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
+    # These speakers have reported whom they reach.  With `lacks_members`, a speaker's list is incomplete.
     gossiping = {node for node, each in cluster.documents.items() if each.members and not each.lacks_members}
     reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
@@ -211,6 +214,7 @@ def _node_line(
         bgp=(),
         loop_late_ms=0.0,
         failure_timeout_ms=round(failure_timeout * 1000),
+        # More than half of the other speakers must say so.
         away=2 * sum(count for member, count in reports.items() if member.away) > reports.total(),
     )
     return _add_own_report(line, document) if document else line
@@ -239,8 +243,9 @@ def _find_gossip_state(reports: Counter[SpeakerMember]) -> str:
 
 
 def _session_line(session: SpeakerBgpSession) -> SessionLine:
+    # `held` is the reason why the session has not been restarted after a change of its BGPPeer.
     notes = [f"it keeps its old settings, because {session.held}"] if session.held else []
-    # the remedy is the end of the last note
+    # An error text ends with its remedy, so it must be the last note.
     if session.last_error and session_problem(session):
         notes.append(session.last_error)
     elif session.bfd and session.bfd != "Up":

@@ -4,6 +4,11 @@ A pool entry that is exactly a node's address is a *node entry* (`crier/kube/mod
 node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) announces the address.  So the
 evidence is that the node runs, and that it has a ready pod to forward to.  `vips.py` calls this module, and
 `health.py` then judges the node's kube-proxy as for any other address.
+
+The verdict's health is `conflict` if the address is unsafe to use, `unanswered` if the node is down,
+`unserved` if it has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure
+its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
+was observed).
 """
 
 from __future__ import annotations
@@ -37,14 +42,17 @@ def judge_entry(
     `services`: the Services with the address, as `namespace/name`.  `slices`: the EndpointSlices by Service.
     """
     node = entry.node
+    # `danger` says why no Service may have the address, for example because it is also a gateway's.
     if entry.danger:
         remedy = Remedy("remove it from the pool", edit("ipaddresspools", cluster.namespace))
         return unhealthy("conflict", Finding("error", entry.describe(entry.danger), remedy, grade="seen"))
     inspect_node = Remedy("check its power, network and speaker", shell("kubectl", "describe", "node", node))
+    # `documents` has the reports of the speakers that have responded, which proves that their nodes run.
     has_speaker = node in cluster.documents
     if not has_speaker and not cluster.nodes[node].ready:
         text = f"{node} is not ready, and no other node can take over its own address"
         return unhealthy("unanswered", symptom_finding(text, inspect_node, Symptom.NO_ARP_REPLY, node))
+    # Without the EndpointSlices, nothing is known about the pods.
     if "endpointslices" not in cluster.read_errors and cluster.slices:
         for key in services:
             if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
@@ -52,6 +60,7 @@ def judge_entry(
     if not has_speaker:
         text = f"it is the own address of {node}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, inspect_node, Symptom.NONE, node))
+    # For example, the speaker has not reported yet which ports the node itself needs.
     if entry.missing_evidence:
         return unhealthy("unknown", symptom_finding(entry.describe(entry.missing_evidence), inspect_node))
     return Verdict("ok", describe_entry(node), evidence=f"{node} runs, and its kubelet reports the address")
@@ -63,6 +72,7 @@ def _find_missing_pod(
     """Return why the node has no pod to which it can forward the Service's connections; else None."""
     if not any(serving_endpoints(slices)):
         return explain_endpoints(service, slices, cluster.nodes)
+    # None means that every node can forward, as with externalTrafficPolicy Cluster.
     nodes_with_pods = find_only_nodes(service, slices)
     if nodes_with_pods is None or node in nodes_with_pods:
         return None

@@ -3,6 +3,10 @@
 `vips.py` collects the observations, and `health.py` judges them.  Most come from the speakers, Crier's pods
 on the nodes.  One speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP
 request or neighbor solicitation for it (a self-check), and report which hosts replied.
+
+The owner is the node that gets the VIP's packets in layer 2.  In a speaker's report, `answering` says that
+the speaker responds for the VIP, `answered_by` lists the hosts that replied to its self-check, and `anomaly`
+is set if self-checks get a wrong reply or none.
 """
 
 from __future__ import annotations
@@ -124,7 +128,10 @@ class Observations:
         )
 
     def is_proxy(self, mac: str) -> bool:
-        """Return True for a router that replies for the VIP only to forward its packets (proxy ARP)."""
+        """Return True for a router that replies for the VIP only to forward its packets (proxy ARP).
+
+        A router that has the VIP as its own address is no proxy, but a conflict.
+        """
         return mac in self.arp_proxies and self.address not in self.routers.values()
 
     def reply_age(self, report: SpeakerVip) -> float | None:
@@ -134,6 +141,7 @@ class Observations:
         """
         if report.answered_at is None:
             return 60.0 if report.answered_by else None
+        # A time of 0 means that there was no self-check.  With many VIPs, a result counts for three rounds.
         age = max(0.0, self.now - report.answered_at)
         return (
             age

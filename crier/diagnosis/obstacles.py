@@ -4,6 +4,11 @@ Typical obstacles are a missing advertisement, no ready pod, or node selectors t
 election (`crier.election`) finds the reason while it selects a Service's candidate nodes.  Each speaker,
 Crier's pod on a node, words that reason with this module and reports it in `/status`.  The command `crier`
 then adds a shell command for the Service in question.
+
+In the election's decision, the `objection` is the reason that applies to the whole Service, and `excluded`
+has the reason for each single node.  A VIP is an address of a Service.  A finding's `grade` says how sure its
+cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
+observed).
 """
 
 from __future__ import annotations
@@ -115,6 +120,7 @@ def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> Hinder
     If the cluster has BGP peers (`has_bgp`), a missing advertisement is probably a BGPAdvertisement.
     """
     objection = decision.objection
+    # The Service has a node's own address, for which that node's kernel replies.
     if isinstance(objection, ServedByNode):
         return None
     if objection is L2Objection.NO_CANDIDATE and decision.excluded:
@@ -138,6 +144,7 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     with_endpoint = [
         names for names in nodes.values() if excluded[names[0]] is not NodeExclusion.NO_LOCAL_ENDPOINT
     ]
+    # Take the first node of the largest group.
     first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
     return describe_obstacle(f"no node may announce it ({reasons})", find_remedy(excluded[first], first))
@@ -149,6 +156,7 @@ def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
         return Remedy(
             fix.value, _create_advertisement_command("BGP" if fix is Fix.ROUTE else "L2", pool, namespace)
         )
+    # No general command starts pods, so START_PODS gets none.
     if fix in (Fix.START_PODS, Fix.MOVE_PODS):
         return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
     if fix is Fix.ASK:
@@ -176,6 +184,7 @@ def count_pods(endpoints: Iterable[Endpoint]) -> int:
     """Return the number of pods behind these endpoints.  A dual-stack pod is an endpoint in two
     EndpointSlices.
     """
+    # Count the distinct endpoints of each IP family, and take the larger number.
     addresses = {each.addresses: ":" in "".join(each.addresses) for each in endpoints}
     return max(Counter(addresses.values()).values(), default=0)
 

@@ -5,6 +5,8 @@ VIP is an address of a LoadBalancer Service.
 
 `--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
 removed or get another meaning.
+
+A move is a change of the node that announces a Service.  A finding's grade says how sure its cause is.
 """
 
 from __future__ import annotations
@@ -54,7 +56,10 @@ class Problem:
         The text of a cause also says how many addresses or which Services it affects.
         """
         addresses, remedy = finding.names("Address"), finding.remedy
+        # `explains` is set on a finding that is the cause of other findings.  It has collected their
+        # addresses.
         effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
+        # A finding about the controller has collected the Services that wait for an address.
         if finding.names("Program") and (waiting_services := some(finding.names("Service"))):
             effect = f"; no address for {waiting_services}"
         return cls(

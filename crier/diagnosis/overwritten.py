@@ -37,6 +37,7 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
         service = cluster.services.get(event.about)
         if service is None or event.reason not in EVENT_REASONS or event.last < oldest_valid:
             continue
+        # `find_own_addresses` returns the addresses in the status without those of the other load balancer.
         if event.last >= oldest_fresh or find_own_addresses(service, pools) != service.ingress_ips:
             found[event.about] = f"another load balancer writes its status: {read_summary(event)}"
     return found

@@ -3,6 +3,10 @@
 Both features use a BPF program that passes packets between nodes: persistence keeps connections open when a
 Service's address moves, and balancing spreads new connections over all nodes.  A speaker (Crier's pod on a
 node) reports its problem only as text, so this module recognizes the problem by some of its words.
+
+The returned grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.  A
+speaker tests the path between nodes with test frames, which its peers must send back.  Frames between nodes
+are marked by a low TTL.
 """
 
 from __future__ import annotations
@@ -60,5 +64,6 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
             "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/networks.md): "
             f"see whether frames with a TTL below 16 leave and return (docs/operating.md, {section})"
         )
+        # The filter matches the TTL in IPv4 and the hop limit in IPv6.
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     return "seen", Remedy(f"docs/operating.md, section {section}, says what a node needs")

@@ -2,6 +2,9 @@
 
 To a speaker (Crier's pod on a node), a refused object looks like a missing one.  So it may advise to create
 an L2Advertisement, although the user only has to correct one.  `find_refused_cause` replaces such advice.
+
+A `Mistake` is an error text with the kind and name of its object; both are "" if no single object is wrong.
+The grade `follows` says that the configuration proves a finding.
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ def find_refused(cluster: ClusterState) -> list[Mistake]:
     texts: dict[tuple[str, str, str], list[str]] = {}
     for each in dict.fromkeys(_find_mistakes(cluster)):
         if (each.kind, each.name) not in undecoded:
+            # Join the errors of one object.  Errors without an object stay apart, because their text is in
+            # the key.
             texts.setdefault((each.kind, each.name, "" if each.name else each.text), []).append(each.text)
     return [Mistake("; ".join(found), kind, name) for (kind, name, _), found in texts.items()]
 
@@ -52,10 +57,13 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
     found = [Mistake(text, POOL, find_object(text)) for text in pool_errors]
     found += [Mistake(text, LAYER2, find_object(text)) for text in layer2_errors]
+    # `mistakes` is None if a speaker is too old to report them in its `/status`.
     reported = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
     found += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
-        reported[""] = ()  # the controller's ConfigurationState names no node, and has only mistakes in pools
+        # Skip the controller's ConfigurationState below.  Its node is "", and its mistakes are those in
+        # pools, which are found above.
+        reported[""] = ()
     # MetalLB and older speakers report their mistakes only in a ConfigurationState.
     legacy_states = (state for state in cluster.states if state.problems and state.node not in reported)
     return found or [read_mistake(state.problems, cluster) for state in legacy_states]
@@ -85,8 +93,11 @@ def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str])
         **{(BGP, each.name): each.spec for each in cluster.bgp_advertisements},
     }
     spec = specs.get((mistake.kind, mistake.name))
+    # An advertisement that lists its pools by name affects only these pools.
     if spec and spec.ip_address_pools and not spec.ip_address_pool_selectors:
         return any(name in pools for name in spec.ip_address_pools)
+    # Any other advertisement may select the pool.  The remaining kinds, such as BGPPeer, matter only with
+    # BGP.
     return mistake.kind in (LAYER2, BGP) or bool(cluster.bgp_advertisements)
 
 

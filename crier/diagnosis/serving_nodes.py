@@ -3,6 +3,9 @@
 `health.judge` calls this module after it has found that packets for the VIP (an address of a Service) reach a
 node.  The evidence is the state of that node's kube-proxy and, for `crier why`, the test connections that the
 node's speaker (Crier's pod there) has opened to the VIP and directly to the pods.
+
+The health `unserved` means that the VIP reaches a node which does not forward it.  A finding with the grade
+`possible` reports only a symptom, with its usual `causes` and a command that tells them apart.
 """
 
 from __future__ import annotations
@@ -28,6 +31,9 @@ def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
     """Return the verdict for the first faulty node that gets the VIP's packets, or else `verdict`
     unchanged.
     """
+    # A speaker may respond to ARP or NDP in place of a node whose speaker is down (`stand_in_for`); that node
+    # gets the packets.  So do the nodes that announce the VIP by BGP, and `serving_node`, whose own address
+    # the VIP is ("" if there is none).
     owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
     for node in sorted({*owners, *observed.announced_by, observed.serving_node} - {""}):
         if fault := _find_node_fault(observed, node):
@@ -39,6 +45,7 @@ def _find_node_fault(observed: Observations, node: str) -> Verdict | None:
     """Return the verdict if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
     tried = observed.connections.get(node, ())
+    # A connection to a pod has the pod's `node`; one to the VIP has "".
     to_vip = [each for each in tried if each.address == observed.address and not each.node]
     pods = [each for each in tried if each.node]  # with hostNetwork, a pod's address can be the VIP
     failed = [each for each in to_vip if each.error]
@@ -50,6 +57,7 @@ def _find_node_fault(observed: Observations, node: str) -> Verdict | None:
         return unhealthy("unserved", _explain_pods(observed, node, pods))
     if failed:
         return unhealthy("unserved", _explain_port(observed, node, failed, pods))
+    # Without a test connection, the health is unknown: the rules of a stopped kube-proxy may still work.
     if problem and not to_vip:
         effect = f"{problem}; `crier why {observed.service}` tests its ports"
         return unhealthy("unknown", _blame_proxy(observed, node, problem, effect))

@@ -3,6 +3,10 @@
 `crier status` suggests the command if there are many such moves.  Addresses that Services share move
 together, as one *group*.  A group whose ready pods are all on one node belongs on that node, where the
 controller puts it, too (`allocator/placement/`).  Only the other groups are spread.
+
+A VIP is an address of a Service.  Its *candidates* are the nodes that may announce it, its *tiers* divide
+them into sets that the L2Advertisements prefer equally, best first, and its *owner* is the node that has it
+now.  The speakers, Crier's pods on the nodes, report these.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ def find_moves(
     as much as the present one.  If the speakers ignore the annotation `crier.dev/node`, no VIP moves.
     """
     reports: dict[str, SpeakerVip] = {}
+    # For each VIP, the nodes that have no working interface for it.
     failed: dict[str, set[str]] = defaultdict(set)
     for node, document in cluster.documents.items():
         for report in document.vips:
@@ -61,15 +66,18 @@ def find_moves(
             if not report.has_interface:
                 failed[report.address].add(node)
     movable: dict[AddressGroup, tuple[str, Mobility]] = {}
+    # For each node, the number of VIPs that are not spread.  The loop below subtracts the movable ones.
     fixed = Counter(owners.values())
 
     @cache  # most groups have the same nodes
     def find_common(options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
+        """Return the best usable nodes that all VIPs of a group have in common.  See `describe`."""
         return frozenset.intersection(*(_find_preferred(tiers, usable - unable) for tiers, unable in options))
 
     def describe(address: str) -> tuple[Tiers, frozenset[str]]:
         """Return the candidates for a VIP, and the nodes that cannot serve it now."""
         report = reports.get(address, SpeakerVip(address))
+        # This is the union of both sets.  If nothing is added, the existing set is reused.
         unable = report.unable if failed[address] <= report.unable else report.unable | failed[address]
         return _find_tiers(report), unable
 
@@ -78,9 +86,12 @@ def find_moves(
     for group in address_groups(cluster):
         group_owners = {owners.get(address, "") for address in group.addresses}
         candidates = find_common(frozenset(map(describe, group.addresses)))
+        # Leave a group alone if it is split, has no healthy owner, or is not on one of its best nodes.
         if len(group_owners) != 1 or not group_owners <= candidates:
             continue
         (owner,), size = group_owners, len(group.addresses)
+        # This is the one node with all ready pods, or "".  A Service `is_pinned` if a user has chosen its
+        # node.
         pod_node = PodNodes.of(each for key in group.services for each in slices.get(key, ())).ready_node
         if pod_node not in candidates:
             movable[group] = owner, Mobility(size, candidates)
@@ -100,6 +111,7 @@ def _find_tiers(report: SpeakerVip) -> Tiers:
     """Return a VIP's candidates in sets of equally preferred nodes; () if a hash alone elects the owner."""
     if report.tiers and isinstance(report.candidates, Candidates):
         return report.candidates.tiers
+    # Otherwise the candidates are a flat list, and `tiers` has the size of each set.
     ends = zip(report.tiers, accumulate(report.tiers), strict=True)
     return tuple(frozenset(report.candidates[end - size : end]) for size, end in ends)
 
@@ -149,8 +161,11 @@ def _find_path(
     least = min(load.values(), default=0)
     for source in sorted(load, key=lambda node: (-load[node], node)):
         for size in sizes:
+            # Moving `size` VIPs helps only if the two nodes differ by more than that.
             if load[source] - least <= size:
                 continue
+            # Search breadth first.  For each reached node: the node before it, and the kind of group that
+            # moves from there.
             reached: dict[str, tuple[str, Mobility] | None] = {source: None}
             queue = [source]
             for node in queue:
@@ -181,7 +196,11 @@ def _trace(
 def uneven_vips(
     cluster: ClusterState, vips: Iterable[VipLine], nodes: Iterable[NodeLine]
 ) -> tuple[Relocation, ...]:
-    """Return the moves that spread the VIPs evenly over all nodes that work."""
+    """Return the moves that spread the VIPs evenly over all nodes that work.
+
+    A VIP counts if it is healthy, or if only its owner responds for it and no other node has confirmed that.
+    A node's own address (`NODE_PROTOCOL`) cannot move.
+    """
     owners = {
         vip.address: vip.owner
         for vip in vips
@@ -189,6 +208,7 @@ def uneven_vips(
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
     leaving = {name for name, node in cluster.nodes.items() if node.leaving}
+    # A node works if its speaker has responded to `crier`, and all other speakers reach it by gossip.
     usable = {
         node.name
         for node in nodes

@@ -2,6 +2,9 @@
 
 `health.py` and its helpers return a verdict for each VIP.  `crier status` and the status page print its
 health, and the check `answers` reports its cause.  Speakers are Crier's pods on the nodes.
+
+The owner is the node that has a VIP in layer 2.  The grade `possible` marks a finding whose cause was not
+observed.
 """
 
 from __future__ import annotations

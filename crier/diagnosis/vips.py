@@ -4,6 +4,11 @@
 `health.judge` decide, and returns a `VipLine` for `crier status`, `crier why` and the status page.  In layer
 2, a VIP's owner is the one of its candidate nodes that gets the packets.  A speaker checks a VIP by sending
 an ARP request or neighbor solicitation for it (a self-check).
+
+An *obstacle* is a reason in the configuration or the endpoints why no node may announce a Service.  A speaker
+reports it with a `Fix`, the kind of remedy.  `cluster.documents` has each speaker's `/status` (its own
+state), and `cluster.hosts` its `/host` (the node's interfaces and routes).  A finding's grade is `follows` if
+the configuration proves the cause, and `possible` if it is a guess.
 """
 
 from __future__ import annotations
@@ -143,9 +148,11 @@ class _Observer:
         self._cluster = cluster
         self._index = pool_index(cluster)
         self._overwritten = find_overwritten(cluster, self._index)
-        self._holders = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
+        self._node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
+        """The node that has each address on one of its own interfaces."""
         self._reports = _read_reports(cluster)
         self._node_entries = read_node_entries(cluster, self._index)
+        """The nodes' own addresses that a pool offers to Services on purpose."""
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
         self._obstacles = _read_obstacles(cluster)
@@ -157,12 +164,15 @@ class _Observer:
             for node, document in cluster.documents.items()
             if any(fault.reason == "cut_off" for fault in document.cannot_serve)
         }
+        """The nodes whose ARP or NDP packets pass in neither direction on some LAN."""
         self._routers, self._nodes_without_speaker = cluster.routers, cluster.nodes_without_speaker
         self._arp_proxies = cluster.arp_proxies
-        self._planned = planned_peers(cluster.bgp_statuses)
+        self._planned_peers = planned_peers(cluster.bgp_statuses)
+        """For each Service and node, the BGP peers to which the node should announce the Service."""
         self._receivers = RouteReceivers(cluster.speakers)
         self._connections = {each.node: each.why.connections for each in cluster.speakers if each.why}
-        self._tested = {each.address for tried in self._connections.values() for each in tried}
+        self._tested_addresses = {each.address for tried in self._connections.values() for each in tried}
+        """The addresses to which a speaker has opened a test connection for `crier why`."""
 
     def is_foreign(self, text: str, services: Sequence[str]) -> bool:
         """Return whether another load balancer has written this address into the status of the Services."""
@@ -173,7 +183,9 @@ class _Observer:
 
     def observe(self, vip: str, services: Sequence[str]) -> Observations:
         cluster, address = self._cluster, try_parse(vip)
-        peers = merge_peers(self._planned[service] for service in services if service in self._planned)
+        peers = merge_peers(
+            self._planned_peers[service] for service in services if service in self._planned_peers
+        )
         route_faults = self._receivers.problems(peers, vip) if peers else {}
         pool = _find_pool(cluster, self._index, address, services)
         reports = self._reports.get(vip, {})
@@ -184,8 +196,9 @@ class _Observer:
             pool=pool,
             now=cluster.at,
             reports=reports,
+            # `_kube_proxies` has an entry for each speaker that has responded.
             reporting_nodes=self._kube_proxies.keys(),
-            node_with_address=self._holders.get(address) if address else None,
+            node_with_address=self._node_addresses.get(address) if address else None,
             serving_node=entry.node if entry else "",
             serving_node_verdict=judge_entry(cluster, entry, services, self._slices) if entry else None,
             routers=self._routers,
@@ -216,7 +229,7 @@ class _Observer:
 
     def _find_connections(self, address: str, services: Sequence[str]) -> dict[str, list[Connection]]:
         """Return each node's test connections, without the failures that prove no fault."""
-        if address not in self._tested:
+        if address not in self._tested_addresses:
             return {}
         admissions = Admissions(self._cluster)
         limits = [admissions.of(self._cluster.services[key]) for key in services]
@@ -249,11 +262,13 @@ def find_skip_reason(
     if not connection.error:
         return ""
     if connection.node:  # to a pod
+        # If the plugin keeps the client's address, a policy can admit clients although it blocks this node.
         may_differ = not cluster.has_kube_proxy and any(each.blocks_some_clients for each in admissions)
         return "a NetworkPolicy may block the nodes" if may_differ and connection.node != node else ""
     for each in admissions:
         if blocker := each.find_blocking_policy(find_addresses(cluster, node), connection.address):
             return f"{blocker} may block the nodes"
+    # The failure counts with kube-proxy, and also with a replacement whose health port shows a problem.
     if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.at):
         return ""
     return "without kube-proxy, a node may serve only other hosts"
@@ -276,6 +291,7 @@ def _reaches_speaker_in_subnet(host: HostDocument, address: str) -> bool:
     """Return whether a node reaches another speaker in the subnet of an address."""
     direct = (route.network for route in host.routes if not route.gateway)
     subnets = [network for network in direct if is_within(address, [network])]
+    # `host.gossip` has the node's tests of other speakers.  `tcp` is the error, or "" after a success.
     return any(not port.tcp and is_within(port.address, subnets) for port in host.gossip)
 
 
@@ -287,6 +303,7 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
         if speaker.document is None:
             continue
         document, why = speaker.document, speaker.why or WhyDocument(speaker.node)
+        # The reports in `/why` follow newer self-checks, so they overwrite those in `/status`.
         found = [*_correct_clock_skew(document.vips, document.time, cluster.at)]
         for report in (*found, *_correct_clock_skew(why.vips, why.time, cluster.at)):
             # Without gossip, a speaker mistakes another node's MAC address for a conflicting host.
@@ -301,7 +318,8 @@ def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
     The reason is shown only if no node announces the Service by either protocol.
     """
     documents = cluster.documents
-    # all speakers have the same plan for layer 2
+    # All speakers compute the same candidates for layer 2, so one speaker's list is enough.  For BGP, each
+    # node has its own reasons (`unrouted`).
     groups = next(filter(None, (each.unannounced for each in documents.values())), ())
     obstacles = {key: group for group in groups for key in group.services}
     reports: dict[str, dict[str, HinderedServices]] = {}
@@ -475,6 +493,7 @@ def _find_pool(
         return pool.name
     for key in services:
         name = cluster.services[key].annotations.get(ALLOCATED_FROM, "")
+        # The second result of `read_pools` has the pool's errors.
         if name in cluster.pools and read_pools([cluster.pools[name]])[1]:
             return name
     return ""
@@ -489,5 +508,6 @@ def try_parse(text: str) -> Address | None:
 
 
 def _sort_key(text: str) -> tuple[int, int, str]:
+    """Return a key that sorts IPv4 before IPv6, and texts that are no address last."""
     address = try_parse(text)
     return (address.version, int(address), text) if address else (9, 0, text)

@@ -4,6 +4,15 @@ Each function with `@check` is one check of `crier doctor`, and yields a finding
 controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
 reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as `health.judge` derives it from
 these reports.
+
+`@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
+which it is skipped (`needs`).  `survey.documents` has each speaker's `/status` report (its own state), and
+`survey.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by node.  A VIP's verdict
+has at most one `cause`, a finding that says why the VIP does not work.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.
 """
 
 from __future__ import annotations
@@ -51,7 +60,10 @@ def _group_verdicts_by_cause(survey: Survey) -> Iterator[Finding]:
 
 
 def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
-    """Return one finding for all VIPs that have the same cause."""
+    """Return one finding for all VIPs that have the same cause.
+
+    A cause with an `about` (its printed heading) names the faulty node or host, and keeps that heading.
+    """
     first, cause = group[0]
     vips = [vip for vip, _ in group]
     suspects = tuple(dict.fromkeys(suspect for _, each in group for suspect in each.suspects))
@@ -77,6 +89,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
+        # `is_main`: the kubelet reports the address.  A pool entry of exactly that address is a feature.
         if node_address.is_main and survey.pool_index.has_single_entry(address):
             continue  # the pool offers the node's address on purpose
         if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
@@ -89,6 +102,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
             )
     for vip, keys in sorted(vips.items()):
         sharing_keys = {cluster.services[key].annotation(ALLOW_SHARED_IP) for key in keys}
+        # Services may share an address only if all have the same, non-empty sharing key.
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
             words = f"give both the same annotation {PREFIX}{ALLOW_SHARED_IP}, or this one another address"
             text = f"{some(keys)} have the address {vip} but do not share it"
@@ -105,9 +119,11 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """
     if not survey.hosts:
         return
-    nodes, routers = survey.cluster.macs, survey.cluster.routers  # without gossip, speakers know no names
+    # A speaker without gossip does not know the names of other nodes, and reports their MAC addresses.
+    nodes, routers = survey.cluster.macs, survey.cluster.routers
     without_speaker = survey.cluster.nodes_without_speaker
     for vip, verdict in survey.verdicts:
+        # `answered_by` has the names of nodes and, with colons, the MAC addresses of other hosts.
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:
                 host = explain_other_host(mac, vip.address, routers, without_speaker, survey.namespace)
@@ -198,12 +214,15 @@ def sharing(survey: Survey) -> Iterator[Finding]:
 
 def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
     """Find Services with externalTrafficPolicy Local whose shared VIP is on a node without their pods."""
+    # A VIP with `shares` is left out: with `--balance`, its connections are spread over several nodes.
     shared = [vip for vip in survey.vips if len(vip.services) > 1 and not vip.shares]
     slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
     for each in survey.cluster.slices:
         slices.get(each.service_key, []).append(each)
     for vip in shared:
         for key in vip.services:
+            # With the policy Local, these are the nodes with the Service's pods; None means that any node
+            # will do.
             nodes = find_only_nodes(survey.cluster.services[key], slices[key])
             if nodes and (without := some(sorted(vip.serving.difference(nodes)))):
                 text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"
@@ -223,6 +242,7 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
         "loadBalancerClass that only one of them serves"
     )
     found = sorted(find_overwritten(survey.cluster, survey.pool_index).items())
+    # The other load balancer may replace Crier's address in the status, or remove it.
     explains = Symptom.VIP_UNREACHABLE | Symptom.NO_ADDRESS
     return merge_findings(
         "Service",
@@ -234,7 +254,9 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
 def uneven(survey: Survey) -> Iterator[Finding]:
     """Report that some nodes have many more VIPs than the rest."""
     if not survey.cluster.slices:
-        return  # they were not read, so any VIP may be where its pods are
+        # A VIP belongs on the node that has all its pods, and only the EndpointSlices show that node.
+        return
+    # A move with `is_to_pods` only brings a VIP to its pods, and is no sign of an uneven spread.
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
     if sum(not move.is_to_pods for move in moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)

@@ -2,6 +2,14 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Each speaker
 (Crier's pod on a node) reports its sessions with an explanation of the last error, which the findings repeat.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.  `NODE_SILENT` is the symptom of a
+node that does not reply, here to its router.
+
+The speaker's explanations have the placeholder `{local}` for the node's own address, so that the same fault
+has the same text on all nodes.
 """
 
 from __future__ import annotations
@@ -57,6 +65,7 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
         for node, session, addresses in found
         if (problem := session_problem(session))
     ]
+    # Faults with a known remedy come first.
     for finding in _merge_faults(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
         severity: Severity = "warning" if reachable_peers >= {*finding.names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, symptom=Symptom.NODE_SILENT, explains=Symptom.NO_ROUTE)
@@ -65,8 +74,9 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
 def _find_delayed_changes(survey: Survey) -> Iterator[Finding]:
     """Yield the sessions that wait with a change of their BGPPeer.
 
-    Nodes restart their sessions in turn, so that the router always has a route.  They stop if the first
-    fails.
+    A changed BGPPeer needs a restart of its sessions.  The nodes restart them one after the other, so that
+    the router always has a route.  If the first node's session fails, the remaining nodes keep the old
+    settings, and give the reason in `held`.
     """
     fix = Explanation(remedy="repair the session of the node that got the new settings")
     held = (
@@ -97,8 +107,8 @@ def bfd(survey: Survey) -> Iterator[Finding]:
 
 @check("affinity")
 def affinity(survey: Survey) -> Iterator[Finding]:
-    """Report Services with sessionAffinity that several nodes announce.  Each kube-proxy tracks clients
-    alone.
+    """Report Services with sessionAffinity that several nodes announce.  Each node's kube-proxy has its own
+    affinity table, so a client that reaches two nodes can reach two pods.
     """
     services = survey.cluster.services
     routed = {key for vip in survey.vips if len(vip.bgp_nodes) > 1 for key in vip.services}
@@ -131,6 +141,7 @@ def _merge_faults(
 
     If the cause is unknown, the remedy is a packet capture with `tcpdump_filter`.
     """
+    # For each peer, problem and error: the affected nodes, each with its local address.
     found: dict[tuple[str, str, Explanation], dict[str, str]] = {}
     for node, peer, problem, error in faults:
         found.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
@@ -143,6 +154,7 @@ def _merge_faults(
             )
             yield Finding("warning", text, next_step, subjects, grade="possible", about=some(nodes))
         else:
+            # `is_here`: a setting on Crier's side, and so in the BGPPeer, can be wrong.
             command = edit("bgppeers", survey.namespace, peer) if error.is_here else ""
             remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())), command)
             yield Finding("warning", text, remedy, subjects, grade="seen", about=some(nodes))

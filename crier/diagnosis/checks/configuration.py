@@ -3,6 +3,11 @@
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Most
 findings have the grade `follows`: the configuration proves them.  With `seen`, the cause was observed; with
 `possible`, it is a guess.
+
+Crier's controller allocates the VIPs (addresses of Services), and its speakers, one pod on each node,
+announce them.  `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the
+inputs without which it is skipped (`needs`).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.
 """
 
 from __future__ import annotations
@@ -97,6 +102,7 @@ def _find_pools_of_node_addresses(survey: Survey) -> set[str]:
 
     Such a pool is meant to be full, and needs no advertisement.
     """
+    # These are the nodes' addresses that a pool lists as single entries, so that Services may use them.
     entries = read_node_entries(survey.cluster, survey.pool_index)
     return {
         name
@@ -109,12 +115,15 @@ def _find_pools_of_node_addresses(survey: Survey) -> set[str]:
 def advertisements(survey: Survey) -> Iterator[Finding]:
     """Report pools that no L2Advertisement selects, if the cluster has no BGPAdvertisement."""
     cluster, pools_in_use = survey.cluster, {vip.pool for vip in survey.vips}
+    # The first result has the valid advertisements, the second their errors.
     layer2 = read_l2_advertisements(cluster.l2_advertisements)[0]
     of_nodes = _find_pools_of_node_addresses(survey)
     for name, pool in sorted(survey.pool_index.pools.items()):
         if name in of_nodes:
             continue
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
+            # Propose a BGPAdvertisement if there are BGP peers, else an L2Advertisement.  "": for no Service
+            # in particular.
             remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
             # If the pool has a VIP, the check `answers` reports the same fault as an error.
@@ -198,6 +207,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
 
     The caller appends "to" and the names of the Services to the text.
     """
+    # `admission.policies` are those that certainly select the Service's pods.
     admission = admissions.of(survey.cluster.services[key])
     if not admission.policies or any(each.admits_all(admission.ports) for each in admission.policies):
         return None
@@ -211,6 +221,9 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if not admission.networks:
         return None  # only a policy that may not select the pods admits clients, so nothing is certain
     text = f"{policies} admits only {some(admission.networks)}"
+    # With the policy Local, pods see the client's address, so the policy works as written.  With Cluster,
+    # they usually see an address of the node or of the pod range instead (SNAT), and the policy must admit
+    # that address.
     admitted = () if admission.service.is_local else _find_admitted_sources(survey, admissions, admission)
     if admission.service.is_local or all(admitted):
         return Finding("note", text, grade="follows")

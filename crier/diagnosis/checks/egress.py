@@ -6,6 +6,11 @@ conntrack has seen replies.  Each function with `@check` turns these reports int
 
 Faults of egress do not harm the Service's clients, so the findings explain no other symptom.  Their only
 subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.
+
+`survey.documents` has each speaker's `/status` report, by node.  In it, `unreplied` lists servers whose last
+flow got no reply, `replying` lists networks from which replies have arrived, and `reply_age` is None without
+any recent reply.  A VIP is an address of a Service.  A finding's `grade` says how sure its cause is: `seen`
+(it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -42,7 +47,9 @@ _FATAL_PROBLEMS: Final = _REPLY_PATH_PROBLEMS | {
     *("pool", "no_ports", "no_rules", "bypassed", "ports_exhausted"),
     *("replies_dropped", "replies_not_forwarded", "no_replies"),
 }
-"""The kinds of problems with which flows fail, or leave with the wrong source address."""
+"""The kinds of problems with which flows fail, or leave with the wrong source address.  `EgressProblem.kind`
+defines all kinds.
+"""
 _FIXES: Final = {
     "pool": f"choose an allowed pool with {PREFIX}{ADDRESS_POOL}, or let an administrator add this pool to "
     "--egress-pools (chart: speaker.egress.pools)",
@@ -99,6 +106,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     if not has_slices or not any(each.egress.enabled for each in survey.documents.values()):
         return
     slices, found = group_by_service(cluster.slices), []
+    # `is_obstacle`: no node may announce the VIP, which the check `answers` reports.
     announced = {key for vip, verdict in survey.verdicts if not verdict.is_obstacle for key in vip.services}
     for key in sorted(announced):
         service, own_slices = cluster.services[key], slices.get(key, ())
@@ -157,6 +165,7 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
     if not egress_services or not survey.documents:
         return
     enabled_nodes = {node for node, document in survey.documents.items() if document.egress.enabled}
+    # These speakers have not responded, so it is unknown whether they have the flag.
     silent = {speaker.node for speaker in survey.cluster.speakers} - survey.documents.keys()
     if not enabled_nodes and not silent:
         off = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
@@ -171,7 +180,10 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
 
 
 def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Find Services with pods that their node's speaker does not report, as if it may not list pods."""
+    """Find Services with pods that their node's speaker does not report, as if it may not list pods.
+
+    The EndpointSlices show pods on the node, but the speaker's report does not list the Service.
+    """
     pod_nodes = find_pod_nodes(survey.cluster) if egress_services else {}
     known = {
         node: {each.service for each in document.egress.services}
@@ -219,7 +231,10 @@ def _compare_nodes(
     """
     working = {node: each for node, each in reports.items() if node not in silent}
     replying = {network for each in working.values() for network in each.replying}
+    # A server that does not reply to the working nodes either is probably down.
     dead = {server for each in working.values() for server in each.unreplied}
+    # A pool's annotation `crier.dev/gateways` names the router for packets from its VIPs.  Each node reports
+    # it as `active` if it uses it; None means that the node reports no such gateway.
     gateways = {node: find_gateway(document.gateways, vip) for node, document in survey.documents.items()}
     gateway = next((each for each in gateways.values() if each and each.state == "active"), None)
     for node, servers in silent.items():
@@ -284,6 +299,7 @@ def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) ->
     """Return "error" if a problem of this kind makes flows fail or leave with the wrong source address."""
     if kind in EXCLUDED_POD_PROBLEMS:
         reports = (each for each in _list_reports(survey) if each.service == key)
+        # `pods` are SNATed now, and `waiting` pods will be.
         has_pods_with_snat = any(each.pods or each.waiting for each in reports)
         return "warning" if has_pods_with_snat else "error"
     if kind in _REPLY_PATH_PROBLEMS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
@@ -299,7 +315,8 @@ def _loses_replies(survey: Survey, key: str, nodes: Iterable[str]) -> bool:
     reports = [address for each in services for address in each.addresses]
     if any(map(_list_silent_servers, reports)):
         return True
-    # Each server without a reply has a neighbor that replies.  The server is down if all nodes miss it.
+    # Here each server without a reply is in a network from which other servers reply.  Such a server is down
+    # if it replies to none of several nodes.
     unreplied = [set(each.unreplied) for each in reports]
     dead_servers = set.intersection(*unreplied) if len(unreplied) > 1 else set()
     return any(servers - dead_servers for servers in unreplied)
@@ -316,9 +333,12 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
         )
     if kind == "no_replies":
         words = "see whether the SYNs leave, and whether a SYN-ACK returns"
+        # The filter matches TCP packets with the flag SYN, in IPv4 and in IPv6.
         return "possible", watch_packets(words, node, "tcp[13] & 2 != 0 or (ip6[6] = 6 and ip6[53] & 2 != 0)")
     if kind in _FIXES:
         return "seen", Remedy(_FIXES[kind], edit_service(key) if kind in ("pool", "two_services") else "")
+    # Nodes pass replies on to each other in frames with a low TTL, and test that path with such frames.  The
+    # filter below matches the TTL in IPv4 and the hop limit in IPv6.
     if kind == "no_path":
         words = (
             "see whether frames with a TTL below 16 leave and return; the nodes must be on one LAN whose "
@@ -326,6 +346,7 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
             "pass invalid packets (Proxmox: nf_conntrack_allow_invalid: 1)"
         )
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
+    # All nodes SNAT to the same address, so each claims its own source ports in its Kubernetes Lease.
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
         return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.speaker_pod(node)))

@@ -3,6 +3,10 @@
 The speakers, Crier's pods on the nodes, detect failures by pings: a few speakers (the watchers) ping each
 node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
 of `crier doctor`.
+
+`survey.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the process
+that sends the pings, and `keeping` is the state of connection persistence, which keeps connections open when
+an address moves.  The grade `seen` says that a finding's cause was observed.
 """
 
 from __future__ import annotations
@@ -23,8 +27,8 @@ STARTUP_GRACE_PERIOD: Final = 30.0
 def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
     """Report speakers that use the default instead of a shorter `--failover-time`.
 
-    A short time causes more false failovers.  So it applies only if connections survive a failover on all
-    nodes.
+    A short time causes more false failovers.  So the speakers use it only if all nodes have connection
+    persistence, which makes such a failover harmless.
     """
     documents = survey.documents
     slowed = {
@@ -32,6 +36,8 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
         for node, document in documents.items()
         if document.dataplane.failover_time < document.dataplane.failover_time_in_use
     }
+    # A speaker that has just started has no connection persistence yet, so the longer time is normal then.
+    # An uptime of 0 means that it was not reported.
     if not slowed or any(
         0 < document.dataplane.uptime < STARTUP_GRACE_PERIOD for document in documents.values()
     ):
@@ -64,6 +70,7 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
     delays: dict[str, float] = {}
     watchers: set[str] = set()
     for watcher, document in survey.documents.items():
+        # These are the seconds that the watcher adds to the timeout of each node that has paused.
         for node, seconds in document.dataplane.times_for_pauses.items():
             delays[node] = max(seconds, delays.get(node, 0.0))
             watchers.add(watcher)

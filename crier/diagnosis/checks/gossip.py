@@ -4,6 +4,15 @@ Speakers are Crier's pods on the nodes.  They detect each other's failures by go
 UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
 speakers. Only the tests in both directions together show whether a port is closed, or in which direction
 packets get lost.  Each function with `@check` is one check, and yields a finding for each fault.
+
+`survey.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port tests.
+In a test, `node_answers` says whether the target node replies on any TCP port; it is None if the testing
+speaker is too old to check that.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.  The usual one here is
+`SPLIT_BRAIN`: speakers disagree about which speakers run, or which node has an address.
 """
 
 from __future__ import annotations
@@ -41,6 +50,7 @@ def members(survey: Survey) -> Iterator[Finding]:
     closed, running = [], set()
     for node, document in survey.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
+        # An uptime of 0 means that the speaker does not report one.
         is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
         if why and not is_opening_port:
             text, explains = f"its gossip does not run: {why}", Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY
@@ -53,8 +63,8 @@ def members(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[str]]:
-    """Return the pairs of speakers that do not reach each other.  Each is under the node with more such
-    pairs.
+    """Return for some nodes the peers with which they have no gossip.  Each pair of nodes is listed once,
+    under the node that is in more such pairs.
     """
     missing = {(node, other) for node in running for other in survey.documents[node].find_unreached(running)}
     counts = Counter(node for pair in missing for node in pair)
@@ -82,6 +92,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
         suspects=named("Node", *peers),
         explains=Symptom.SPLIT_BRAIN,
     )
+    # Without port tests, or with failed ones, nothing is ruled out.  `ports` explains the failed ones.
     if not tests or any(port.is_faulty for port in tests):
         return finding
     next_step = Remedy("read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
@@ -99,6 +110,7 @@ def ports(survey: Survey) -> Iterator[Finding]:
         return
     key_mismatches = {pair for pair, port in port_tests.items() if port.other_key}
     yield from _check_keys(survey, port_tests, key_mismatches)
+    # A pair is silent if the target replies on no TCP port at all, and cut if that holds in both directions.
     silent = {pair for pair, port in port_tests.items() if port.tcp and port.node_answers is False}
     cut = {(source, target) for source, target in silent if (target, source) in silent}
     yield from _check_paths(port_tests, cut)
@@ -119,6 +131,7 @@ def _select_tests(survey: Survey) -> PortTests:
 
 def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collection[Pair]) -> Iterator[Finding]:
     """Report gossip ports that do not reply over TCP or UDP.  The `explained` pairs have another fault."""
+    # This is the gossip port that most speakers use.
     usual_port = Counter(port.port for port in port_tests.values()).most_common(1)[0][0]
     rest = {
         pair: port
@@ -127,6 +140,7 @@ def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collectio
         if pair not in explained and (port.port == usual_port or not port.is_refused)
     }
     tcp, udp = (_select_failed(rest, protocol) for protocol in PROTOCOLS)
+    # If the same pairs fail on both protocols, the UDP finding is marked as an effect of the TCP finding.
     both_fail_alike = tcp.keys() == udp.keys()
     for protocol, failed in zip(PROTOCOLS, (tcp, udp), strict=True):
         for sources, targets in _group_pairs(failed):
@@ -178,6 +192,7 @@ def _check_paths(port_tests: PortTests, cut: Collection[Pair]) -> Iterator[Findi
     """Report the direction in which packets get lost between the `cut` pairs, which get no reply on
     any port.
     """
+    # `cut` has each pair in both orders.  `source < target` keeps one of them.
     senders = {pair: _find_lost_sender(*pair, port_tests) for pair in cut}
     one_way = [(source, target) for (source, target), sender in senders.items() if sender == source]
     both_ways = [
@@ -207,8 +222,10 @@ def _find_lost_sender(here: str, there: str, port_tests: PortTests) -> str:
 
     A node hears its peer if the peer's SYNs arrive, or else if ARP has resolved the peer's MAC address.
     """
-    for sign in ("is_heard", "is_neighbour"):
-        hears_there, hears_here = (getattr(port_tests[pair], sign) for pair in ((here, there), (there, here)))
+    for field_name in ("is_heard", "is_neighbour"):
+        hears_there, hears_here = (
+            getattr(port_tests[pair], field_name) for pair in ((here, there), (there, here))
+        )
         if hears_there != hears_here:
             return here if hears_there else there
     return ""
@@ -219,13 +236,17 @@ def _explain_port(
 ) -> Finding:
     """Return the finding for a gossip port that does not reply.  `protocols` is a text, such as "TCP and
     UDP".
+
+    `port` is the result of one of the failed tests.
     """
     does = "do" if targets[1:] else "does"
+    # Blame the side with fewer nodes.
     is_at_targets = len(targets) <= len(sources)
     text = f"{some(targets)} {does} not answer {some(sources)} on {protocols} port {port.port}"
     if port.node_answers:
         text += ", only on other ports"
     grade, evidence, remedy = _find_port_cause(survey, protocols, sources, targets, port)
+    # The caller sets the name of the check.
     fault = _fault(
         "", f"{text}: {port.tcp or port.udp}", remedy, targets if is_at_targets else sources, grade
     )
@@ -238,6 +259,7 @@ def _find_port_cause(
     """Return the grade, evidence and remedy for a failed test, from what its target says about its own
     gossip.
     """
+    # The target's entry in its own list of gossip members shows the address and port that it really uses.
     target_itself = next(
         (each for each in survey.documents[port.name].members if each.name == port.name), None
     )
@@ -252,6 +274,7 @@ def _find_port_cause(
             f"they try {port.address}, but its speaker has the address {target_itself.address}",
             Remedy(words),
         )
+    # The node is reachable on another TCP port, or only UDP fails.
     if target_itself and (port.node_answers or not port.tcp):
         words = _advise_firewall(f"{protocols} port {port.port}", sources, targets)
         return (

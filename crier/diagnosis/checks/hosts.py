@@ -3,6 +3,17 @@
 Each speaker (Crier's pod on a node) reports these in its `/host` document, which `survey.hosts` has by node.
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  A VIP is an
 address of a Service; in layer 2, its candidates are the nodes that may own it.
+
+`survey.documents` has each speaker's other report, `/status`, which describes the speaker's own state.
+`@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
+which it is skipped (`needs`).
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
+the fault causes.
+
+With symmetric routing, the pool annotation `crier.dev/gateways` names a router and its subnet.  Nodes then
+send the replies from the pool's VIPs to that router, even without an address or route in that subnet.
 """
 
 from __future__ import annotations
@@ -107,6 +118,7 @@ def _find_proxy_mode(survey: Survey, host: HostDocument) -> str:
 
 
 def _has_strict_arp(host: HostDocument) -> bool:
+    """Return whether the node has the two sysctls that kube-proxy's strictARP sets."""
     return host.sysctl("all", "arp_ignore") >= 1 and host.sysctl("all", "arp_announce") >= 2
 
 
@@ -117,12 +129,14 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     """
     dropping: dict[str, str] = {}
     uncounted: dict[str, str] = {}
+    # These nodes use symmetric routing.
     with_gateway = {
         node
         for node, document in survey.documents.items()
         if any(each.state == "active" for each in document.gateways)
     }
     for node, host in survey.hosts.items():
+        # The counter is None if the speaker is too old to report it.  Such a node is `uncounted`.
         if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
             (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
     what = "packets with an asymmetric return path"
@@ -235,17 +249,20 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
 @check("routes", ok="every VIP is in a subnet of the nodes that may announce it", needs=["hosts"])
 def routes_back(survey: Survey) -> Iterator[Finding]:
     """Report layer 2 VIPs whose subnet a candidate node reaches only through a router, or not at all."""
+    # A VIP in the subnet of a symmetric routing gateway needs no route in the main table.
     subnets = survey.cluster.gateway_subnets
     in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
     for best_routes, vips in _group_by_routes(survey, in_layer2):
+        # First, the nodes without any route to these VIPs.  A node that reports no routes at all is unknown.
         others = (
             (node, host) for node, host in survey.hosts.items() if host.routes and node not in best_routes
         )
-        lacking = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
-        lacking = [node for node in lacking if not _cannot_serve(survey, node, vips)]
-        where, found = _find_affected(vips, lacking)
+        nodes_without_route = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
+        nodes_without_route = [node for node in nodes_without_route if not _cannot_serve(survey, node, vips)]
+        where, found = _find_affected(vips, nodes_without_route)
         if found:
             yield _explain_no_route(where, found)
+        # Second, the nodes whose best route to these VIPs goes through a router.
         where, found = _find_affected(vips, [node for node, route in best_routes.items() if route.gateway])
         if found:
             text = (
@@ -266,17 +283,21 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
 def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
     """Return whether a node reports that it cannot serve these VIPs, and owns none.
 
-    Then it needs no route.
+    Such a node gets no traffic for them, so it needs no route.  A speaker reports one fault for each network,
+    and names only one of the affected VIPs in it.
     """
     document = survey.documents.get(node)
     if document is None or not document.cannot_serve:
         return False
-    examples = {fault.address for fault in document.cannot_serve}
-    return any(vip.address in examples for vip in vips) and all(vip.owner != node for vip in vips)
+    vips_in_faults = {fault.address for fault in document.cannot_serve}
+    return any(vip.address in vips_in_faults for vip in vips) and all(vip.owner != node for vip in vips)
 
 
 def _has_host_route(survey: Survey, host: HostDocument, vip: VipLine) -> bool:
-    """Return whether a node has a route to an address in the VIP's /24 or /64, such as a client or router."""
+    """Return whether a node has a route to an address in the VIP's /24 or /64, such as a client or router.
+
+    A route to a VIP does not count, because kube-proxy and dummy interfaces create such routes.
+    """
     vip_subnet = [f"{vip.address}/{64 if ':' in vip.address else 24}"]
     targets = (route.network.partition("/")[0] for route in host.routes)
     near = {target for target in targets if is_within(target, vip_subnet)}
@@ -295,6 +316,7 @@ def _group_by_routes(
             supernets = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
             groups.setdefault(tuple(filter(routes.get, supernets)), []).append(vip)
     for networks, group in groups.items():
+        # `networks` is sorted by prefix length, so a node's longest match overwrites its shorter ones.
         yield {node: route for network in networks for node, route in routes[network].items()}, group
 
 
@@ -333,6 +355,8 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
     """Report VIPs that only BGP announces, although they are in a subnet of the nodes, where hosts
     use ARP.
     """
+    # With IPVS and without strictARP, the nodes' kernels reply to ARP for every VIP, so the hosts do get a
+    # reply.
     if _find_without_strict_arp(survey):
         return
     for best_routes, vips in _group_by_routes(
@@ -351,6 +375,7 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
                 "warning",
                 f"only BGP announces {some(addresses)}, but hosts in {subnets[0]} ask for it with "
                 f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
+                # The command creates an L2Advertisement for the pool.  "": for no Service in particular.
                 add_command(Fix.ADVERTISE, "", vips[0].pool, survey.namespace),
                 named("Address", *addresses),
                 grade="follows",
@@ -363,9 +388,11 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
     """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
     vips = survey.cluster.vips
     for subnet, routes in _read_routes(survey).items():
+        # Only subnets to which a node is attached count, and no container networks.
         if all(route.gateway or _CONTAINER_INTERFACE.match(route.interface) for route in routes.values()):
             continue
         for edge in (subnet.network_address, subnet.broadcast_address):
+            # This is the warning text, or "" if the address is usable.
             mistake = subnet_edge(edge, [subnet])
             if mistake and (services := vips.get(str(edge))):
                 remedy = Remedy("request another address", edit_service(services[0]))

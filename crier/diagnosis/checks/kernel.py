@@ -3,6 +3,10 @@
 Each speaker (Crier's pod on a node) reports the values, which `survey.hosts` has by node.  The speakers
 detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.  Each
 function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
+`scope` the only VIPs (addresses of Services) that it affects.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ def _is_forwarding_off(host: HostDocument, name: str, is_ipv6: bool) -> bool:
     if is_ipv6:
         return host.kernel.get(name) == 0
     # For IPv4, the kernel uses the setting of the interface on which a packet arrives.
+    # The interfaces with a route through a gateway are taken to be those on which clients arrive.
     names = {"all", *(route.interface for route in host.routes if route.gateway)}
     return all(host.sysctls.get(each, {}).get("forwarding") == 0 for each in names)
 
@@ -59,9 +64,12 @@ def limits(survey: Survey) -> Iterator[Finding]:
     """Report neighbor tables and socket buffers that are too small for one message to and from every node."""
     nodes = len(survey.cluster.speakers)
     entries = nodes + SPARE_NEIGHBOR_ENTRIES
+    # Round up to a power of two.
     table_size = 1 << (entries - 1).bit_length()
     found = []
     for node, host in survey.hosts.items():
+        # Check the IP families in which this speaker gossips.  A sysctl that was not reported counts as large
+        # enough.
         for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):
             thresh1, thresh2, thresh3 = (
                 f"net.{family}.neigh.default.gc_thresh{number}" for number in (1, 2, 3)

@@ -3,6 +3,14 @@
 For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
 many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
 results. Each function with `@check` is one check, and yields a finding for each fault.
+
+`survey.documents` has each speaker's `/status` report (its own state), and `survey.hosts` its `/host` report
+(the node's interfaces, routes and sysctls), both by node.  In these reports, a `PortCheck` is the test of one
+other speaker; its `name` is the tested node.  A VIP is an address of a Service.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
+the fault causes.
 """
 
 from __future__ import annotations
@@ -48,8 +56,8 @@ def loss(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
-    """Return for each link the test of the direction with more loss.  Repeated replies can hide loss in the
-    other.
+    """Return for each link the test of the direction with more lost pings.  Repeated replies can hide the
+    loss in the opposite direction.
     """
     same_mac_nodes = find_nodes_with_same_mac(survey)
     worst: dict[Link, PortCheck] = {}
@@ -124,7 +132,8 @@ def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
             continue
         # Other interfaces, such as those of pods, may have the same address on all nodes.
         nodes = {node: name for node, name in reported_by.items() if _is_on_lan(survey, node, name)}
-        # else a router does proxy ARP
+        # The neighbor tables count only if each node in them that reports its interfaces has this MAC
+        # address.  Otherwise the MAC address is that of a router which does proxy ARP for these nodes.
         if all(node in reported_by for node in seen_at if node in survey.hosts):
             nodes = dict.fromkeys(seen_at, "") | nodes
         if len(nodes) > 1:
@@ -136,6 +145,7 @@ def _find_mac_owners(survey: Survey) -> dict[str, dict[str, str]]:
     owners: dict[str, dict[str, str]] = {}
     for node, host in survey.hosts.items():
         for each in host.interfaces:
+            # Skip interfaces without a MAC address, or with one of all zeros, such as the loopback.
             if each.up and each.mac.strip("0:"):
                 owners.setdefault(each.mac, {})[node] = each.name
     return owners
@@ -159,6 +169,7 @@ def _find_neighbors(survey: Survey) -> dict[str, set[str]]:
 def _is_on_lan(survey: Survey, node: str, interface: str) -> bool:
     """Return whether an interface of a node leads to other speakers, or is in the subnet of a VIP."""
     host = survey.hosts[node]
+    # Only a layer 2 VIP has candidates, the nodes that may announce it by ARP or NDP.
     vips = (vip.address for vip in survey.vips if vip.candidates)
     return leads_to_speakers(host, interface) or _leads_to(host, interface, vips)
 

@@ -3,6 +3,10 @@
 With the option `--pod-failover`, the speakers (Crier's pods on the nodes) report a dead node, and the
 controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
 doctor`, and yields a finding for each fault.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.
 """
 
 from __future__ import annotations
@@ -49,6 +53,7 @@ def renamed(survey: Survey) -> Iterator[Finding]:
 def drains(survey: Survey) -> Iterator[Finding]:
     """Note the nodes off which `crier drain` has moved Service addresses."""
     for node in survey.nodes:
+        # `draining` lists the drained addresses, or has "*" for all.
         if node.draining:
             text = f"is drained of {'all addresses' if '*' in node.draining else some(node.draining)}"
             remedy = Remedy("when the maintenance is over", shell("crier", "undrain", node.name))
@@ -83,7 +88,9 @@ def without_pod_failover(cluster: ClusterState) -> Iterator[Finding]:
     choice.
     """
     documents = [each.document for each in cluster.controllers if each.document]
+    # An older controller reports None, so this holds only if all controllers say that the option is off.
     is_off = {document.pod_failover_enabled for document in documents} == {False}
+    # Take any controller's reason; the text is "" unless the cluster is too small or too old.
     if why := max((document.pod_failover_inactive for document in documents), default=""):
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
     elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:

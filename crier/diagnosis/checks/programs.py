@@ -4,6 +4,13 @@ The controller allocates the addresses of Services.  The speakers, one pod on ea
 watch each other by gossip.  A node is "away" while its speaker is down but the node still works and keeps its
 addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
 finding for each fault.
+
+`survey.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each node,
+in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
+finding that `explains` this symptom at the same node, address or Service.
 """
 
 from __future__ import annotations
@@ -41,6 +48,8 @@ def controller(survey: Survey) -> Iterator[Finding]:
     """Report that no controller is the leader, or that its `--pod-failover` does not work."""
     controllers = survey.cluster.controllers
     documents = [each.document for each in controllers if each.document]
+    # `--pod-failover` takes a dead node's pods out of the Services.  The field has the reason why it does not
+    # work, or "".
     for text in sorted({document.pod_failover for document in documents} - {""}):
         remedy = Remedy("docs/pod-failover.md lists its requirements")
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
@@ -92,7 +101,8 @@ def speakers(survey: Survey) -> Iterator[Finding]:
         text = f"there is no speaker pod in namespace {survey.namespace}"
         yield Finding("error", text, Remedy("install Crier, or select its namespace with -n"), grade="seen")
         return
-    away = {node.name for node in survey.nodes if node.away}  # they may still serve their own pods
+    # The pods of a node that is away may still work, so its Services are not affected.
+    away = {node.name for node in survey.nodes if node.away}
     for fault in merge_findings("Node", _find_faulty_speakers(survey)):
         dead = {*fault.names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
         services = _find_affected_services(survey, dead) if dead else ()
@@ -105,6 +115,8 @@ def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[st
     for key in sorted({key for vip in survey.vips for key in vip.services}):
         pods = [pod for each in slices.get(key, ()) for pod in each.endpoints]
         lost = [pod for pod in pods if pod.node_name in dead]
+        # With the policy Cluster, the other nodes keep sending connections to a pod until it is marked
+        # unready.
         is_in_use = not survey.cluster.services[key].is_local and any(pod.ready for pod in lost)
         if lost and (is_in_use or len(lost) == len(pods)):
             yield key
@@ -157,8 +169,12 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
 
     `ports` are the other speakers' tests of its gossip port.
     """
+    # `asked` counts the other speakers that have reported their gossip state, and `reachable_for` those of
+    # them that reach this node.  Without such a report, nothing is known.
     if not node.asked or node.responding or node.reachable_for:
         return None
+    # `node_answers` says whether the node replies on any TCP port.  So {False} means that no test got a
+    # reply, and an empty set that there are no such tests.
     node_replies = {port.node_answers for port in ports} - {None}
     causes = ["it has no power", "its network cable or switch port"]
     if node_replies == {False} and node.away:
@@ -289,9 +305,11 @@ def _check_feature(
     found = []
     for node, state in states.items():
         if why := state.problem if state.enabled else texts["off"]:
+            # `silent` lists the peers that do not return this node's test frames.
             grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
+            # A refusal by the kernel is always a warning, because unlike a flag it is not the user's choice.
             fault = Finding(
-                "warning" if KERNEL_REFUSAL in why else severity,  # the user has not chosen that
+                "warning" if KERNEL_REFUSAL in why else severity,
                 f"{texts['fault']}: {why}",
                 remedy,
                 grade=grade,

@@ -4,6 +4,14 @@ On a node with several networks, replies follow the default route, and a statefu
 pool annotation `crier.dev/gateways` (symmetric routing) sends them to a gateway on the VIP's network instead.
 Each speaker, Crier's pod on a node, reports its routes and the state of these gateways.  The function with
 `@check` is a check of `crier doctor`; `crier why` also calls `find_asymmetry`.
+
+`cluster.hosts` has each node's routes and the mode of its kube-proxy ("" without one), and
+`cluster.documents` the state of its gateways, which is `active` if the node uses the gateway.  The owner is
+the node that has a VIP in layer 2.
+
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
+`scope` the only VIPs that it affects.
 """
 
 from __future__ import annotations
@@ -71,8 +79,11 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
     if gateway is not None and gateway.state == "active" and host.kube_proxy:
         return None
     default_route = "::/0" if is_ipv6 else "0.0.0.0/0"
+    # Both are sets, because a node can have several default routes, and several interfaces in one subnet.
     reply_interface = {each.interface for each in host.routes if each.network == default_route} - {""}
     routers = [peer.spec.peer_address or "" for peer in cluster.peers]
+    # If only BGP announces the VIP, the requests come from the BGP peers.  Otherwise they come from the VIP's
+    # subnet.
     request_interface = find_interfaces(host.routes, routers if vip.is_only_routed else [vip.address])
     # An interface without an address has no route, but the speaker may respond to ARP on it.
     request_interface = request_interface or set(vip.interfaces if node in vip.answering else ())
@@ -136,11 +147,13 @@ def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 
 def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield a finding for each pool and node with an asymmetric return path.  One VIP stands for the pool."""
+    """Yield a finding for each pool and node with an asymmetric return path.  For each node, only one of its
+    VIPs of a pool and IP family is examined.
+    """
     for vips in _group_addresses(survey).values():
         scope = frozenset(vip.address for vip in vips)
-        examples = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
-        for node, vip in sorted(examples.items()):
+        vip_by_node = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
+        for node, vip in sorted(vip_by_node.items()):
             found = find_asymmetry(survey.cluster, node, vip)
             if found and (finding := _report_asymmetry(found, survey.hosts[node])):
                 yield node, replace(finding, scope=scope)
@@ -158,6 +171,7 @@ def _report_asymmetry(found: Asymmetry, host: HostDocument) -> Finding | None:
         return Finding("hint", text, remedy, grade="seen")
     if found.gateway.state != "active":
         return None
+    # The gateway is active, so `find_asymmetry` has reported the node only because it has no kube-proxy.
     has_plugin = any(each.name in _EBPF_PLUGIN_INTERFACES for each in host.interfaces)
     remedy = Remedy(f"with such a plugin, see {GUIDE}#beside-an-ebpf-plugin")
     text = f"has no kube-proxy, and {_GATEWAYS_BYPASSED}"

@@ -3,6 +3,10 @@
 Each speaker (Crier's pod on a node) tests whether its node sends and receives ARP or NDP on each network.  A
 node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
 of `crier doctor`, and yields a finding for each fault.
+
+`survey.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure its cause
+is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
+observed).  `explains` names the symptoms, found by other checks, that the fault causes.
 """
 
 from __future__ import annotations
@@ -33,6 +37,10 @@ def cannot_serve(survey: Survey) -> Iterator[Finding]:
 def _explain(fault: CannotServe, namespace: str) -> Finding | None:
     """Return the finding for a failed test; None for a failed kube-proxy or interface, which other checks
     report.
+
+    The reason is `unheard` if the node's ARP or NDP replies do not reach its peers, and `cut_off` if their
+    replies do not reach the node either.  With `interface_missing`, the node has never had the interfaces
+    that the L2Advertisements name.
     """
     interfaces = some(fault.interfaces) or f"the LAN of {fault.address}"
     last_resort = "so it gets addresses there only if no other node can serve them"
@@ -81,6 +89,8 @@ def other_hosts(survey: Survey) -> Iterator[Finding]:
     If a Service has that address already, the check `duplicates` reports an error instead.
     """
     cluster = survey.cluster
+    # The nodes' own addresses are left to the check `duplicates`.  `node_leases` are the Leases in which the
+    # speakers publish their nodes' addresses and gateways.
     node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
     for address, host in find_other_hosts(cluster.node_leases, cluster.peers).items():
         pool = survey.pool_index.containing(address)
