@@ -1,8 +1,9 @@
-"""The routes for one peer (Adj-RIB-Out).  It compares the wanted routes with the sent ones and builds
-UPDATEs.
+"""The routes for one peer (Adj-RIB-Out): compares the wanted with the sent ones, and builds UPDATEs.
 
 A change only marks its prefix.  The UPDATE is built when the socket can send it.  So a peer that reads slowly
 costs no memory and gets only the newest state.
+
+A `Prefix` is the pair of an address family and the encoded NLRI.  A `Path` has a route's attributes.
 """
 
 from __future__ import annotations
@@ -88,6 +89,7 @@ def session_next_hops(
     """
     hops = dict(local)
     own = hops.get(Family.IPV6, b"")
+    # The address is link-local (fe80::/10).
     if own[:1] == b"\xfe" and len(own) == 16 and own[1] & 0xC0 == 0x80 and not theirs.link_local_next_hop:
         # Peers without the capability expect two addresses: repeat the link-local one.
         hops[Family.IPV6] = own + own
@@ -114,6 +116,7 @@ class AdjRibOut:
     is_complete: bool = field(default=True, kw_only=True)
     """While False, no end-of-RIB is sent.  A peer with graceful restart then keeps the earlier routes."""
     _changed: dict[Prefix, None] = field(default_factory=dict)
+    """The marked prefixes, for which the peer needs an UPDATE.  A dictionary keeps their order."""
     _changes: int = 0
     """Counts the changes to `wanted`.  If it grows while `messages` is producing UPDATEs, `messages`
     leaves out the routes that have changed in the meantime."""
@@ -127,6 +130,7 @@ class AdjRibOut:
 
     def announce(self, prefix: Prefix, path: Path) -> None:
         """Announce a route, or change its path."""
+        # Skip the full check for the path that was checked last.
         if path is None or path is not self._checked or not _is_valid(prefix):
             _check_route(prefix, path)
             self._checked = path if path.next_hop is None else None
@@ -223,6 +227,7 @@ class AdjRibOut:
         Changes that are made after the start of the generator are left for the next call.
         """
         changed, self._changed, is_complete = self._changed, {}, self.is_complete
+        # Both generators append each batch of prefixes that they have dealt with.
         done: list[list[Prefix]] = []
         finished = False
         try:
@@ -300,6 +305,7 @@ class AdjRibOut:
                 done.append(prefixes)  # never sent in this session, so there is nothing to withdraw
                 continue
             before, after = encode_path(path, encoding.as_numbers)
+            # IPv4 with an IPv4 next hop uses the NLRI field of RFC 4271.  All else goes into MP_REACH_NLRI.
             classic = family is Family.IPV4 and len(next_hop) == 4
             if classic:
                 fixed = before + encode_next_hop(next_hop) + after
@@ -333,6 +339,7 @@ class AdjRibOut:
             path = offered(prefix)
             if path is None:
                 continue  # withdrawn, or never sent
+            # `prefix[0]` is the family.  `last` is the list of the previous prefix's group.
             if path is not last_path or prefix[0] is not last_family:
                 last_family, last_path = prefix[0], path
                 last = by_object.setdefault((last_family, id(path)), (path, []))[1]

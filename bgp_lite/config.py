@@ -1,4 +1,8 @@
-"""The settings of one BGP session."""
+"""The settings of one BGP session.
+
+A field of the type `Field[Given, Stored]` accepts values of the first type, and stores the second.
+`default(field())` marks such a field as required.
+"""
 
 from __future__ import annotations
 
@@ -146,6 +150,7 @@ class PeerConfig:
             ("local_as", self.local_as, 1, MAX_AS),
             ("peer_as", None if isinstance(self.peer_as, str) else self.peer_as, 1, MAX_AS),
             ("port", self.port, 1, 65535),
+            # None skips the check.  A hold time of 0 is valid.
             ("hold_time", self.hold_time or None, 3, 65535),
             ("keepalive_time", self.keepalive_time, 1, self.hold_time or 65535),
             ("connect_time", self.connect_time, 1, 65535),

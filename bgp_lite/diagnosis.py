@@ -2,6 +2,10 @@
 
 Each text says what happened, the likely cause, and the remedy.  The parameter `local` is always this end's
 address in the session.
+
+In an `Explanation`, `is_here` says that a setting of this end can be the cause, and `is_guess` that only a
+symptom was observed.  There are also texts for BFD sessions that are not up, and for routes that are not
+sent.
 """
 
 from __future__ import annotations
@@ -103,11 +107,14 @@ def describe(notification: Notification) -> str:
     subname = names[subcode] if 0 < subcode < len(names) else ""
     text = f"{names[0]}{subname and '/'}{subname} ({code}/{subcode})"
     match code, subcode:
+        # Administrative Shutdown or Reset: a length and a text.
         case 6, 2 | 4 if data:
             words = data[1 : 1 + data[0]].decode(errors="replace")
             text += f": {''.join(letter for letter in words if letter.isprintable())}"
+        # Maximum Number of Prefixes Reached: AFI, SAFI and the limit.
         case 6, 1 if len(data) == 7:
             text += f": at most {int.from_bytes(data[3:], 'big')}"
+        # Unsupported Capability: the capability.
         case 2, 7 if data:
             text += f": {_capability(data)}"
     return text
@@ -224,6 +231,7 @@ def connection_lost(problem: OSError | None, *, hold_time: float) -> Explanation
 
 def no_common_family(wanted: Iterable[Family], theirs: Capabilities) -> Explanation:
     """Explain that the router supports none of the wanted address families.  `theirs` comes from its OPEN."""
+    # Pairs of AFI and SAFI.  SAFI 1 is unicast.
     offered = sorted({(int(family), 1) for family in theirs.families} | theirs.other_families)
     names = ", ".join(family_name(*family) for family in offered[:4])
     what = f"the router speaks no address family of this session, only {names}"
@@ -325,5 +333,6 @@ def _explain(
     **known: object,
 ) -> Explanation:
     """Join the parts.  `known` has the values for placeholders in `cause` and `remedy`."""
+    # `{local}` stays a placeholder until the text is printed, so that equal faults of hosts have equal texts.
     cause, remedy = (text.format(local="{local}", **known) for text in (cause, remedy))
     return Explanation(f"{what}. Likely cause: {cause}" if cause else what, remedy, is_here, local, is_guess)

@@ -1,4 +1,7 @@
-"""The effects that a `Session` returns.  The driver carries them out in their order."""
+"""The effects that a BGP `Session` returns: its orders to the driver, which does the I/O.
+
+The session itself has no sockets.  The driver (`driver/peer.py`) carries the effects out in their order.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +23,14 @@ class Flush:
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """Send the message `last`, if the socket can send it at once, and close the connection."""
+    """Send `last`, an encoded NOTIFICATION or b"", if the socket can take it, and close the connection."""
 
     last: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
 class Adopt:
-    """Use the connection for which `Session.accepted` was called."""
+    """Switch to the connection that the peer has opened, and for which `Session.accepted` was called."""
 
 
 @dataclass(frozen=True, slots=True)

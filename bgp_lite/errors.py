@@ -1,4 +1,7 @@
-"""The exceptions of this package, and the codes of BGP NOTIFICATIONs."""
+"""The exceptions of this package, the codes of BGP NOTIFICATIONs, and checks of callers' arguments.
+
+An `Explanation` tells the operator why a session fails.
+"""
 
 from __future__ import annotations
 

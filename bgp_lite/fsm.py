@@ -69,7 +69,7 @@ _CONNECTED: Final[Row] = {
     _E.HOLD_EXPIRED: (_A.NOTIFY, _S.ACTIVE),
     _E.BROKEN: (_A.NOTIFY, _S.ACTIVE),
 }
-"""The transitions of all states that have a connection.  Each of them accepts other messages."""
+"""The transitions of all states with a connection.  Each state overrides the messages that it expects."""
 
 TRANSITIONS: Final[dict[State, Row]] = {
     _S.IDLE: {_E.START: (_A.CONNECT, _S.CONNECT)},

@@ -33,6 +33,7 @@ class Family(IntEnum):
 
 
 _HOST: Final = {family: bytes((family.bits,)) for family in Family}
+"""The first byte of the NLRI of a single address: its length, 32 or 128."""
 UNICAST: Final = 1
 """SAFI of unicast.  Other SAFIs are not supported."""
 
@@ -84,7 +85,10 @@ def parse_prefix(text: PrefixLike) -> Prefix:
 
 
 def decode_prefixes(data: bytes, family: Family) -> list[Prefix]:
-    """Decode the prefixes in a field of an UPDATE.  Raises PeerError if it is invalid (RFC 4271 §6.3)."""
+    """Decode the prefixes in a field of an UPDATE.
+
+    Raises PeerError with subcode 10, Invalid Network Field, if the field is invalid (RFC 4271 §6.3).
+    """
     prefixes: list[Prefix] = []
     at, end, most = 0, len(data), family.bits
     while at < end:
@@ -95,6 +99,7 @@ def decode_prefixes(data: bytes, family: Family) -> list[Prefix]:
         if after > end:
             raise PeerError(Code.UPDATE, 10, "NLRI cut short")
         nlri = data[at:after]
+        # The number of bits in the last byte that lie beyond the prefix length.
         if spare := -length % 8:
             # The last bits have no meaning (RFC 4271 §4.3).  Clear them, so that equal prefixes compare
             # equal.

@@ -1,6 +1,6 @@
-"""The logic of one BGP session (RFC 4271), without I/O.  Methods take an event and the time, and return
-effects.
+"""The logic of one BGP session (RFC 4271), without I/O.
 
+Methods take an event and the time, and return *effects*: orders such as `Connect` or `Flush`.
 `driver/peer.py` calls `connected`, `received`, `failed`, `lost` and `tick`, and carries out the effects.
 When the socket is writable, it calls `next_octets` and writes the result.  Routes in `Session.rib` can be
 changed at any time, also without a connection.
@@ -100,7 +100,9 @@ class Session:
         self._rng = rng
         self._framer = Framer()
         self._out = bytearray()
+        """The encoded messages that wait to be written, ahead of any further UPDATE."""
         self._batches: Iterator[bytes] | None = None
+        """The generator of the UPDATEs that are being sent; None if there is none."""
         self._encoding: SessionEncoding | None = None
         self._local: Mapping[Family, bytes] = {}
         self._retry_at = self._hold_at = self._keepalive_at = self._send_hold_at = math.inf
@@ -108,11 +110,13 @@ class Session:
         self._trying_since: float | None = None
         self._established_at: float | None = None
         self._first_open = True
+        """True until the session is first established.  Only until then may an OPEN have the R bit."""
         self._peer_opened = False
         """True if the peer has opened the present connection."""
         self._distant = False
         """True if the router is not on one of this host's networks."""
         self._refusal, self._refused_at = Explanation(), -math.inf
+        """The last NOTIFICATION, received or sent for an invalid message, as an explanation; and its time."""
 
     def start(self, now: float) -> list[Effect]:
         if self.config.passive and self.state is State.IDLE:
@@ -237,6 +241,7 @@ class Session:
         session.  Raises PeerError if the connection must be refused.
         """
         if not isinstance(message, Open):
+            # Subcode 1: Unexpected Message in OpenSent.
             raise PeerError(Code.FSM, 1, f"{type(message).__name__} before the OPEN")
         self.check(message)
         if not self.prefers(message):
@@ -395,6 +400,7 @@ class Session:
                 self.counters.refreshes_received += 1
                 effects = self._fire(Event.REFRESH, now, "")
                 families = self._encoding.families if self._encoding else frozenset()
+                # Subtype 0 is the request.  The others only mark the peer's own repeated routes.
                 if self.state is State.ESTABLISHED and subtype == 0 and safi == UNICAST and afi in families:
                     self._refresh(Family(afi))
                     effects.append(Flush())
@@ -412,7 +418,10 @@ class Session:
         return message.subcode in (Cease.MAX_PREFIXES, Cease.ADMIN_SHUTDOWN, Cease.REJECTED)
 
     def check(self, message: Open) -> None:
-        """Check the peer's OPEN (RFC 4271 §6.2).  Raises PeerError if it must be refused."""
+        """Check the peer's OPEN (RFC 4271 §6.2).  Raises PeerError if it must be refused.
+
+        The subcodes are 2, Bad Peer AS; 3, Bad BGP Identifier; and 7, Unsupported Capability.
+        """
         asn = message.real_asn
         if asn == 0 or not self.config.accepts_as(asn):
             what = f"the router is AS {asn}, expected {self.config.peer_as}"
@@ -429,6 +438,7 @@ class Session:
     def _fire(
         self, event: Event, now: float, why: Explanation | str, notification: Notification | None = None
     ) -> list[Effect]:
+        """Apply an event by the table in `fsm.py`.  `notification` is sent if the action is NOTIFY."""
         if (transition := TRANSITIONS[self.state].get(event)) is None:
             return []
         action, new = transition
@@ -502,6 +512,7 @@ class Session:
         self._failures += 1
         # Shorten the pause at random to 75..100 % (RFC 4271 §10).
         at = now + pause * self._rng.uniform(0.75, 1.0)
+        # After a rejection, `_message` has already set a later time, which stays.
         self._retry_at = at if self._retry_at == math.inf else max(at, self._retry_at)
 
     def _negotiate(self, now: float) -> None:
@@ -603,5 +614,6 @@ class Session:
                 self._batches = None
                 break
             out += update
+            # Byte 18 is the message's type.  The generator also yields ROUTE-REFRESH messages.
             self.counters.updates_sent += update[18] == Type.UPDATE
         return bytes(out)

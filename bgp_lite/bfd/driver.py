@@ -2,6 +2,10 @@
 
 Before the driver handles a deadline, it reads all packets that have arrived.  It uses the kernel's timestamps
 of their arrival.  Otherwise a delay of this process would look like a failure of the peer.
+
+Another program on this host, such as FRR, may already have a session with the same router.  So if BFD's port
+is shared, a session first only listens with a `Guard`, a raw socket, and opens its UDP sockets when it sees
+no such session.  While a session is not up, a regular *check* looks for the reason.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ class Running:
     """Why the session is not up, with the likely cause and the remedy.  Empty while it is up, and for the
     first seconds."""
     check_at: float = float("inf")
+    """Time of the next check; infinity while none is needed."""
     taken: int = 0
     """Number of successive checks in which the other program's packets were seen."""
     heard_at: float = float("-inf")
@@ -88,6 +93,7 @@ class Driver:
         self._explained = explained
         self._running: dict[_Key, Running] = {}
         self._rearm = anyio.Event()
+        """Set to make the timer task compute its deadline again."""
         self._tasks: TaskGroup | None = None
         self._now: Callable[[], float] = anyio.current_time
         self.dropped = 0
@@ -216,6 +222,7 @@ class Driver:
             deadlines = (
                 min(running.session.next_deadline(), running.check_at) for running in self._running.values()
             )
+            # `continue` runs only if the event comes first.  At the deadline, the code below runs.
             with anyio.CancelScope(deadline=min(deadlines, default=float("inf"))):
                 await self._rearm.wait()
                 continue
@@ -321,6 +328,7 @@ class Driver:
         except BadPacket:
             self.dropped += 1
             return
+        # 0 means that the peer does not know this session's discriminator yet.
         if packet.your_discriminator not in (0, running.session.local_discr):
             self.dropped += 1
             return

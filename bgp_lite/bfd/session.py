@@ -1,4 +1,7 @@
-"""The logic of one BFD session in asynchronous mode (RFC 5880), without I/O.  Times are in seconds."""
+"""The logic of one BFD session in asynchronous mode (RFC 5880), without I/O.  Times are in seconds.
+
+The methods return *effects*, which `driver.py` carries out: packets to send, and changes to report.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,7 @@ class Profile:
             value = getattr(self, name)
             if not isinstance(value, int | float):
                 raise UsageError(f"{name}: {value!r} is not a number")
+            # Only `echo_interval` may also be 0.
             if not 0.010 <= value <= 60 and (value or name != "echo_interval"):
                 raise UsageError(f"{name}: {value} s is not in 0.010..60")
 
@@ -104,6 +108,7 @@ class Session:
         self._remote_demand = False
         self._rng = rng
         self._polling = False
+        """True during a Poll Sequence: packets have the P bit until the peer sends the F bit (§6.5)."""
         self._tx_at = now + rng.random() * SLOW_TX * 0.1
         self._detect_at = math.inf
         # The intervals that apply now.  New ones apply when the peer has confirmed them (RFC 5880 §6.8.3).
@@ -197,6 +202,7 @@ class Session:
 
     @property
     def _may_send(self) -> bool:
+        """False if the peer wants no periodic packets, or a passive session has not heard the peer."""
         if self.remote_min_rx == 0 or (self.profile.passive and self.remote_discr == 0):
             return False
         demand = self._remote_demand and self.state is State.UP and self.remote_state is State.UP

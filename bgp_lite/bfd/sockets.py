@@ -147,6 +147,7 @@ def _open_sender(peer: Peer, rng: random.Random) -> socket.socket:
     with open_socket(peer.family, socket.SOCK_DGRAM, device=peer.device) as sock:
         set_ttl(sock)
         mark(sock)
+        # 6 is the highest priority in this host's queues that needs no capability.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, 6)
         _bind_source_port(sock, peer, rng)
         sock.connect(peer.endpoint(peer.port))
@@ -199,6 +200,7 @@ class Guard:
 
     def sees_session(self) -> bool:
         """Read the packets that have arrived.  Return True if one of them belongs to a session."""
+        # A peer sends a discriminator other than 0 only after it has heard a session on this host.
         return any(packet.your_discriminator for packet in self._packets())
 
     def sees_waiting_peer(self) -> bool:
@@ -231,6 +233,7 @@ def is_shared(port: int, own: Iterable[socket.socket]) -> bool:
             continue
         for line in lines:
             words = line.split()
+            # The second column is the local address with its port, and the tenth the socket's inode.
             if words[1].endswith(wanted) and words[9] not in inodes:
                 return True
     return False

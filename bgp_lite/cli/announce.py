@@ -1,4 +1,9 @@
-"""`python -m bgp_lite announce`: announces prefixes to routers, as long as their services work."""
+"""`python -m bgp_lite announce`: announces prefixes to routers, as long as their services work.
+
+The prefixes come from `--prefix` or from lines on stdin.  A *service* is a health check, or a file that
+disables routes while it exists; several routes can depend on one.  Each router gets a BGP session and, with
+`--bfd`, a BFD session.  The event `synced` says that a router has been sent all routes.
+"""
 
 from __future__ import annotations
 
@@ -280,6 +285,7 @@ async def _run_sessions(
         for peer in peers:
             peer.session.rib.is_complete = arguments.graceful_restart is None
             tasks.start_soon(peer.driver.run)
+        # This scope ends when stdin ends or pauses.  Then the first routes count as complete.
         first_input = anyio.CancelScope()
 
         def more_within(seconds: float) -> None:
@@ -369,6 +375,7 @@ async def _read_lines(
 
 
 def _check(arguments: argparse.Namespace) -> None:
+    """Raise UsageError for invalid flags, and warn of useless ones.  Also complete `arguments`."""
     if not arguments.peer and not arguments.interface:
         raise UsageError("--peer or --interface: at least one is needed")
     for flag in ("peer", "interface"):
@@ -406,6 +413,7 @@ def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
         ("keepalive", arguments.hold == 0, "with --hold 0"),
     )
     for flag, is_useless, why in conditions:
+        # `given` has the options that the command line names (`parser.py`).
         if is_useless and flag in getattr(arguments, "given", ()):
             yield f"--{flag.replace('_', '-')} has no effect {why}"
     if arguments.restart and arguments.graceful_restart is None:
@@ -433,6 +441,7 @@ def _config(arguments: argparse.Namespace, *, peer: str = "", interface: str | N
         prefix = parse_prefix(text)
         if prefix.length != prefix.family.bits:
             raise UsageError(f"--next-hop {text}: must be an address")
+        # The first byte of an NLRI is the prefix length, and the rest is the address.
         next_hops[prefix.family] = prefix.nlri[1:]
     return PeerConfig(
         peer=peer,

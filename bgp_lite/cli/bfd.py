@@ -73,7 +73,8 @@ async def _bfd(peers: list[Peer], profile: Profile, report: Report) -> int:
             print(f"bfd: {problem}", file=sys.stderr)
             return 1
         await tasks.start(driver.run)
-        prioritize()  # no garbage collection is needed, because sessions make no reference cycles
+        # Use real-time priority, and turn the garbage collector off: sessions make no reference cycles.
+        prioritize()
         with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for _ in signals:
                 break

@@ -94,6 +94,7 @@ def _line(message: dict[str, Any]) -> str:
 
 def _from_text(file: io.BufferedReader, *, has_name: bool) -> Iterator[dict[str, Any]]:
     def decode(data: bytes) -> list[dict[str, Any]]:
+        # Bytes that do not begin with BGP's marker may be a whole packet, with its IP and TCP headers.
         segment = None if data.startswith(_MARKER) else pcap.find_datagram(data, pcap.TCP)
         return list(messages(segment.payload if segment else data))
 
@@ -115,7 +116,9 @@ def messages(data: bytes) -> Iterator[dict[str, Any]]:
     used = 0
     try:
         while (frame := framer.next_frame()) is not None:
+            # A frame is the type and the body.  The header has 19 bytes.
             used += 19 + len(frame[1])
+            # `decode_either` guesses whether the prefixes have ADD-PATH identifiers.
             yield explain(decode(*frame, path_ids.decode_either))
     except PeerError as problem:
         yield _describe_error(problem)
@@ -227,6 +230,7 @@ def _as_path(value: bytes, *, wide: bool) -> list[int] | str:
         path: list[int] = []
         at = 0
         while at + 2 <= len(value):
+            # Each segment has its type, the count of its AS numbers, and these numbers.
             end = at + 2 + value[at + 1] * size
             path += (int.from_bytes(value[i : i + size], "big") for i in range(at + 2, end, size))
             at = end
@@ -245,9 +249,11 @@ def _from_capture(file: io.BufferedReader, port: int) -> Iterator[dict[str, Any]
     found = None
     for found in streams.find_messages(pcap.read(file, pcap.TCP), port):
         where = {"flow": found.flow, "time": found.time}
+        # `frame` is a message's type and body, a `PeerError` for an invalid header, or a text about a gap.
         if isinstance(found.frame, str):
             yield {**where, "error": found.frame}
             continue
+        # The opposite direction.  Both OPENs together say whether prefixes have ADD-PATH identifiers.
         back = " > ".join(reversed(found.flow.split(" > ")))
         try:
             if isinstance(found.frame, PeerError):

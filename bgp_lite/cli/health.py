@@ -1,4 +1,8 @@
-"""Runs the health checks of the command `announce`, so that only working services are announced."""
+"""Runs the health checks of the command `announce`, so that only working services are announced.
+
+A `Service` is a health check, a *disable file* whose existence withdraws routes, or both, with the routes
+that depend on it.  Its `form` says how these routes are sent: normally, as a last resort, or not at all.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +24,15 @@ class Watcher:
     interval: float
     """Seconds between two checks."""
     rise: int
+    """Successes in a row after which a failed service works again."""
     fall: int
+    """Failures in a row after which a service counts as failed."""
     graceful: float
     """Seconds between asking routers to prefer other paths and withdrawing, if a file disables a service."""
     report: Report
     changed: Callable[[Service], None]
     _progress: anyio.Event = field(default_factory=anyio.Event)
+    """Set, and replaced, whenever the state of a service changes."""
 
     async def wait_decided(self, services: Collection[Service]) -> None:
         """Wait until each service has a result."""
@@ -38,6 +45,7 @@ class Watcher:
         while service.routes:
             async with anyio.create_task_group() as tasks:
                 if service.check is not None:
+                    # `TIMEOUT` is the number of intervals that one check may take.
                     once = partial(run_once, service.check, self.interval * TIMEOUT)
                     checked = partial(self._checked, service)
                     tasks.start_soon(
@@ -69,5 +77,5 @@ class Watcher:
 async def _exists(file: str) -> bool:
     try:
         return await anyio.Path(file).exists()
-    except OSError:  # this process must not read the directory
+    except OSError:  # this process may not read the directory
         return False

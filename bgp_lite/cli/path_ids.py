@@ -30,7 +30,9 @@ def decode_with_ids(data: bytes, family: Family) -> list[Prefix]:
     while at < len(data):
         start = at + _SIZE
         if start >= len(data):
+            # Subcode 10: Invalid Network Field (RFC 4271 §6.3).
             raise PeerError(Code.UPDATE, 10, "path identifier cut short")
+        # After the identifier come the prefix length in bits, and as many bytes as that needs.
         at = start + 1 + (data[start] + 7) // 8
         with_id = PathPrefix(*decode_prefixes(data[start:at], family)[0])
         (with_id.path_id,) = struct.unpack_from("!I", data, start - _SIZE)

@@ -26,6 +26,7 @@ class Report:
         try:
             print(line, flush=True)
         except BrokenPipeError:
+            # The reader has gone.  Keep running; `print` does nothing without a stdout.
             sys.stdout = None
 
 

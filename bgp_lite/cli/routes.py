@@ -34,15 +34,18 @@ class Service:
     """Text of the check, or else the file."""
     routes: dict[Prefix, Path] = field(default_factory=dict)
     form: Export = Export.WITHDRAWN
+    """How its routes are sent now: normally, as a last resort (RFC 8326), or not at all."""
     state: str = "UNKNOWN"
     """UP, DOWN, DISABLED, or UNKNOWN before the first result."""
     is_watched: bool = False
+    """True while a task runs its check."""
     why: str = ""
     """The reason for the state, if it is not UP."""
     _failure: str | None = None
     """The reason why the last check has failed, "" after a success, None before the first result."""
     _is_disabled: bool = False
     _withdraw_at: float = -math.inf
+    """When the graceful shutdown ends that the disable file has started."""
 
     def checked(self, reason: str) -> None:
         """Handle a result of the check.  `reason` is empty if the service works."""
@@ -98,6 +101,7 @@ class Routes:
         """Path and service by the texts of the options, because most routes have the same."""
         self._services: dict[tuple[str, str], Service] = {}
         self._owners: dict[Prefix, Service] = {}
+        """The service on which each route depends.  Routes without a check or a file are missing."""
 
     @property
     def services(self) -> tuple[Service, ...]:
@@ -107,6 +111,7 @@ class Routes:
         """Announce or withdraw a route.  Raises UsageError for an invalid line."""
         if "#" in line and (found := _BEFORE_COMMENT.match(line)):
             line = found[0]
+        # The decoder has put this replacement character in place of invalid bytes.
         if "\ufffd" in line:
             raise UsageError(f"{line.strip()!r}: not UTF-8; save the file as UTF-8")
         match _split(line):
@@ -185,6 +190,7 @@ class Routes:
                 )
             options.setdefault(name, []).append(value)
         path = read_path(options, self._base)
+        # The last value of each option counts, and without one the default.
         check, file = ((options.get(name) or default)[-1] for name, default in self._defaults.items())
         if not check and not file:
             return path, None

@@ -1,4 +1,7 @@
-"""Finds the BGP messages in the TCP segments of a capture."""
+"""Finds the BGP messages in the TCP segments of a capture.
+
+It reassembles each direction of a connection, in spite of reordered, repeated and missing segments.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +50,7 @@ class _Stream:
 
     def add(self, segment: Datagram) -> Iterator[Found]:
         self.time = segment.time
+        # The last byte of a message's header is its type.
         is_open = segment.payload.startswith(MARKER) and segment.payload[HEADER - 1 :][:1] == _OPEN
         if is_open and segment.sequence != self.opened_at:  # a new connection, perhaps between the same ports
             yield from self.end()
@@ -83,12 +87,13 @@ class _Stream:
             distance = self._distance(sequence)
             if distance > 0:
                 break
+            # A negative distance is the number of bytes that were seen already.  Skip them.
             new = self.late.pop(sequence)[-distance:]
             self.data += new
             self.expected = (self.expected + len(new)) % 2**32
 
     def _distance(self, sequence: int) -> int:
-        """Return how many bytes are missing before a segment.  Sequence numbers start again at 0."""
+        """Return the bytes missing before a segment; negative for an overlap.  Sequence numbers wrap."""
         assert self.expected is not None
         return (sequence - self.expected + 2**31) % 2**32 - 2**31
 
@@ -105,6 +110,7 @@ class _Stream:
             if not self.in_message:
                 start = self.data.find(MARKER)
                 if start < 0:
+                    # Keep the last 15 bytes, with which the next marker may begin.
                     del self.data[: 1 - len(MARKER)]
                     return
                 del self.data[:start]

@@ -1,4 +1,7 @@
-"""Reads text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends."""
+"""Reads text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends.
+
+The command `announce` uses it for stdin, and for the TCP MD5 key in `--password-file`.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,7 @@ def read_password(file: Path) -> bytes:
     except OSError as problem:
         raise UsageError(f"--password-file {file}: {problem.strerror}") from None
     except UnicodeDecodeError:
+        # The file is no text, so its bytes are the key.
         return data.rstrip(b"\r\n")
     if len(lines) > 1:
         lines = [line for line in lines if not line.lstrip().startswith("#")]

@@ -36,7 +36,7 @@ class Connection:
         return cls(socket.socket(fileno=stream.socket.detach()))
 
     async def receive(self, limit: int) -> bytes:
-        """Return up to `limit` bytes, or none if the peer has closed the connection."""
+        """Return up to `limit` bytes; b"" if the peer has closed the connection."""
         while True:
             await anyio.wait_readable(self.socket)
             try:
@@ -63,7 +63,8 @@ class Connection:
 
         Give up after `timeout` seconds, or if the connection fails.
         """
-        with suppress(OSError):  # without a wait, because a busy process could be late for the timeout
+        # Try to send at once, because a busy process could reach the timeout before its first attempt.
+        with suppress(OSError):
             data = data[self.socket.send(data) :]
         with anyio.move_on_after(timeout):
             try:

@@ -1,4 +1,8 @@
-"""Accepts connections from routers.  Only routers that do not accept connections themselves need it."""
+"""Accepts connections from routers.  Only routers that do not accept connections themselves need it.
+
+A `Driver` runs the BGP session with one peer.  The listener sends its OPEN on a new connection, waits for the
+peer's OPEN, and only then hands the connection to the driver.  So a stray connection disturbs no session.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +78,7 @@ class Listener:
         if self._drivers.pop(peer, None) is not None:
             self._cancel_pending(peer)
             if config.password is not None:
+                # An empty key removes the TCP MD5 key.
                 self._set_key(config.peer, b"")
 
     def _cancel_pending(self, peer: str) -> None:
@@ -135,6 +140,7 @@ async def _receive_open(driver: Driver, stream: Connection) -> bool:
     """Wait for the peer's OPEN.  Return False if the connection must be closed."""
     config = driver.session.config
     options.tune(stream.socket, config)
+    # This NOTIFICATION is sent if no OPEN comes in time.
     refusal, framer = Notification(Code.HOLD_TIMER, 0), Framer()
     try:
         with anyio.move_on_after(OPEN_HOLD):
@@ -142,6 +148,7 @@ async def _receive_open(driver: Driver, stream: Connection) -> bool:
             while data := await stream.receive(READ):
                 framer.feed(data)
                 if (frame := framer.next_frame()) is not None:
+                    # `choose` raises PeerError if the OPEN is wrong, or the present connection wins.
                     driver.accept(stream, framer, driver.session.choose(decode(*frame)))
                     return True
             return False

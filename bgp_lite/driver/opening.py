@@ -34,6 +34,7 @@ async def open_session(
     if hasattr(anyio.lowlevel.current_token().native_token, "create_task"):  # it is a loop of asyncio
         from bgp_lite.driver.own_task import in_own_task
 
+        # asyncio programs may enter and leave the block in different tasks, which a task group forbids.
         session = in_own_task(session)
     async with session as driver:
         yield driver
@@ -53,6 +54,8 @@ async def _run_session(driver: Driver) -> AsyncIterator[Driver]:
         await anyio.sleep(FIRST_ROUTES)
         driver.complete()
 
+    # With graceful restart, the end-of-RIB makes the router remove the routes of an earlier start.  So hold
+    # it back until `complete`.
     keeps_routes = driver.session.config.restart_time is not None
     driver.session.rib.is_complete = not keeps_routes
     async with anyio.create_task_group() as tasks:

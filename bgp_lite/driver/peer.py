@@ -1,4 +1,8 @@
-"""Does the I/O for one BGP session: its TCP connection and its timers."""
+"""Does the I/O for one BGP session: its TCP connection and its timers.
+
+The `Session` decides, and returns *effects*, which `Driver.perform` carries out.  Its `rib` has the routes.
+An *unnumbered* peer is configured only by its interface, and found by its router advertisements.
+"""
 
 from __future__ import annotations
 
@@ -73,14 +77,21 @@ class Driver:
             self._router_finder = RouterFinder(session.config.interface, rng=random.SystemRandom())
         self._stream: Connection | None = None
         self._adopted: Connection | None = None
+        """A connection that the peer has opened, until the connection task makes it `_stream`."""
         self._connection_scope: anyio.CancelScope | None = None
         self._now: Callable[[], float] = anyio.current_time
         self._flush = anyio.Event()
+        """Wakes the task that writes."""
         self._rearm = anyio.Event()
+        """Makes the timer task read the session's deadline again."""
         self._connect = anyio.Event()
+        """Wakes the task that opens or adopts a connection."""
         self._progress = anyio.Event()
+        """Set, and replaced, after each step for which a method such as `wait_sent` may be waiting."""
         self._last_message = b""
+        """The NOTIFICATION to send before the connection is closed; b"" for none."""
         self._writing = False
+        """True while a message may be only partly sent."""
         self._local: Mapping[Family, bytes] = {}
         """The next hop of each family in the present connection."""
         self._bfd_guard: Guard | None = None
@@ -254,7 +265,7 @@ class Driver:
         self.peer_address = peer_address(stream)
         lost: OSError | None = None
         async with anyio.create_task_group() as tasks:
-
+            # Runs one of the three tasks below.  When any of them ends, the connection is over.
             async def carry(octets: Callable[[Connection], Awaitable[None]]) -> None:
                 nonlocal lost
                 try:
@@ -303,6 +314,7 @@ class Driver:
                     self._found()
                 self._stream = await dial(config, peer)
         except TimeoutError:
+            # The time ran out while the unnumbered peer's address was still unknown.
             if not peer:
                 assert self._router_finder is not None
                 return self._router_finder.problem or f"no router advertisement heard at {config.interface}"
@@ -330,6 +342,7 @@ class Driver:
             while True:
                 known = _known_addresses()
                 interfaces = addresses.interfaces_with(local, known)
+                # If the kernel lists no addresses at all, assume that the address is still there.
                 if interfaces or not known:
                     gone_at = math.inf
                 elif self._now() >= gone_at + ADDRESS_GONE:
@@ -349,10 +362,11 @@ class Driver:
             self.perform(self.session.received(data, self._now()))
 
     async def _write(self, stream: Connection) -> None:
+        # The number of sent UPDATEs at the last call of `synced`; -1 before the first call.
         reported = -1
         while True:
             data = self.session.next_octets(self._now())
-            self._rearm.set()  # `take` starts and stops the send hold timer
+            self._rearm.set()  # `next_octets` starts and stops the send hold timer
             if not data and self.session.synced and reported != self.session.counters.updates_sent:
                 reported = self.session.counters.updates_sent
                 self._synced()

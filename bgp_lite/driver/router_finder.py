@@ -2,6 +2,8 @@
 
 The logic is in `wire/router_discovery.py`.  This module does the I/O with a raw ICMPv6 socket, which needs
 CAP_NET_RAW.
+
+An *unnumbered* BGP peer is configured only by its interface.
 """
 
 from __future__ import annotations
@@ -124,5 +126,6 @@ def _mac(sock: socket.socket, interface: str) -> bytes:
     """Return the MAC address of an interface, or b"" if it is not an Ethernet interface."""
     request = struct.pack("16sH14s", interface.encode()[:15], 0, b"")
     response = fcntl.ioctl(sock.fileno(), _SIOCGIFHWADDR, request)
+    # In `struct ifreq`, the name is followed by the hardware type (1: ARPHRD_ETHER) and the address.
     ethernet = struct.unpack_from("H", response, 16)[0] == 1
     return response[18:24] if ethernet else b""

@@ -1,4 +1,7 @@
-"""Reports changes of this host's addresses, as the kernel does (rtnetlink(7))."""
+"""Reports changes of this host's addresses, as the kernel does (rtnetlink(7)).
+
+A BGP session uses it to update its next hops, and to notice that its own address is gone.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ COALESCE: Final = 0.2
 
 
 class AddressWatch:
-    """Use it in a `with` statement.  Raises OSError if the kernel allows no further socket."""
+    """A netlink socket for changes of addresses.  Use it in a `with` statement.  Raises OSError."""
 
     def __init__(self) -> None:
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as self._sock:
@@ -38,6 +41,7 @@ class AddressWatch:
         await anyio.sleep(COALESCE)
 
     async def _read(self, interfaces: Container[int] | None) -> bool:
+        """Wait for notifications, and read all.  Return whether one may concern these interfaces."""
         await anyio.wait_readable(self._sock)
         changed = False
         while True:

@@ -88,6 +88,7 @@ def next_hops(
         if address.index in owners and address.ip.version != version and address.universal
     ]
     used = set(present.values())
+    # The best first: a preferred address, then one that is in use as a next hop, then a permanent one.
     others.sort(
         key=lambda address: (not address.preferred, address.ip.packed not in used, not address.permanent)
     )

@@ -1,4 +1,8 @@
-"""Checks whether a service works on this machine: a URL, a TCP port or a command."""
+"""Checks whether a service works on this machine: a URL, a TCP port or a command.
+
+A program announces the service's routes only while its check succeeds.  `parse_check` reads the user's text,
+`run_once` runs a check with a timeout, and `repeat` runs it regularly.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +37,7 @@ k3s and RKE2 respond with these."""
 _MAX_STATUS_LINE: Final = 4096
 
 _CREDENTIALS: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/).*|[^\s/]*)@")
+"""Matches `user:password@` in a URL, even if the password has a `/` or an `@`."""
 _VARIABLE: Final = re.compile(r"\$[A-Za-z_{(]\w*|`")
 _SYNTAX: Final = re.compile(
     r"""'[^']*' | \\. | "(?P<quoted>(?:\\.|[^"\\])*)"
@@ -106,6 +111,7 @@ class HttpCheck:
 
 
 def _judge(line: bytes, tolerated: tuple[int, ...]) -> str:
+    """Return "" if an HTTP status line shows a success or a `tolerated` status, otherwise the reason."""
     parts = line.decode("ascii", "replace").split(maxsplit=2)
     if len(parts) < 2 or not parts[0].startswith("HTTP/") or not parts[1].isdigit():
         return "the answer is not HTTP"
@@ -213,6 +219,7 @@ def _refuse_shell_syntax(command: str) -> None:
     """
     for match in _SYNTAX.finditer(command):
         found = match["operator"] or match["variable"]
+        # A variable in double quotes is a mistake too, unless the text goes to a shell such as `/bin/sh -c`.
         if match["quoted"] and not _SHELL.search(command, 0, match.start()):
             found = "".join(_VARIABLE.findall(match["quoted"])[:1])
         if found:

@@ -1,8 +1,9 @@
-"""Encodes and decodes the frame of messages for netlink(7), the kernel's interface for network settings.
+"""Encodes and decodes the headers and attributes of netlink(7) messages, and sends requests to the kernel.
 
 The library pyroute2 can do this, too.  But its import takes 0.2 s, and 12 MiB of memory in each process.  Its
-smaller distribution pyroute2-minimal takes 7 MiB.  A speaker without Kubernetes needs 40 MiB, and must not
-need more than 45.  The tests compare the decoded messages with those of pyroute2.
+smaller distribution pyroute2-minimal takes 7 MiB.  Crier's speaker, which uses this module, needs 40 MiB
+without Kubernetes, and must not need more than 45.  The tests compare the decoded messages with those of
+pyroute2.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ def encode(kind: int, flags: int, body: bytes, sequence: int = 1) -> bytes:
 
 
 def encode_attribute(kind: int, value: bytes) -> bytes:
+    """Return an attribute, padded to a multiple of 4 bytes."""
     return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value + bytes(-len(value) % 4)
 
 

@@ -53,6 +53,7 @@ def md5_option(address: str, key: bytes) -> bytes:
         sockaddr = struct.pack("=H2x", socket.AF_INET) + packed
     else:
         sockaddr = struct.pack("=H2xI", socket.AF_INET6, 0) + packed
+    # address, flags, prefix length, key length, interface index, key
     return struct.pack("=128sBBHi80s", sockaddr, 0, 0, len(key), 0, key)
 
 

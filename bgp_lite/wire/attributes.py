@@ -1,4 +1,7 @@
-"""Path attributes of routes, and their encoding (RFC 4271 §5, RFC 1997, RFC 8092, RFC 4760)."""
+"""Path attributes of routes, and their encoding (RFC 4271 §5, RFC 1997, RFC 8092, RFC 4760).
+
+A field of the type `Field[Given, Stored]` accepts values of the first type, and stores the second.
+"""
 
 from __future__ import annotations
 
@@ -182,6 +185,7 @@ def encode_path(path: Path, as_numbers: AsNumbers) -> tuple[bytes, bytes]:
 
     The attributes are sorted by their type codes, as RFC 4271 §5 recommends.
     """
+    # Origin 0 is IGP.
     before = _attribute(TRANSITIVE, Attribute.ORIGIN, b"\0")
     after = b""
     if as_numbers.internal:
@@ -210,6 +214,7 @@ def encode_path(path: Path, as_numbers: AsNumbers) -> tuple[bytes, bytes]:
 def _sequence(asn: int, path: Path, size: str) -> bytes:
     """Encode an AS_SEQUENCE.  `size`: "H" or "I", the format of an AS number for `struct`."""
     count = 1 + path.prepend
+    # Segment type 2 is AS_SEQUENCE.
     return struct.pack(f"!BB{count}{size}", 2, count, *[asn] * count)
 
 

@@ -10,7 +10,9 @@ from bgp_lite.prefix import UNICAST, Family
 from bgp_lite.wire.messages import Capabilities, Capability, GracefulRestart
 
 _RESTARTING, _NOTIFICATION = 0x8000, 0x4000
+"""The R bit and the N bit of Graceful Restart.  The lowest 12 bits of that field are the restart time."""
 _FORWARDING = 0x80
+"""The F bit of an address family in Graceful Restart."""
 _RECEIVES, _SENDS = 1, 2
 """Bits of the field Send/Receive in the capability ADD-PATH (RFC 7911 §4)."""
 
@@ -42,6 +44,7 @@ def encode(capabilities: Capabilities) -> bytes:
         add(Capability.ENHANCED_REFRESH)
     if capabilities.hostname:
         name = capabilities.hostname.encode()[:64]
+        # The host name with its length, and an empty domain name.
         add(Capability.FQDN, bytes((len(name),)) + name + b"\0")
     if capabilities.link_local_next_hop:
         add(Capability.LINK_LOCAL_NEXT_HOP)
@@ -154,6 +157,7 @@ def _graceful_restart(value: bytes) -> GracefulRestart:
 
 
 def _capabilities(parameters: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the code and the value of each capability.  They are in optional parameters of type 2."""
     head, length_size = 2, 1
     if len(parameters) >= 3 and parameters[0] == 255:
         # RFC 9072: if the first type is 255, lengths have two bytes, and the total length comes first.

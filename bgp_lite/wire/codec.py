@@ -2,6 +2,12 @@
 
 `Framer` splits the received bytes into messages, and `decode` decodes one message.  Both raise PeerError for
 invalid input, with the numbers of the NOTIFICATION that the peer must get.
+
+The subcodes that this module uses (RFC 4271 §4.5):
+
+- HEADER: 1 Connection Not Synchronized, 2 Bad Message Length, 3 Bad Message Type.
+- OPEN: 0 unspecific, 1 Unsupported Version Number, 3 Bad BGP Identifier, 6 Unacceptable Hold Time.
+- UPDATE: 1 Malformed Attribute List, 9 Optional Attribute Error.
 """
 
 from __future__ import annotations
@@ -108,6 +114,7 @@ def encode(message: Message) -> bytes:
         case Open():
             parameters = capabilities.encode(message.capabilities)
             if parameters:
+                # Optional parameter 2 has the capabilities.  The 4 below is BGP's version.
                 parameters = bytes((2, len(parameters))) + parameters
             head = struct.pack(
                 "!BHHIB", 4, message.asn, message.hold_time, message.router_id, len(parameters)
@@ -181,6 +188,7 @@ def decode_update(body: bytes, decode_prefixes: PrefixDecoder = decode_prefixes)
                 family, nlri = _family(attribute.value), attribute.value[3:]
                 if family is not None:
                     withdrawn += decode_prefixes(nlri, family)
+                    # An end-of-RIB has only an empty MP_UNREACH: at most 4 bytes of header, AFI and SAFI.
                     alone = len(attributes_field) <= 7 and not (withdrawn_field or nlri_field)
                     end_of_rib = family if alone and not nlri else end_of_rib
             case _:
@@ -205,6 +213,7 @@ def _raw_attributes(data: bytes) -> list[RawAttribute]:
 
 
 def _family(value: bytes) -> Family | None:
+    """Return the family of a multiprotocol attribute; None if it is not IPv4 or IPv6 unicast."""
     if len(value) < 3:
         raise PeerError(Code.UPDATE, 9, "multiprotocol attribute cut short")
     afi, safi = struct.unpack_from("!HB", value)
@@ -212,6 +221,7 @@ def _family(value: bytes) -> Family | None:
 
 
 def _decode_reach(value: bytes) -> tuple[Family | None, bytes, bytes]:
+    """Return the family, the next hop and the NLRI of MP_REACH_NLRI.  Byte 3 is the next hop's length."""
     family = _family(value)
     if len(value) < 5 or 5 + value[3] > len(value):
         raise PeerError(Code.UPDATE, 9, "MP_REACH_NLRI cut short")

@@ -36,6 +36,7 @@ MAX_REPLY_DELAY: Final = 0.5
 """Longest random delay of the reply to a solicitation, in seconds (MAX_RA_DELAY_TIME in RFC 4861 §10)."""
 
 _ADVERTISEMENT: Final = struct.Struct("!BBHBBHII")
+"""Type, code, checksum, hop limit for hosts, flags, router lifetime, reachable time, retransmission timer."""
 _SOURCE_LINK_ADDRESS: Final = 1
 
 
@@ -76,6 +77,7 @@ def decode(data: bytes) -> int | None:
 
 
 def _link_address(mac: bytes) -> bytes:
+    """Return the option "source link-layer address", or b"".  Its length counts units of 8 bytes."""
     return bytes((_SOURCE_LINK_ADDRESS, (len(mac) + 9) // 8)) + mac if mac else b""
 
 
@@ -99,9 +101,11 @@ class Discovery:
         if hop_limit != HOP_LIMIT:
             return
         match decode(data):
+            # `ADVERTISEMENT`.  A pattern cannot name a plain constant.
             case 134 if address.is_link_local:
                 self.router = str(address)
                 self._solicit_at = math.inf
+            # `SOLICITATION`: reply with an advertisement soon.
             case 133:
                 soon = now + self._rng.uniform(0, MAX_REPLY_DELAY)
                 self._advertise_at = min(self._advertise_at, max(soon, self._last_advertised + BURST_PAUSE))

@@ -4,7 +4,8 @@ Each line of digits is a packet.  `xxd -p` breaks a long packet into several lin
 Each line of a dump begins with its offset, as Wireshark, tcpdump, xxd, hexdump and od print it.  Wireshark
 also copies packets as source text for C.
 
-`bgp_lite` is an independent library.  It contains this file, too, by a link.
+The commands of two independent libraries share this file: `bgp_lite/cli/hexdump.py` is a symbolic link to
+`memberlist/cli/hexdump.py`.
 """
 
 from __future__ import annotations
@@ -33,10 +34,13 @@ _MARGIN: Final = "\ufeff\u200b\u200e\u200f\u2060\xa0 \t\r\n\f\v\"'"
 """Characters around a line that mean nothing.  Web pages and editors add some of them."""
 
 _EVIDENCE: Final = re.compile(r"^\W*(?:(?:0x|\\x)?[0-9A-Fa-f]{2,}[\s:.,_\\-]*){3}", re.MULTILINE)
+"""Matches a line that begins with hexadecimal bytes, which shows that a file may have packets."""
 _OFFSET: Final = re.compile(r"(?:0[xX])?([0-9A-Fa-f]{4,16})(:?)(\s+|$)")
+"""The offset at the start of a dump's line.  The groups: its digits, a colon, and the space after it."""
 _GROUP: Final = re.compile(r"((?:[0-9A-Fa-f]{2})+)(?:\s+|$)")
 _SEPARATOR: Final = re.compile(r"[\s:.,_-]+")
 _SOURCE: Final = re.compile(r"0[xX]([0-9A-Fa-f]{1,2})\b|\\x([0-9A-Fa-f]{2})")
+"""One byte in source text for C."""
 _COMMENT: Final = re.compile(r"/\*.*?\*/")
 
 
@@ -130,6 +134,8 @@ class _Dump:
             ends.append(match.end())
         count = len(groups)
         columns = columns[: ends[-1] + 4 * _MAX_GROUPS]  # there are not more characters than bytes
+        # The column of characters may itself look like digits.  Take the most groups after which the rest of
+        # the line shows exactly their bytes.  If no number fits, take all groups.
         while count > 1 and not _shows(columns[ends[count] :], bytes.fromhex("".join(groups[:count]))):
             count -= 1
         if count <= 1:
@@ -180,6 +186,7 @@ class _Reader:
         self._non_hex_lines = 0
         """Number of preceding lines that are not hexadecimal.  They may be the title of a dump."""
         self._has_titles = False
+        """True once a dump or source text was seen.  Then other lines count as titles, and not as errors."""
 
     def read(self, lines: Iterable[str]) -> Iterator[bytes | str]:
         for line in lines:
@@ -211,6 +218,8 @@ class _Reader:
         if self._dump is not None and (self._dump.continues_at(match[1]) or match.end() == len(text)):
             return match
         group = _GROUP.match(text, match.end())
+        # Without a colon, an offset looks like data.  It counts if it is 0 and has another width than the
+        # next group, or if several spaces follow it.
         is_first = group is not None and int(match[1], 16) == 0 and len(group[1]) != len(match[1])
         return match if is_first or (group is not None and len(match[3]) > 1) else None
 
@@ -241,6 +250,7 @@ class _Reader:
     def _read_digits(self, octets: bytes) -> Iterator[bytes | str]:
         if self._lines:
             width = len(self._lines[0])
+            # The lines of one packet have the same width, and only the last may be shorter.
             if len(self._lines[-1]) < width or len(octets) > width or len(self._lines) == MAX_LINES:
                 yield from self._end()
         if self._dump is not None or self._source:
@@ -262,5 +272,6 @@ class _Reader:
         if self._lines:
             lines, self._lines = self._lines, []
             joined = b"".join(lines)
+            # Join the lines if they look like `xxd -p` or make one packet, unless each is a packet by itself.
             is_one = len(lines[0]) == _XXD_PLAIN or self._is_whole(joined)
             yield from [joined] if is_one and not all(map(self._is_whole, lines)) else lines

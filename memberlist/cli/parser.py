@@ -2,7 +2,8 @@
 
 argparse takes the last value without a word.
 
-`bgp_lite` is an independent library.  It contains this file, too, by a link.
+The commands of two independent libraries share this file: `bgp_lite/cli/parser.py` is a symbolic link to
+`memberlist/cli/parser.py`.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ class Parser(argparse.ArgumentParser):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        # Make `_Once` the action of every option that names none.
         self.register("action", None, _Once)
 
 
 class _Once(argparse.Action):
-    """Stores the value of an option."""
+    """Stores the value of an option, and notes in the namespace's `given` that the user has named it."""
 
     def __call__(
         self,

@@ -8,7 +8,8 @@ The formats are pcap (draft-ietf-opsawg-pcap) and pcapng (draft-ietf-opsawg-pcap
 
 The magic number shows the byte order, and if the fraction counts microseconds or nanoseconds.
 
-`bgp_lite` is an independent library.  It contains this file, too, by a link.
+The commands of two independent libraries share this file: `bgp_lite/cli/pcap.py` is a symbolic link to
+`memberlist/cli/pcap.py`.
 """
 
 from __future__ import annotations
@@ -33,14 +34,18 @@ _ORDERS: Final = {
     b"\x4d\x3c\xb2\xa1": ("<", 1_000_000_000),
     b"\xa1\xb2\x3c\x4d": (">", 1_000_000_000),
 }
+"""By pcap's magic number: the byte order, and the number of fractions in a second."""
 _PCAPNG: Final = b"\x0a\x0d\x0d\x0a"
 _GZIP: Final = b"\x1f\x8b"
 _INTERFACE, _OLD_PACKET, _SIMPLE_PACKET, _PACKET = 1, 2, 3, 6
+"""The types of pcapng blocks."""
 _RESOLUTION: Final = 9
 """pcapng: the option of an interface with the unit of its times."""
 
 _ETHERNET, _SLL, _SLL2 = 1, 113, 276
+"""Link types.  SLL and SLL2 are the Linux cooked captures of `tcpdump -i any`."""
 _RAW: Final = (12, 14, 101, 228, 229)
+"""The link types whose frames are bare IP packets."""
 _LOOPBACK: Final = (0, 108)
 """Link types of the BSDs and Windows: four bytes before the IP packet."""
 _LINKS: Final = frozenset({_ETHERNET, _SLL, _SLL2, *_RAW, *_LOOPBACK})
@@ -50,6 +55,7 @@ _IPV6_OPTIONS: Final = (0, 43, 60)
 """IPv6 extension headers to skip: hop-by-hop options, routing, destination options."""
 _IPV6_FRAGMENT: Final = 44
 _LONGEST_PADDING: Final = 46
+"""Bytes that may follow an IP packet, because Ethernet pads short frames."""
 
 
 class PcapError(Exception):
@@ -181,6 +187,7 @@ def _read_packet(
         )
         link, unit = interfaces[interface]
         start, time = 20, (high << 32 | low) * unit
+    # The caller turns IndexError into "a block is not valid".
     if size > len(block) - start:
         raise IndexError
     _check_link(link)
@@ -193,6 +200,7 @@ def _read_unit(options: bytes, order: str) -> float:
         code, size = struct.unpack_from(order + "2H", options)
         if code == _RESOLUTION:
             exponent = options[4]
+            # The highest bit selects a power of 2 instead of 10.
             return float(2.0 ** -(exponent & 0x7F) if exponent & 0x80 else 10.0**-exponent)
         options = options[4 + size + -size % 4 :]
     return 1e-6
@@ -210,6 +218,7 @@ def _network_layer(frame: bytes, link: int) -> tuple[bytes, bytes]:
     if link == _SLL2:
         return frame[:2], frame[20:]
     packet = frame[4:] if link in _LOOPBACK else frame
+    # Without an EtherType, the version in the first four bits decides.
     return (_IPV6 if packet[:1] >= b"\x60" else _IPV4), packet
 
 
@@ -228,7 +237,8 @@ def _ipv4(time: float, packet: bytes, wanted: int) -> Datagram | None:
     header_size = 4 * (packet[0] & 15)
     total, fragment = struct.unpack_from("!2xH2xH", packet)
     ends = str(ipaddress.IPv4Address(packet[12:16])), str(ipaddress.IPv4Address(packet[16:20]))
-    total = total or len(packet)  # a network card will split it
+    # With TCP segmentation offload (TSO), the capture can have length 0: the network card fills it in.
+    total = total or len(packet)
     if fragment & 0x3FFF:  # more fragments, or an offset
         return Datagram(time, ends[0], 0, ends[1], 0, b"", "a fragment of an IP packet")
     return _transport(time, *ends, packet[header_size:total], total - header_size, wanted)

@@ -1,8 +1,10 @@
 """Holds a context open in an asyncio task of its own.
 
-The tasks of a member are in a task group, which must be left by the task that has entered it.  Many asyncio
-programs open something in one task and close it in another, such as fixtures of tests, and objects with the
-methods `start` and `stop`.
+The tasks of a gossip member or of a BGP session are in a task group, which must be left by the task that has
+entered it.  Many asyncio programs open something in one task and close it in another, such as fixtures of
+tests, and objects with the methods `start` and `stop`.
+
+`bgp_lite/driver/own_task.py` is a symbolic link to `memberlist/driver/own_task.py`.
 """
 
 from __future__ import annotations
@@ -41,6 +43,6 @@ async def in_own_task(context: AbstractAsyncContextManager[T]) -> AsyncIterator[
     finally:
         has_failed = holder.done() and entered.done()
         ended.set()
-        if has_failed:
+        if has_failed:  # `report` has cancelled the opener; `await holder` raises the real error instead
             opener.uncancel()
         await holder
