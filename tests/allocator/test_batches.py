@@ -14,7 +14,7 @@ from allocator.leader.election import RENEW_DEADLINE
 from allocator.status import document
 from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
-from tests.allocator.test_term import open_terms
+from tests.allocator.terms import open_terms
 from tests.tools.virtual import on_virtual_clock, with_seeds
 from tests.tools.waiting import until
 

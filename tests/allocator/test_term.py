@@ -6,8 +6,6 @@ import gc
 import json
 import logging
 import weakref
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -15,14 +13,14 @@ import trio
 from allocator.leader.driver import LEASE_NAME
 from allocator.leader.rivals import EXIT_GRACE_PERIOD
 from allocator.settings import parse
-from allocator.term import Term, Terms
+from allocator.term import Term
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
 from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES, PODS
-from crier.kube.transport import Transport
 from crier.ops.clock import uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
+from tests.allocator.terms import open_terms
 from tests.tools.virtual import on_virtual_clock, with_seeds
 from tests.tools.waiting import until
 
@@ -33,21 +31,6 @@ class Clock:
 
     def __call__(self) -> float:
         return uptime() + self.suspended
-
-
-@asynccontextmanager
-async def open_terms(
-    cluster: Cluster, now: Callable[[], float] = uptime, *, elect: bool = True
-) -> AsyncIterator[Terms]:
-    environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
-    api = Api(Transport(cluster.access))
-    cluster.apis.append(api)
-    terms = Terms(api, parse([f"--leader-elect={elect}"], environ), now=now)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(terms.run)
-        yield terms
-        await terms.stop()
-        nursery.cancel_scope.cancel()
 
 
 async def patch_lease(cluster: Cluster, holder: str) -> None:

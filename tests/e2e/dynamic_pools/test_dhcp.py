@@ -14,7 +14,7 @@ from lab.host import netns
 from lab.node.kubelet import SYSTEM
 from tests.e2e.dynamic_pools.dhcp_servers import FIRST, LAST, DhcpServer
 from tests.e2e.dynamic_pools.home import Home, open_home
-from tests.e2e.dynamic_pools.test_lan_prefix import start_radvd
+from tests.e2e.dynamic_pools.radvd import start_radvd
 from tests.e2e.migration import releases
 from tests.tools.waiting import until
 

@@ -8,24 +8,10 @@ import pytest
 
 from lab.host import netns
 from tests.e2e.dynamic_pools.home import Home, open_home
+from tests.e2e.dynamic_pools.radvd import configure_radvd, start_radvd
 from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system
-
-
-def configure_radvd(home: Home, preferred: str, deprecated: str = "") -> str:
-    """Write a configuration with radvd's default intervals and lifetimes, and return its path."""
-    prefixes = f"prefix {preferred}/64 {{}};"
-    if deprecated:
-        prefixes += f"prefix {deprecated}/64 {{ AdvPreferredLifetime 0; }};"
-    file = home.directory / "radvd.conf"
-    file.write_text(f"interface eth0 {{ AdvSendAdvert on; {prefixes} }};\n")
-    return str(file)
-
-
-def start_radvd(home: Home, prefix: str) -> None:
-    files = "--config", configure_radvd(home, prefix), "--pidfile", str(home.directory / "radvd.pid")
-    home.start_on_router("radvd", "radvd", "--nodaemon", "--logmethod", "stderr", *files)
 
 
 async def wait_for_prefix(home: Home, prefix: str, suffixes: dict[str, str]) -> None:

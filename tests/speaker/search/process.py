@@ -263,7 +263,7 @@ def _freeze(value: Any) -> Hashable:
         return tuple(map(_freeze, value))
     if kind is set:
         return frozenset(value)
-    names = getattr(kind, "__struct_fields__", None) or getattr(kind, "__dataclass_fields__", None)
+    names = getattr(kind, "__struct_fields__", getattr(kind, "__dataclass_fields__", None))
     if names is None:
         names = vars(value)
     return kind, *(_freeze(getattr(value, name)) for name in names if name not in IGNORED)
