@@ -104,7 +104,7 @@ def _find_refusals(selected: SelectedPods) -> Iterator[EgressProblem]:
 
 def _find_unforwarded_replies(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
     def find_receivers(nodes: AbstractSet[str]) -> list[str]:
-        # A VIP without an owner (None) is announced by BGP, so any node may receive its replies.
+        # A VIP without a layer 2 owner (None) may be announced by BGP, so any node may get its replies.
         owners = {state.owners.get(str(each)) for each in selected.source.addresses}
         return sorted(node for node in nodes if node != state.node and (node in owners or None in owners))
 
