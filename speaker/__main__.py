@@ -2,6 +2,10 @@
 
 The order saves time and memory.  The health port opens first, so this module imports little.  Then come the
 features' preparations and the modules that both planes need.  After the fork, each plane imports its own.
+
+The *data plane* replies to ARP and NDP, and runs gossip and BFD.  The *control plane*, its child process,
+watches the Kubernetes API and runs BGP.  A *feature* is an optional part, such as connection persistence with
+its BPF program.  With `--vip` or `--vips-file`, the speaker runs without Kubernetes instead.
 """
 
 from __future__ import annotations
@@ -52,7 +56,11 @@ def _run_controlplane() -> None:
 
 
 def _start_first_controlplane(settings: Settings, start: Callable[[], ChildProcess]) -> ChildProcess | None:
-    """Return None if it cannot start.  The supervisor then tries again, and logs the reason."""
+    """Import the shared modules, and fork the first control plane, or `start` the command that a test has
+    set.
+
+    Return None if it cannot start.  The data plane's supervisor then tries again, and logs the reason.
+    """
     for name in SHARED_MODULES:
         import_module(name)
     try:
@@ -82,6 +90,7 @@ def main() -> None:
     descriptors = [fd for feature in features for fd in feature.list_descriptors()]
     start_controlplane = partial(child_process.start, command, os.environ, descriptors)
     first = _start_first_controlplane(settings, start_controlplane)
+    # This process stops using these two, but a restarted control plane gets them again.
     capabilities.leave_to_children(Capability.BPF)
     capabilities.leave_to_children(Capability.NET_ADMIN)
     from speaker.dataplane import main as dataplane

@@ -51,6 +51,9 @@ def _read(file: Path) -> bytes:
 
 @lru_cache(maxsize=1)
 def _parse_in_child(file: Path, text: bytes) -> list[str] | str:
+    """Return the expressions, or the error as a text.  The child runs this module, and prints the same as
+    JSON.
+    """
     command = [sys.executable, "-P", "-m", __name__, str(file)]
     try:
         done = subprocess.run(command, input=text, capture_output=True, check=True)
@@ -99,6 +102,7 @@ def _parse(file: Path, text: bytes) -> list[str]:
 
 
 def _text(element: object, where: str) -> str:
+    """Convert an element of the YAML list to a text.  Raises SettingsError for a list or a mapping."""
     match element:
         case None:
             return ""

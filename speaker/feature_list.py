@@ -2,6 +2,10 @@
 
 This is the only module of the core that names a feature.  A feature that is not configured costs no memory,
 and one whose folder is missing is skipped.
+
+A feature has a part in the *control plane*, the speaker's process that watches Kubernetes, and rarely one in
+the *data plane*, which replies to ARP.  Features publish *reports* in the speaker's Lease.  A leftover from
+an earlier speaker loads the feature, too, so that it cleans up.
 """
 
 from __future__ import annotations
@@ -45,7 +49,10 @@ class FeatureEntry(NamedTuple):
 
 
 def _has_gateways(situation: Situation) -> bool:
-    """Return whether a pool has gateways, or an earlier speaker has left routing rules for one."""
+    """Return whether a pool has gateways, or an earlier speaker has left routing rules for one.
+
+    With the annotation `crier.dev/gateways`, replies leave through the gateway from which the request came.
+    """
     if any(pool.gateways for pool in situation.pools):
         return True
     return Installation.of(situation.settings).return_path_file.exists()
@@ -91,6 +98,7 @@ POD_FAILOVER: Final = FeatureEntry(
 DYNAMIC_POOLS: Final = FeatureEntry("dynamic_pools.feature:DynamicPools", _has_dynamic_pools)
 LAN_PREFIX: Final = FeatureEntry(
     "lan_prefix.feature:LanPrefix",
+    # Such a pool has only the last bits of IPv6 addresses, and takes the prefix from the LAN.
     is_configured=lambda situation: any(pool.has_suffixes for pool in situation.pools),
     needs=(DYNAMIC_POOLS,),
 )
@@ -119,6 +127,7 @@ def import_class(location: str) -> Any | None:
     try:
         return getattr(import_module(f"{PACKAGE}.{module}"), name)
     except ModuleNotFoundError as problem:
+        # A missing module outside of the features is a real error.
         if not f"{problem.name}.".startswith(f"{PACKAGE}."):
             raise
         return None

@@ -1,4 +1,8 @@
-"""Names the things that one installation of Crier leaves on a node, so that two installations do not meet."""
+"""Names the files and kernel objects that one installation of Crier leaves on a node.
+
+Two installations in one cluster differ in their namespace or loadBalancerClass.  The names contain a hash of
+both, so they do not collide.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ PREFIX: Final = "crier-"
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
-def _shorten(text: str) -> str:
+def _short_hash(text: str) -> str:
     return hashlib.blake2b(text.encode("utf-8", "surrogateescape"), digest_size=4).hexdigest()
 
 
@@ -23,9 +27,11 @@ class Installation:
     """The names of one installation's files, pinned BPF maps and nftables tables on a node."""
 
     name: str
-    """Stands for the namespace and the loadBalancerClass.  Classic tc filters have this name."""
+    """`crier-` and a hash of the namespace and the loadBalancerClass.  Classic tc filters have this name."""
     node: str
-    """Stands for the node since its last boot.  Nodes that are containers may share their directories."""
+    """A hash of the boot ID and the network namespace.  So files from before a reboot are ignored, and nodes
+    that are containers can share their directories.
+    """
     state_dir: Path
     bpffs_dir: Path
 
@@ -33,18 +39,20 @@ class Installation:
     def of(cls, settings: Settings) -> Installation:
         network = os.stat("/proc/thread-self/ns/net").st_ino
         return cls(
-            PREFIX + _shorten(f"{settings.namespace}/{settings.lb_class}"),
-            _shorten(f"{_BOOT_ID.read_text(encoding='ascii')} {network}"),
+            PREFIX + _short_hash(f"{settings.namespace}/{settings.lb_class}"),
+            _short_hash(f"{_BOOT_ID.read_text(encoding='ascii')} {network}"),
             settings.state_dir,
             settings.bpffs_dir,
         )
 
     @property
     def state_file(self) -> Path:
+        """The file in which a speaker tells the next one about its BPF program."""
         return self.state_dir / f"{self.name}-{self.node}.json"
 
     @property
     def pin_dir(self) -> Path:
+        """The directory of the pinned BPF maps."""
         return self.bpffs_dir / f"{self.name}-{self.node}"
 
     @property
@@ -54,11 +62,14 @@ class Installation:
 
     @property
     def return_path_table(self) -> str:
-        """The name of the nftables table for symmetric routing."""
+        """The name of the nftables table that routes replies through the gateway of their request."""
         return f"{self.name}-return-path"
 
     @property
     def return_path_file(self) -> Path:
+        """The file in which a speaker notes that it has set up such routing, so that the next one can clean
+        up.
+        """
         return self.state_dir / f"{self.name}-{self.node}-return-path.json"
 
     def list_other_state_files(self) -> list[Path]:

@@ -3,6 +3,8 @@
 The control plane process serves them.  Most values come from the snapshots that the data plane process sends
 it.  Metrics that MetalLB also has keep MetalLB's names and labels.  The names of all others start with
 `crier_`.
+
+A `Family` is one metric with all its samples.  `Reported` and `reading` compute theirs at each scrape.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ MAX_HOSTS: Final = 32
 of them."""
 
 Announced = Callable[[], Mapping[str, Mapping[str, tuple[str, ...]]]]
+"""Returns the announced addresses, by protocol and Service."""
 
 
 class Metrics:
@@ -123,12 +126,14 @@ class FailoverTimes:
         )
         self.families = (self.count, self.seconds)
         self._lost_at = -math.inf
+        """Unix time of the last loss of a speaker."""
         self._unexplained: list[float] = []
         """Times of takeovers for which no loss of a speaker has been reported yet."""
 
     def record(self, event: DataPlaneEvent) -> None:
         if event.what in LOSSES:
             self._lost_at = event.at
+            # Takeovers that were reported just before their cause count with 0 seconds.
             caused = [at for at in self._unexplained if 0 <= event.at - at <= self.REORDER_WINDOW]
             self.count.add(amount=len(caused))
             self._unexplained.clear()
@@ -199,9 +204,11 @@ def _vip_families(dataplane: DataPlaneState, kube_proxy: Callable[[], str]) -> I
 
 
 def _anomalies(states: Iterable[VipStatus], kube_proxy: str) -> Iterable[tuple[Labels, float]]:
+    """Yield the faults of VIPs.  `kube_proxy`: why this node's kube-proxy does not work; "" if it does."""
     for state in states:
         if state.anomaly:
             yield (state.address, state.anomaly), 1.0
+        # A speaker that only does proxy ARP for another node (`stand_in_for`) gets no packets.
         if kube_proxy and state.answering and not state.stand_in_for:
             yield (state.address, "unserved"), 1.0
 

@@ -4,6 +4,10 @@ MetalLB's manifests work unchanged, because the settings have the same names.  O
 whose environment variables begin with CRIER_.
 
 The data plane passes its own command line to the control plane, so both parse the same settings.
+
+These are the speaker's two processes: the data plane replies to ARP and runs gossip and BFD, and the control
+plane watches Kubernetes.  In a setting, `needs` names the flag without which it has no effect; the speaker
+warns about that.
 """
 
 from __future__ import annotations

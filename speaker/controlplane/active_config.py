@@ -33,11 +33,17 @@ class ActiveConfig:
         self.unusable = ""
         """The errors, if no IPAddressPool or no L2Advertisement can be used because of them."""
         self._pools = LastValid(read_pools)
+        """Parses the objects, and uses the last valid version of each invalid one.  So does `_ads`."""
         self._ads = LastValid(read_l2_advertisements)
         self._objects: object = None
+        """The inputs of the last `update`, to skip the parsing if they are equal."""
         self._newest: Configuration | None = None
+        """The configuration from the newest objects.  It becomes `in_use` once it has all announced
+        addresses.
+        """
         self._problems = ""
         self._faulty_pools: frozenset[str] = frozenset()
+        """The names of the pools that have errors."""
 
     def update(
         self,
@@ -52,6 +58,8 @@ class ActiveConfig:
         `errors`: for each object that could not be decoded, the reason.
         `announced`: the Services that any node announces.
         `resolve`: adds the addresses that dynamic pools have from the LAN.
+
+        By default, `resolve` leaves the pools as they are.
         """
         pools, advertisements = tuple(pools), tuple(advertisements)
         # leave out the status of the pools, because it changes with each allocation
@@ -79,17 +87,20 @@ class ActiveConfig:
         errors: Mapping[str, str],
         resolve: ResolvePools,
     ) -> Configuration:
+        """Return the configuration from the valid objects, and store the errors of all others."""
         valid_pools, pool_problems = self._pools.read(pools)
         valid_ads, ad_problems = self._ads.read(advertisements)
         configuration = Configuration.of(resolve(valid_pools), valid_ads)
         self._faulty_pools = frozenset(
             (
+                # An error text begins with its object's name, and a key of `errors` ends with it.
                 *(find_object(text) for text in pool_problems),
                 *(key.rpartition("/")[2] for key in errors if key.startswith(IP_ADDRESS_POOLS.kind)),
             )
         )
         undecoded = (f"{key}: {text}" for key, text in sorted(errors.items()))
         self._problems = "; ".join((*undecoded, *pool_problems, *ad_problems))
+        # There are L2Advertisements, but no valid one selects a pool.
         lacks_ads = bool(advertisements) and not any(configuration.attached.values())
         self.unusable = self._problems if lacks_ads or not configuration.pools.pools else ""
         return configuration

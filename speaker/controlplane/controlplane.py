@@ -6,6 +6,11 @@
 4. *Report* in status objects and Events (`reporter.py`), and over HTTP (`endpoints.py`).
 
 Optional features attach to these steps through the hooks in `feature.py`.
+
+The *desired state* lists all VIPs with the nodes that may own them, and the BFD sessions.  The *seeds* are
+the addresses of the other speakers, which the data plane's gossip joins.  The *node facts* are what this
+speaker publishes in its node's Lease: addresses, subnets, and pending resets of BGP sessions.  The nodes take
+*turns* at such resets, so that routers always have a route.
 """
 
 from __future__ import annotations
@@ -68,6 +73,7 @@ class ControlPlane:
         self._settings, self._link, self._api = settings, link, api
         self._plan_due = Wakeup()
         self._has_joined = trio.Event()
+        """Set when the data plane has reached a peer or has stopped waiting, and so may respond for VIPs."""
         self._partition = PartitionTimer()
         self._recorder = Recorder(api, events.COMPONENT, host=hello.node)
         self._kube_proxy = KubeProxyWatch(hello.node, self._record_event, link.send)
@@ -164,6 +170,7 @@ class ControlPlane:
             nursery.start_soon(self._kube_proxy.run, self._settings.balance)
             await nursery.start(self.features.run)
             await nursery.start(self.watches.run, self._api, listeners)
+            # The line above returns when all objects that a plan needs have been read.
             nursery.start_soon(self._plan_and_send)
             with trio.move_on_after(HTTPS_DELAY):
                 await self._has_joined.wait()
@@ -192,6 +199,7 @@ class ControlPlane:
         self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)
 
     def _send_bfd_peers(self) -> None:
+        # This method and the next exist because their targets are created after their callers.
         self.sender.send_bfd_peers()
 
     def _publish_node_facts(self) -> None:
@@ -206,7 +214,7 @@ class ControlPlane:
     def _handle_speaker_pods(self) -> None:
         self._plan_due.set()  # a node without a speaker's pod loses its VIPs
         self.sender.send_seeds()
-        self._publish_node_facts()  # they say whether this speaker reaches most other speakers
+        self._publish_node_facts()  # the facts say whether this speaker reaches most other speakers
         for feature in self.features:
             feature.handle_speaker_pods()
 
@@ -246,7 +254,10 @@ class ControlPlane:
                 for feature in self.features:
                     feature.handle_interfaces()
             case VipChanges(generation=None):
-                self.reporter.node_lease.wake()  # a self-check may confirm that another node has a VIP
+                # Without a generation, no VIP or owner has changed, only counters or the results of ARP
+                # requests for VIPs.  Such a result may confirm that another node has a VIP as its own
+                # address.
+                self.reporter.node_lease.wake()
             case VipStatuses() | VipChanges():
                 self.reporter.handle_owners()
                 for feature in self.features:
@@ -255,7 +266,12 @@ class ControlPlane:
     def _store_state(
         self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
     ) -> None:
+        """Store a report, log a changed connectivity, and plan again if the kind of election has changed.
+
+        All speakers elect owners by MetalLB's hash while any of them knows no other way.
+        """
         had_metallb_election = self.planner.has_metallb_election
+        # `side`: whether this speaker reaches a majority of the speakers, half, a minority, few or none.
         partition_side = self.dataplane.connectivity.side
         self.dataplane.record(message)
         if self.dataplane.joined:
@@ -272,6 +288,8 @@ class ControlPlane:
         for feature in self.features:
             feature.handle_members()
         is_in_minority = self.dataplane.is_in_minority(self.watches.speaker_nodes())
+        # The duration of a partition that has just ended, or None.  On the old TCP connections, the API
+        # server's changes would arrive only after a long retransmission timeout.
         if seconds := self._partition.update(trio.current_time(), is_in_minority=is_in_minority):
             log.info("network_returned", after=round(seconds, 1))
             self._api.restart_watches()

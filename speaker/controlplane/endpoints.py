@@ -1,4 +1,7 @@
-"""Serves the speaker's HTTP endpoints: the kubelet's probes, the metrics, and the JSON documents."""
+"""Serves the speaker's HTTP endpoints: the kubelet's probes, the metrics, and the JSON documents.
+
+The *documents* are `/status`, `/why`, `/routes` and `/host`, which the command `crier` reads.
+"""
 
 from __future__ import annotations
 
@@ -59,6 +62,7 @@ class HttpEndpoints:
         settings, api = self._context.settings, self._context.api
         handlers = {path: self._handlers[path] for path in PUBLIC_PATHS}
         # Only an authenticated request can make this speaker send SYNs to other nodes.
+        # So only here is `/why` wrapped in `LanCheck`, which tests a Service over the LAN on request.
         why = cast("Queried", handlers["/why"])
         handlers["/why"] = LanCheck(
             why, api, self._context.dataplane, lambda: self._planner.plan, balance=settings.balance

@@ -2,6 +2,10 @@
 
 The control plane never imports a feature.  It calls the hooks of `Feature`, and a feature reaches the
 control plane only through `Context`.  `speaker/feature_list.py` says when each feature is loaded.
+
+The *control plane* is the speaker's process that watches Kubernetes; the *data plane* replies to ARP and runs
+gossip.  A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, and is made from a
+`ClusterView`, the cluster's objects at one moment.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Loads the control plane's optional features when they are configured, and holds the loaded ones."""
+"""Loads the control plane's optional features when they are configured, and holds the loaded ones.
+
+A *feature* is a part of the speaker, such as egress or DHCP, that is imported only if needed.  Its
+`FeatureEntry` says when, and which other features it needs.  `feature.py` explains the hooks and queries.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +41,7 @@ class FeatureSet:
     def load_configured(self) -> None:
         """Load the features that the settings, the pools or this speaker's Lease now call for."""
         settings, watches = self._context.settings, self._context.watches
+        # The Lease shows what an earlier speaker of this node has left, and a feature must clean up.
         lease = watches.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
         situation = Situation(settings, watches.pools.objects.values(), lease, watches.has_node_entries)
         for entry in feature_list.FEATURES:
@@ -63,7 +68,10 @@ class FeatureSet:
         return feature
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the features' tasks until cancelled.  Counts as started when those of the start have."""
+        """Run the features' tasks until cancelled, also those of features that are loaded later.
+
+        Calls `task_status.started` when the features that are loaded by now have started.
+        """
         async with trio.open_nursery() as nursery:
             await self._start_new(nursery)
             task_status.started()
@@ -84,10 +92,12 @@ class FeatureSet:
         return document
 
     async def count_connections(self) -> dict[str, int] | None:
+        """Return the open connections by VIP, from the first feature that knows them."""
         for feature in list(self):  # another feature may be loaded during the await
             if (counts := await feature.count_connections()) is not None:
                 return counts
         return None
 
     def find_weights(self, service: str) -> NodeWeights:
+        """Return the nodes over which a feature balances the Service, with their weights; () if none does."""
         return next(filter(None, (feature.find_weights(service) for feature in self)), ())

@@ -44,6 +44,7 @@ class Probes:
         self._dataplane, self._watches, self._config, self._bgp = dataplane, watches, config, bgp
         self._started_at = trio.current_time()
         self._was_ready = False
+        """True once /readyz has succeeded.  Several checks apply only before that, to stop a bad rollout."""
 
     def handlers(self) -> dict[str, Handler]:
         return {"/healthz": self._healthy, "/readyz": self._ready}
@@ -80,7 +81,8 @@ class Probes:
         # VIPs must stop the rollout.
         if not self._was_ready and (unusable := self._find_unusable()):
             awaited.append(f"a valid configuration: {printable(unusable)}")
-        # If it were ready without the passwords, a rollout would go on and end the BGP sessions of all nodes.
+        # If this speaker became ready without the BGP passwords, a rollout would go on and end the sessions
+        # of all nodes.  So wait for them without a limit, but for the BGP objects only until `BGP_TIMEOUT`.
         may_wait = self._watches.bgp_synced or trio.current_time() < self._started_at + BGP_TIMEOUT
         if may_wait and not self._was_ready:
             awaited += self._bgp.awaited
@@ -91,6 +93,8 @@ class Probes:
         node, state = self._dataplane.hello.node, self._dataplane
         if node not in self._watches.nodes.objects:
             return [f"the Node {node}: check --node-name"]
+        # `addresses` is None until the data plane process has reported the interfaces.  A node without one is
+        # a problem only if it may own a VIP.
         has_no_link = state.addresses is not None and not state.links
         plan = self._plan()
         if has_no_link and any(node in plan.find_candidates(vip) for vip in plan.grouped.vips):
@@ -110,5 +114,6 @@ class Probes:
         A member has its key, even if the Secret was deleted later.
         """
         file = self._key_file
+        # Gossip is enabled, but has not started: it reports no member, not even this speaker.
         is_expected = self._dataplane.hello.membership and not self._dataplane.member_statuses
         return bool(is_expected and file and not file.exists())

@@ -103,7 +103,11 @@ async def _awaits_first_sync() -> bool:
 
 
 class KubeProxyWatch:
-    """Knows whether this node's kube-proxy works."""
+    """Knows whether this node's kube-proxy works.
+
+    There are two levels.  While kube-proxy does not *work*, the node gets no new VIPs.  Once it has *failed*,
+    which takes longer, the node also loses the VIPs that it has.
+    """
 
     def __init__(
         self,
@@ -118,6 +122,7 @@ class KubeProxyWatch:
         """False after `MAX_FAILURES` failed health checks, before kube-proxy's first sync, and
         while the node is being deleted; None before the first result."""
         self._failures = 0
+        """Number of failed HTTP checks in a row."""
         self._awaits_sync = False
         self._bad_results = 0
         """Number of checks in a row in which kube-proxy did not work, for any reason."""
@@ -126,6 +131,9 @@ class KubeProxyWatch:
         worked.
         """
         self._hold_down = HoldDown()
+        """Dampens flapping: after repeated failures, kube-proxy must work for some time before it counts
+        again.
+        """
         self._reported: KubeProxyState | None = None
 
     async def run(self, balances: bool = False) -> None:
@@ -143,12 +151,15 @@ class KubeProxyWatch:
         response = await http_get(host, port, "/healthz")
         if response.state == "absent":
             response = await http_get(host := "::1", port, "/healthz")  # K3s with IPv6
-        # on a node that is being deleted, it works but wants no new connections (KEP-3836)
+        # On a node that is being deleted, /healthz fails and /livez succeeds: kube-proxy works, but wants no
+        # new connections (KEP-3836).
         is_leaving = response.state == "unhealthy" and await is_healthy(host, port, "/livez")
         response = Reply("works") if is_leaving else response
         self._failures = 0 if response.state == "works" else self._failures + 1
+        # Read the large metrics only while kube-proxy is healthy, but not yet known to work.
         self._awaits_sync = not (self._failures or self.works or is_leaving) and await _awaits_first_sync()
         works = not (self._failures or self._awaits_sync or is_leaving)
+        # A few failures change nothing, because kube-proxy's rules stay in place.
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             self.works = works
             self._update_status(response.state)

@@ -2,6 +2,9 @@
 
 It is a child process of the data plane.  If it ends, hangs or cannot reach the API, the data plane keeps its
 last desired state and goes on responding for VIPs.
+
+These are the speaker's two processes.  The data plane replies to ARP and NDP, and its *desired state* is the
+list of VIPs that this process sends it.
 """
 
 from __future__ import annotations
@@ -58,7 +61,9 @@ async def run(settings: Settings, fd: int) -> None:
 def main() -> None:
     """Run the control plane, in a fork of the data plane or as `python -m speaker.controlplane`."""
     heap.limit_growth()
-    capabilities.drop(Capability.PERFMON)  # outside a pod, root gets it back with each new program
+    # Only the data plane needs CAP_PERFMON, to load its BPF program.  It drops the capability, but outside a
+    # pod, root gets it back with each new program.
+    capabilities.drop(Capability.PERFMON)
     settings = speaker_settings.parse_or_exit()
     logs.configure(settings.log_level, blocking=False)
     warn_of_mistakes(speaker_settings.parse_as_given(sys.argv[1:], os.environ), os.environ)

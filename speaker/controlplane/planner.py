@@ -1,4 +1,8 @@
-"""The control plane's planning step: turns the watched objects into BGP routes and a layer 2 plan."""
+"""The control plane's planning step: turns the watched objects into BGP routes and a layer 2 plan.
+
+The *layer 2 plan* lists all VIPs with their *candidates*, the nodes that may own them.  The *configuration*
+is the valid pools and advertisements.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,9 @@ class Planner:
 
     @property
     def has_metallb_election(self) -> bool:
-        """True if all speakers must elect owners as MetalLB does."""
+        """True if all speakers must elect owners by MetalLB's hash alone, and ignore the controller's
+        placement.
+        """
         nodes = self._watches.nodes.objects
         return self._settings.metallb_election or self._dataplane.has_metallb_election(nodes)
 
@@ -63,7 +69,13 @@ class Planner:
         return self.condition is not None and self.condition.status != "True"
 
     async def update(self, *, may_announce_routes: bool) -> ClusterView:
-        """Plan the routes and the VIPs anew.  Return the state of the cluster on which both plans rest."""
+        """Plan the routes and the VIPs anew.  Return the state of the cluster on which both plans rest.
+
+        `may_announce_routes`: False if a feature holds this node's BGP routes back; they then stay as they
+        are.
+        """
+        # False while the Services are read again, because a new advertisement selects a label that was not
+        # stored.
         if self._watches.read_selected_labels():
             self._update_config()
         view = self._take_view()
@@ -80,6 +92,7 @@ class Planner:
 
     def _take_view(self) -> ClusterView:
         watches = self._watches
+        # The nodes that will get no speaker pod, for example because of a taint, and so must lose their VIPs.
         without_speaker = self._missing_speakers.find(
             watches.nodes.objects, watches.pods.objects.values(), trio.current_time()
         )
@@ -90,6 +103,7 @@ class Planner:
     def _update_config(self) -> None:
         """Use the newest configuration, as far as it is valid."""
         watches, before = self._watches, self.config.in_use
+        # The addresses that dynamic pools get from the LAN are still being read.
         if watches.resolve_pools is None:
             return
         self.config.update(

@@ -2,6 +2,10 @@
 
 It records Kubernetes Events, and runs the writers of the ServiceL2Status, ServiceBGPStatus and
 ConfigurationState objects and of this node's Lease.
+
+The Lease has the *node facts*: this node's addresses and subnets, and other hosts' addresses.  The *plan*
+lists all VIPs with the nodes that may own them.  The *data plane* is the speaker's other process, which
+replies to ARP, and reports owners and events.
 """
 
 from __future__ import annotations
@@ -65,6 +69,7 @@ class Reporter:
             settings,
             L2_STATUS,
             watches.l2_statuses,
+            # None holds the writer back until the data plane has applied the newest plan.
             lambda: announced.interfaces if announced.is_current else None,
             on_error,
             lambda: announced.stand_ins,
@@ -151,8 +156,13 @@ class Reporter:
             self._report_self_check(event)
 
     def _report_other_host(self, event: DataPlaneEvent) -> None:
-        """Report that another host on the LAN uses a VIP."""
+        """Report that another host on the LAN uses a VIP.
+
+        `taken`: an ARP probe has found the host before the VIP was used, so the Lease tells the controller to
+        choose another address.  `conflict`: the VIP is in use, and a lasting conflict gets an Event.
+        """
         address = event.subject
+        # Start to find out whether the host is one of the cluster's nodes.
         self.node_lease.identify(event.mac)
         if event.what == "taken":
             self.node_lease.add_taken(address, event.mac)
@@ -170,6 +180,7 @@ class Reporter:
 
     def _report_self_check(self, event: DataPlaneEvent) -> None:
         """Report which hosts have replied to this speaker's ARP request for a VIP."""
+        # Many speakers see the result.  Only the owner and its successor write the Event.
         for vip in filter(self._dataplane.reports_vip, self._planner.plan.find_vips(event.subject)):
             for service in self._watches.find_services(vip.services):
                 self._record_event(

@@ -2,6 +2,10 @@
 
 The desired state is complete: all VIPs with their candidate nodes, and the BFD peers.  Each has a higher
 generation than the one before, also across a restart of the control plane.
+
+The data plane is the speaker's process that replies to ARP and runs gossip and BFD.  A *generation* is a
+serial number, the *candidates* are the nodes that may own a VIP, and the *seeds* are the other speakers'
+addresses.
 """
 
 from __future__ import annotations
@@ -47,10 +51,13 @@ class StateSender:
             return
         plan, before = self._planner.plan, self.desired_state
         leaving = tuple(sorted(name for name, node in self._watches.nodes.objects.items() if node.leaving))
+        # `find_claimed`: the VIPs that other nodes report as addresses of hosts, which the data plane must
+        # verify.
         parts = (self._bgp.bfd_peers, leaving, plan.grouped, self._facts.find_claimed(plan))
         if before is not None and (before.bfd, before.leaving, before.grouped, before.claimed) == parts:
             return
         self.generation += 1
+        # (): no VIP has its own list of candidates, because all are in `plan.grouped`.
         self.desired_state = DesiredState(self.generation, (), *parts)
         self._send(self.desired_state)
         self._on_sent()
@@ -61,10 +68,13 @@ class StateSender:
         config = self._planner.config
         if config.in_use is None:
             return True
+        # A restarted control plane has lost the last valid versions of objects that are now invalid.  The
+        # data plane still has the VIPs that were made from them.
         is_restarted = self.desired_state is None and self.generation > 0
         if is_restarted and config.unusable:
             return True
         has_bfd_sessions = self._dataplane.bfd is not None and bool(self._dataplane.bfd.peers)
+        # Until the BGP configuration is read, the list of BFD peers would be empty.
         return has_bfd_sessions and not self._bgp.planned
 
     def send_bfd_peers(self) -> None:

@@ -63,6 +63,7 @@ class AcceptedVips:
         """Accept a VIP no longer, because another machine has it."""
         if address in self._owned:
             self._owned.discard(address)
+            # The VIP stays for that time, so its lifetime is extended once more.
             self._released[address] = trio.current_time() + (DRAIN_TIME if self._stopping else LINGER)
             self._accept(address)
             self._wakeup.set()
@@ -75,7 +76,8 @@ class AcceptedVips:
             await self._wakeup.wait(min([extend_at, *self._released.values(), *ends]))
             now = trio.current_time()
             if now >= extend_at + MAX_EXTEND_DELAY:
-                # This process was stopped, and another machine may own the VIPs.  `Standalone` decides first.
+                # This process was stopped, and another machine may own the VIPs by now.  Wait a moment with
+                # the extension, so that the election can release them first.
                 extend_at = now + LINGER
             elif now >= extend_at:
                 extend_at = now + EXTEND_INTERVAL
@@ -132,11 +134,13 @@ class AcceptedVips:
             log.info("old_connections_not_forwarded", address=str(address), error=problem)
         else:
             log.info("old_connections_forwarded", address=str(address), to=str(old_owner))
-            # The old owner must not get packets when it accepts them no longer.
+            # Stop a little before the old owner's `DRAIN_TIME` ends, after which it would not accept the
+            # packets.
             self._forwarding[address] = trio.current_time() + DRAIN_TIME - LINGER, forwarding
 
     @staticmethod
     def _accept(address: Address) -> None:
+        """Add the address to `lo`, or extend its lifetime."""
         try:
             kernel.accept(address)
         except OSError as problem:

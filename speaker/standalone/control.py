@@ -3,6 +3,10 @@
 It runs the health checks, publishes this machine's rank for each VIP by gossip (`election.py`), and gives the
 data plane the resulting order of candidates.  The data plane, in the same process, responds to ARP and NDP
 and does the failover.  `Standalone` also serves `/healthz`, `/status` and `/metrics`.
+
+A VIP's *candidates* are the machines that may own it, and the one with the lowest *rank* does.  The *desired
+state* is the list of VIPs with their candidates, and its *generation* a serial number.  The *seeds* are the
+peers' addresses for gossip.  The messages are those between the two processes of a speaker in Kubernetes.
 """
 
 from __future__ import annotations
@@ -98,6 +102,8 @@ class Standalone:
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
             on_responding=self._on_responding_changed,
         )
+        # Collects the data plane's reports.  The `Hello`: generation 0, gossip enabled, no control plane
+        # started.
         self._state = DataPlaneState(Hello(messages.PROTOCOL, self._node, 0, True, 0))
         peers = frozenset(map(name_machine, settings.peers))
         addresses = [vip.address for vip in vips]
@@ -109,6 +115,7 @@ class Standalone:
         self._generation = 0
         self._sent: tuple[Vip, ...] | None = None
         self._reported = ""
+        """The text that `_report_obstacle` has logged last; "" if there is no obstacle."""
         self._wakeup = Wakeup()
         self.metrics = Metrics(
             self._node, self._state, announced=self._announced, more=process_metrics.families()
@@ -118,7 +125,8 @@ class Standalone:
 
     async def run(self) -> None:
         """Run the checks and apply their results until cancelled."""
-        await self._send(DesiredState(0, ()))  # VIPs that appear later are probed first
+        # Start with an empty state: the data plane sends ARP probes only for VIPs that come after the first.
+        await self._send(DesiredState(0, ()))
         seeds = (peer for peer in self._settings.peers if peer != self._me)
         port = self._settings.gossip_port
         await self._send(Seeds(tuple(f"[{a}]:{port}" if a.version == 6 else f"{a}:{port}" for a in seeds)))
@@ -128,6 +136,7 @@ class Standalone:
             for vip in self._vips:
                 if vip.check is not None:
                     interval = self._settings.check_interval / 1000
+                    # `TIMEOUT` is a multiple of the interval.
                     once = partial(health_checks.run_once, vip.check, interval * health_checks.TIMEOUT)
                     nursery.start_soon(
                         health_checks.repeat, once, interval, partial(self._on_checked, vip.address)
@@ -142,6 +151,7 @@ class Standalone:
                 ran_at = now
                 await self._decide()
                 for vip in self._vips:
+                    # A VIP without a check fails only for the one decision after a pause.
                     if vip.check is None:
                         self._failures.pop(vip.address, None)
 
@@ -153,6 +163,8 @@ class Standalone:
                 self.metrics.count(message)
                 continue
             if isinstance(message, EncodedVipStatuses):
+                # The entries are already encoded for a socket, so decode them again.  `HEADER` is the length
+                # prefix.
                 decoded = messages.decode(messages.encode(message)[messages.HEADER :])
                 assert isinstance(decoded, messages.VipStatuses)
                 self._state.record(decoded)
@@ -191,6 +203,7 @@ class Standalone:
             self._stop()
 
     def _on_checked(self, address: Address, reason: str) -> None:
+        """Store the result of a VIP's health check.  `reason`: why it has failed; "" after a success."""
         before = self._failures.get(address, "")
         if reason:
             self._failures[address] = reason
@@ -251,6 +264,7 @@ class Standalone:
             self._reported = text
 
     async def _send(self, message: ControlPlaneMessage) -> None:
+        """Pass a message to the data plane, in the partly decoded form that it would read from a socket."""
         encoded = messages.encode(message)[messages.HEADER :]
         await self.dataplane.handle(messages.decode_from_controlplane(encoded))
 

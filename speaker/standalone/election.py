@@ -36,11 +36,15 @@ class Machine:
 
     name: str
     ranks: Mapping[int, int] = field(default_factory=dict)
+    """Its rank for each VIP, by `number_vip`."""
     reachable: bool = True
 
 
 def name_machine(address: Address) -> str:
-    """Return the gossip name of a peer.  It has no colon, which would mark a MAC address."""
+    """Return the gossip name of a peer: its address, with dashes in place of IPv6's colons.
+
+    Reports list who replied for a VIP by speaker name or MAC address, and tell the two apart by the colon.
+    """
     return str(address).replace(":", "-")
 
 
@@ -50,12 +54,15 @@ def number_vip(address: Address) -> int:
 
 
 def _rank_behind_passing(ranks: Iterable[int]) -> int:
-    """Return the rank of a machine whose check begins to succeed.  It takes the VIP from none that works."""
+    """Return the rank of a machine whose check begins to succeed: behind all healthy machines."""
     return 1 + max((rank for rank in ranks if rank < FAILING), default=0)
 
 
 def _rank_before_failing(ranks: Iterable[int]) -> int:
-    """Return the rank of a machine whose check begins to fail.  It has the VIP if all checks fail."""
+    """Return the rank of a machine whose check begins to fail: before all machines that failed earlier.
+
+    So it keeps the VIP if all checks fail.  These ranks count down from `2 * FAILING`.
+    """
     lowest = min((rank for rank in ranks if rank >= FAILING), default=2 * FAILING)
     return max(FAILING, lowest - 1)
 
@@ -118,7 +125,10 @@ class Election:
             number = number_vip(address)
             order = sorted((ranks[name][number], name) for name in ranks if number in ranks[name])
             if order and self.may_own:
-                works = order[0][0] < FAILING
-                names = tuple(name for rank, name in order if (rank < FAILING) == works)
+                # If any machine is healthy, only the healthy ones are listed.  Otherwise the failing ones
+                # are.
+                has_healthy = order[0][0] < FAILING
+                names = tuple(name for rank, name in order if (rank < FAILING) == has_healthy)
+                # (): the VIP belongs to no Kubernetes Service.
                 vips.append(Vip(str(address), (), names, interfaces, NETWORK_ID))
         return tuple(vips)

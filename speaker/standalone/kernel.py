@@ -32,6 +32,7 @@ LIFETIME: Final = 3
 LOOPBACK: Final = 1
 """Index of the interface `lo`, in every network namespace."""
 
+# struct ifinfomsg and struct ifaddrmsg.
 _LINK: Final = struct.Struct("=BxHiII")
 _ADDRESS: Final = struct.Struct("=BBBBI")
 _U32: Final = struct.Struct("=I")
@@ -51,13 +52,18 @@ _ARP_SYSCTLS: Final = {"arp_announce": (18, 2), "arp_ignore": (19, 1)}
 # linux/inet_diag.h, linux/sock_diag.h
 _NETLINK_SOCK_DIAG, _DIAG_BY_FAMILY, _DIAG_DESTROY = 4, 20, 21
 _DIAG_REQUEST: Final = struct.Struct("=BBBxI48s")
+"""struct inet_diag_req_v2: family, protocol, extensions, mask of TCP states, and the socket's identity."""
 _DIAG_SOCKET: Final = struct.Struct("=BBxx48s")
+"""The start of struct inet_diag_msg: family, state, and the socket's identity."""
 _ALL_BUT_LISTENING: Final = 0xFFF & ~(1 << 10)
+"""A mask with one bit for each TCP state.  TCP_LISTEN is 10."""
 
 
 def accept(address: Address) -> None:
     """Accept packets for this address for the next `LIFETIME` seconds.  Raises OSError if that fails."""
-    lifetime = struct.pack("=IIII", 0, LIFETIME, 0, 0)  # never the source address of a new connection
+    # struct ifa_cacheinfo.  The preferred lifetime of 0 makes the address deprecated, so that it is never the
+    # source address of a new connection.
+    lifetime = struct.pack("=IIII", 0, LIFETIME, 0, 0)
     more = encode_attribute(_IFA_CACHEINFO, lifetime) + encode_attribute(_IFA_FLAGS, _U32.pack(_IFA_F_NODAD))
     _request(_NEWADDR, _CREATE | _REPLACE, _on_loopback(address) + more)
 
@@ -82,6 +88,7 @@ def silence_arp(interface: str) -> bool:
     if not missing:
         return False
     setting = b"".join(encode_attribute(number, _U32.pack(value)) for number, value in missing.items())
+    # Nest the attributes, from the innermost to the outermost.
     for kind in (_IFLA_INET_CONF, socket.AF_INET, _IFLA_AF_SPEC):
         setting = encode_attribute(kind, setting)
     _request(_SETLINK, 0, _LINK.pack(socket.AF_UNSPEC, 0, socket.if_nametoindex(interface), 0, 0) + setting)
@@ -97,6 +104,7 @@ def close_connections(address: Address) -> int:
 
     def is_wanted(message: netlink.Message) -> bool:
         identity = _DIAG_SOCKET.unpack_from(message.body)[2]  # `struct inet_diag_sockid`
+        # After the two ports come the source and the destination address, 16 bytes each.
         return identity[4:20] in wanted or identity[20:36] in wanted
 
     closed = 0

@@ -2,6 +2,9 @@
 
 It runs the same data plane as the DaemonSet's speaker, in one process with `Standalone`, which gives the data
 plane its desired state.
+
+The *data plane* replies to ARP and NDP, runs gossip and does the failover.  Its *desired state* is the list
+of VIPs, each with the machines that may own it.
 """
 
 from __future__ import annotations
@@ -61,6 +64,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
                 why="--failover-time: without Kubernetes, a move by mistake would end all open connections",
                 in_use=DEFAULT_FAILOVER_TIME,
             )
+        # Set `arp_ignore` and `arp_announce`, so that the kernel does not reply for the VIPs on `lo`.
         changed = kernel.silence_arp(interface)
         config = Config.lan(
             name=name_machine(me),
@@ -91,7 +95,9 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
             arp_sysctls="changed" if changed else "as they were",
         )
         await asked_to_stop.wait()
-        if not standalone.has_moved:  # another machine takes over, unless this speaker starts again at once
+        # Unless this speaker starts again at once, another machine takes over.  So give running requests time
+        # to finish before the VIPs are removed.
+        if not standalone.has_moved:
             standalone.accepted.stop()
         await standalone.dataplane.leave()
         gossiping.cancel()  # otherwise the other machines would find this machine again
@@ -158,6 +164,7 @@ async def _find_own_address(peers: Sequence[Address], cancelled: trio.Event) -> 
 
 
 def _first(group: BaseExceptionGroup[SettingsError]) -> SettingsError:
+    """Return the first exception of a group, also from nested groups."""
     problem = group.exceptions[0]
     return _first(problem) if isinstance(problem, BaseExceptionGroup) else problem
 
@@ -170,6 +177,7 @@ def main(arguments: Sequence[str]) -> None:
     except SettingsError as problem:
         exit_with_usage_error(PROGRAM, problem)
     try:
+        # Test both capabilities early: a packet socket needs NET_RAW, and removing an address NET_ADMIN.
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0).close()
         for vip in vips:
             kernel.drop(vip.address)

@@ -55,6 +55,7 @@ def forward(interface: str, vip: Address, old_owner: Address) -> KernelTable:
 
 
 def _build_table(interface: str, vip: Address, old_owner: Address) -> Table:
+    """Build the rules shown above.  Each `nft` function returns expressions, and `+` joins them to a rule."""
     family, chain = nft.FAMILIES[vip.version], f"from-{interface}"
     to_vip = nft.meta_protocol(family) + nft.meta_pkttype_host() + nft.daddr(family) + nft.eq(vip.packed)
     tcp_to_vip, connection = to_vip + nft.meta_l4proto(IPPROTO_TCP), nft.saddr_sport_dport(family)
@@ -72,6 +73,11 @@ def _build_table(interface: str, vip: Address, old_owner: Address) -> Table:
 
 
 def _describe_connections(family: nft.Family) -> SetType:
+    """Return the type of the set `new`, whose key is the client's address, its port and the VIP's port.
+
+    nftables encodes the type of a concatenation with `TYPE_BITS` for each part, and pads each part to 32
+    bits.
+    """
     address_and_port = family.address_type << nft.TYPE_BITS | nft.TYPE_INET_SERVICE
     return SetType(
         key_type=address_and_port << nft.TYPE_BITS | nft.TYPE_INET_SERVICE,

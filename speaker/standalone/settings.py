@@ -1,4 +1,9 @@
-"""Settings of the speaker for machines without Kubernetes."""
+"""Settings of the speaker for machines without Kubernetes.
+
+A *check* is a health check of the service behind a VIP.  The *peers* are all machines that share the VIPs.
+In a setting, `adds_up` means that a repeated flag adds to the list, and `needs` names the flag without which
+it has no effect.
+"""
 
 from __future__ import annotations
 
@@ -232,6 +237,10 @@ def find_without_effect(settings: Settings, vips: Sequence[VipSettings]) -> Iter
 
 
 def _checks_the_vip_itself(vip: VipSettings) -> bool:
+    """Return whether a check connects to the VIP.
+
+    A host name is not resolved, and counts as another host.
+    """
     if vip.check is not None and not isinstance(vip.check, CommandCheck):
         with suppress(ValueError):
             return ip_address(vip.check.host) == vip.address

@@ -25,6 +25,7 @@ class StandaloneVip(msgspec.Struct, frozen=True):
     answering: bool
     """True if this machine responds to ARP or NDP for the VIP."""
     claimed_by: str
+    """The MAC address of another host that has used the VIP lately; "" if there is none."""
 
 
 class StandaloneDocument(msgspec.Struct, frozen=True):
@@ -33,6 +34,7 @@ class StandaloneDocument(msgspec.Struct, frozen=True):
     node: str
     version: str
     joined: bool
+    """True once this machine has reached a peer, or has stopped waiting for one."""
     majority: Majority
     members: list[dict[str, object]]
     """The gossip members: the fields of `MemberStatus`, by their Python names and not their encoded ones."""

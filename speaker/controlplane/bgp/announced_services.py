@@ -2,6 +2,9 @@
 
 A Service counts as announced if the plan has a route to it for some peer.  Its Kubernetes Event is written
 only when an established session carries this route.
+
+The *plan* (`Routes`) has a `RouteDecision` for each Service: the peers that get its routes, or the reason why
+none does.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ class AnnouncedByBgp:
         self.announced: dict[str, tuple[str, ...]] = {}
         """The addresses of each announced Service, by the `namespace/name` of the Service."""
         self._last: Mapping[str, RouteDecision] = {}
+        """The decisions of the last `update`.  An unchanged decision stays the same object."""
         self._unsent: dict[str, Service] = {}
         """The announced Services whose routes no session has carried yet."""
 
@@ -46,12 +50,20 @@ class AnnouncedByBgp:
         return [self._unsent.pop(key) for key in sent]
 
     def _is_carried(self, key: str, up: Mapping[str, SessionView]) -> bool:
+        """Return whether an established session with one of the Service's peers carries one of its IP
+        versions.
+
+        `withheld` has the IP versions whose routes a session cannot send.
+        """
         versions = {6 if ":" in address else 4 for address in self.announced[key]}
         return any(peer in up and versions.difference(up[peer].withheld) for peer in self._last[key].peers)
 
     def _compare(
         self, key: str, decision: RouteDecision | None, service: Service | None
     ) -> list[Assigned | Withdrawn]:
+        """Store a Service's new state, and return the changes.  New addresses cause a withdrawal and an
+        assignment.
+        """
         before = self.announced.get(key)
         after = None
         if decision is not None and decision.peers and service is not None:
@@ -76,5 +88,6 @@ def _reason(decision: RouteDecision | None) -> tuple[str, str]:
         return "serviceDeleted", "it was deleted, or has another loadBalancerClass now"
     if decision.peers:
         return "loadBalancerIPChanged", "its addresses changed"
+    # `objection` is None if only a peer is missing.  `root` may then say why.
     objection = decision.objection or decision.root or NotRouted.NO_PEER
     return objection.reason, objection.text

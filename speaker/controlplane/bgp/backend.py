@@ -19,7 +19,7 @@ SessionView: TypeAlias = SpeakerBgpSession
 
 
 def with_error(view: SessionView, why: Explanation | str) -> SessionView:
-    """Return the session with its error, as text and in parts."""
+    """Return the session with its error, as one text and as an `Explanation`, which has structured fields."""
     return replace(view, last_error=str(why), error=Explanation.of(why))
 
 

@@ -2,6 +2,8 @@
 
 BGP runs in the speaker's control plane process, and BFD in its data plane process.  `PeerBfd` computes the
 sessions to request from the data plane, and maps the data plane's reports back to the BGPPeers.
+
+An *unnumbered* peer is configured by its interface, and its link-local address is discovered later.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ class PeerBfd:
         """Start without sessions.  `neighbor` returns an unnumbered peer's `address%interface`, or ""."""
         self._neighbor = neighbor
         self._needs_multihop: dict[BgpPeer, bool] = {}
+        """The cached results of `_is_off_link`."""
         self._downs: dict[Key, int] = {}
         """How often each session had gone down at the last report."""
 
@@ -89,6 +92,7 @@ class PeerBfd:
         return changes
 
     def _failed(self, key: Key, state: BfdStatus) -> bool:
+        """Return whether a session has gone down since the last report.  A new session has not."""
         # If the router switches BFD off on purpose, the path has not failed (RFC 5882 §4.2).
         return state.downs > self._downs.get(key, state.downs) and state.diagnostic != REMOTE_ADMIN_DOWN
 
@@ -107,6 +111,7 @@ class PeerBfd:
         return self._needs_multihop[peer]
 
     def _key(self, peer: BgpPeer) -> Key | None:
+        """Return the key of a peer's BFD session; None while an unnumbered peer's address is unknown."""
         if peer.address is not None:
             return str(peer.address), peer.vrf, peer.multihop or self._is_off_link(peer)
         address, _, interface = self._neighbor(peer.name).partition("%")
@@ -114,6 +119,7 @@ class PeerBfd:
 
 
 def _counters(state: BfdStatus) -> dict[str, int]:
+    """Return MetalLB's BFD counters.  The native backend has neither echo mode nor zebra, so those are 0."""
     return {
         "control_packet_input": state.received,
         "control_packet_output": state.sent,

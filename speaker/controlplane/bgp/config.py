@@ -2,6 +2,10 @@
 
 A mistake in an object affects this object alone, and its last valid version stays in use.  For example, a
 peer whose Secret is missing gets no session until the Secret exists, and all other peers have sessions.
+
+An object is *waiting* if it refers to another that is missing.  A peer's `waiting` has these errors, and it
+is `blocked` if it lacks its password.  An advertisement's `unknown` has the names of its undefined
+communities.
 """
 
 from __future__ import annotations
@@ -92,7 +96,7 @@ class BgpConfiguration:
         profiles = collect_faults(PROFILE, read_bfd_profiles(objects.profiles))
         own_peers = [each for each in objects.peers if selects_or_invalid(each, node)]
         peers = collect_faults(PEER, read_bgp_peers(own_peers, profiles, objects.secrets))
-        faults += _same_sessions(peers)
+        faults += _find_duplicate_faults(peers)
         own_ads = [each for each in objects.advertisements if selects_or_invalid(each, node)]
         ads = collect_faults(ADVERTISEMENT, read_bgp_advertisements(own_ads, aliases))
         labels = {node.name: node.labels}
@@ -110,6 +114,8 @@ class BgpConfiguration:
 
         A router accepts only one session from an address.  If several peers would have the same session, only
         the one that has not changed for the longest time is returned.
+
+        Peers that lack their password are left out.
         """
         wanted = tuple(peer for peer in self.peers if peer.selects_node(node.labels) and not peer.blocked)
         duplicates = {peer.name for peer, _ in _duplicate_sessions(wanted)}
@@ -124,6 +130,7 @@ class BgpConfiguration:
         if last is None or not self.waiting:
             return self
         peers = {peer.name: peer for peer in last.peers if not peer.waiting}
+        # The complete advertisements of `last`, by pool and name.
         ads = {(pool, ad.name): ad for pool, some in last.attached.items() for ad in some if not ad.unknown}
         return BgpConfiguration(
             tuple(peers.get(peer.name, peer) if peer.waiting else peer for peer in self.peers),
@@ -154,7 +161,7 @@ def _missing_references(sessions: Sequence[BgpPeer], ads: Sequence[BgpAdvertisem
     return waiting
 
 
-def _same_sessions(peers: Iterable[BgpPeer]) -> Iterator[Fault]:
+def _find_duplicate_faults(peers: Iterable[BgpPeer]) -> Iterator[Fault]:
     """Yield an error for each peer that would have the same session as another one."""
     for peer, first in _duplicate_sessions(peers):
         name = "peerAddress" if peer.address else "interface"
@@ -232,6 +239,7 @@ class ActiveBgpConfig:
         self._profiles = PreviousVersions[BfdProfileObject]()
         self._communities = PreviousVersions[CommunityObject]()
         self._last_input: object = None
+        """The arguments of the last `update`, to skip the work if they are equal."""
 
     def update(
         self,
@@ -255,6 +263,7 @@ class ActiveBgpConfig:
             configuration, _ = BgpConfiguration.read(chosen, pools, node)
         self.faults = (*undecoded, *faults, *configuration.waiting)
         self.active = configuration.keep_complete_objects(self.active)
+        # The kinds of which this node has no usable object.
         missing_kinds = (
             *(() if self.active.peers_of(node) else (PEER,)),
             *(() if any(self.active.attached.values()) else (ADVERTISEMENT,)),

@@ -7,6 +7,9 @@ of the cluster.  A backend, native or FRR, runs the sessions.
 Some changes of a BGPPeer need a new session.  The nodes *renew* their sessions in turns (`turns.py`), so that
 the routers always have a route.  A node *can serve* if its kube-proxy works.  If it cannot, it withdraws the
 routes that other nodes announce, too (`substitutes.py`).
+
+The *data plane* is the speaker's other process.  It runs BFD, and knows by gossip which nodes are reachable
+and can serve.
 """
 
 from __future__ import annotations
@@ -77,6 +80,7 @@ class BgpController:
         self._watches, self._reads_passwords = watches, settings.reads_bgp_passwords
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
+        """Wakes `_renew_sessions`."""
         self._turns = Turns(
             self._me,
             settle=SETTLE_TIME[settings.bgp_type],
@@ -110,6 +114,7 @@ class BgpController:
         """Conflicts between BGPAdvertisements that appear only when a Service matches several of them."""
         self._reported_faults: frozenset[Fault] = frozenset()
         self._drain_fault = ""
+        """The error in this node's drain annotation that was logged last."""
         self._knows_passwords = False
         """True if it is known which Secrets have the passwords of this node's peers."""
         self._serving_nodes: frozenset[str] = frozenset()
@@ -184,6 +189,7 @@ class BgpController:
         return node is not None and bool(self._config.active.peers_of(node))
 
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
+        """Return the nodes that announce routes in this node's place; none while this node can serve."""
         if not self._serving_nodes:
             return Substitutes()
         nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._serving_nodes))
@@ -192,12 +198,17 @@ class BgpController:
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""
         can_serve, before = self._dataplane.can_serve(), self._serving_nodes
-        if can_serve or (can_serve is None and not before):  # a speaker that restarts withdraws nothing
+        # None means not known yet, as after a restart.  A node that has withdrawn nothing then keeps its
+        # routes, and one that has withdrawn them still leaves them to others.
+        if can_serve or (can_serve is None and not before):
             self._serving_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
             self._serving_nodes = frozenset(
-                name for name in nodes.reachable or () if nodes.judge(name).verdict
+                # `verdict` is True only if the node's kube-proxy is not in doubt.
+                name
+                for name in nodes.reachable or ()
+                if nodes.judge(name).verdict
             )
         return self._serving_nodes != before
 
@@ -220,6 +231,8 @@ class BgpController:
         """Decide with which settings the sessions run now.  Return whether they have changed."""
         before, published = self._peers, self._turns.states
         was_busy = self._turns.is_busy
+        # Each speaker publishes its pending renewals in its node's Lease.  `find_records` reads all these
+        # Leases.
         states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_records()}
         self._peers = self._turns.choose(
             self._wanted,
@@ -259,6 +272,7 @@ class BgpController:
         self._report_sent()
 
     def _report_sent(self) -> None:
+        """Write the Event for each Service whose routes a session carries for the first time."""
         for service in self._announced.take_sent(self.backend.sessions()):
             self._record(events.assigned(service, self._me, "bgp"))
 
@@ -279,6 +293,7 @@ class BgpController:
 
     @property
     def sessions(self) -> Sequence[SessionView]:
+        """The state of all sessions.  `held` says why a session still has its old settings."""
         held = self._turns.held
         return [replace(view, held=held.get(view.peer, "")) for view in self.backend.sessions()]
 
@@ -312,6 +327,7 @@ class BgpController:
         return self._announced_to if self.planned else None
 
     def _report_faults(self) -> None:
+        """Log each new error, and write an Event about its object."""
         faults = frozenset(self.faults)
         for fault in sorted(faults - self._reported_faults, key=lambda fault: fault.text):
             log.error("bgp_object_not_used", kind=fault.kind, name=fault.name, why=fault.text)
@@ -320,6 +336,7 @@ class BgpController:
         self._reported_faults = faults
 
     def _report_unsupported(self) -> None:
+        """Warn about BFDProfiles with echo mode."""
         assert self._config.active is not None
         profiles = {peer.bfd.name for peer in self._config.active.peers if peer.bfd and peer.bfd.echo_mode}
         for name in sorted(profiles):
@@ -361,6 +378,7 @@ class BgpController:
 def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
     found = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
+    # The last pair wins, so each conflict keeps its first Service by name.
     examples = dict(sorted(found, reverse=True))
     return tuple(
         config.make_fault(config.ADVERTISEMENT, f"{why} for Service {key}")

@@ -20,6 +20,7 @@ _BGP: Final[tuple[tuple[str, Kind, str], ...]] = (
     ("total_sent", "counter", "Messages sent."),
     ("total_received", "counter", "Messages received."),
 )
+"""The last part of each metric's name, its type, and its help text; `_BFD` is the same."""
 _BFD: Final[tuple[tuple[str, Kind, str], ...]] = (
     ("control_packet_input", "counter", "BFD control packets received."),
     ("control_packet_output", "counter", "BFD control packets sent."),
@@ -31,6 +32,7 @@ _BFD: Final[tuple[tuple[str, Kind, str], ...]] = (
 )
 
 Value = Callable[[SessionView], float | None]
+"""Reads a metric from the state of a session; None omits the sample."""
 _GAUGES: Final[tuple[tuple[str, str, Value], ...]] = (
     (
         "metallb_bgp_session_up",
@@ -55,6 +57,8 @@ def families(sessions: Callable[[], Sequence[SessionView]], *, native: bool) -> 
     """Return the metrics of all sessions.
 
     `native`: True if the speaker itself runs BGP.  Then the only label is `peer`, otherwise also `vrf`.
+
+    A `Family` is one Prometheus metric with all its samples.  `sessions` is called at each scrape.
     """
 
     def labels(view: SessionView) -> Labels:

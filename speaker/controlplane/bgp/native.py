@@ -42,8 +42,16 @@ class NativeBackend:
         self._nursery: trio.Nursery | None = None
         self._closing = False
         self._leaving = False
+        """True if no next speaker may start on this node.  Then `close` withdraws the routes, even with
+        graceful restart.
+        """
 
     def apply(self, peers: Sequence[BgpPeer], routes: Mapping[str, PeerRoutes], node: Node) -> None:
+        """Start, change and end sessions, so that exactly these peers have one.
+
+        `routes`: by the peer's name.  A changed peer keeps its session if `PeerSession.change` can apply
+        the change to it, and otherwise gets a new one.
+        """
         if self._closing:
             return
         self._leaving = node.leaving or node.without_speaker
@@ -116,7 +124,13 @@ class NativeBackend:
             self._nursery.start_soon(session.run)
 
     def _end(self, session: PeerSession, cease: Cease | None) -> None:
+        """End a session in the background.
+
+        `cease`: the subcode of the Cease NOTIFICATION.  None sends no NOTIFICATION, so that a router with
+        graceful restart keeps the routes.
+        """
         if self._nursery is None:
+            # `run` has not begun, so the session never ran.
             session.ended.set()
         else:
             self._nursery.start_soon(session.end, cease)

@@ -1,4 +1,8 @@
-"""Runs the `bgp_lite` session with one BGPPeer for the native backend: connects, reconnects and reports."""
+"""Runs the `bgp_lite` session with one BGPPeer for the native backend: connects, reconnects and reports.
+
+`Session` is the BGP state machine, and `Driver` does its I/O.  BFD runs in the speaker's other process, whose
+reports arrive at `handle_bfd`.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,9 @@ class PeerSession:
     node: str
     rng: random.Random
     changed: Callable[[], None]
+    """Called when the result of `view` may have changed."""
     since: float = field(default_factory=unix_time)
+    """Unix time of the last change of state."""
     bfd: BfdChange = _NO_BFD
     """The last report about BFD with this peer."""
     last_error: Explanation | str = ""
@@ -112,6 +118,7 @@ class PeerSession:
         if self._session is None or self._session.state is not State.ESTABLISHED:
             return False
         try:
+            # Keep a router ID that was chosen automatically.  "" lets `peer_config` use the configured one.
             identifier = "" if peer.router_id is not None else self._session.config.router_id
             config = peer_config(peer, self.node, restarted=False, identifier=identifier)
         except (OSError, UsageError):
@@ -177,6 +184,9 @@ class PeerSession:
 
     @property
     def neighbor(self) -> str:
+        """The address at which the driver reaches the router, which BFD needs for an unnumbered peer; "" if
+        unknown.
+        """
         return (self._driver.peer_address or "") if self._driver is not None else ""
 
     @property
@@ -186,6 +196,10 @@ class PeerSession:
         return session.rib.sent if session is not None and session.state is State.ESTABLISHED else _NO_ROUTES
 
     def view(self) -> SessionView:
+        """Return the session's state for status pages and metrics.
+
+        Routes are *withheld* if the session cannot carry their address family.
+        """
         peer, session = self.peer, self._session
         bfd_problem = self.bfd.problem if peer.bfd is not None else Explanation()
         view = SessionView(
@@ -214,6 +228,7 @@ class PeerSession:
         name, new = self.peer.name, _NAMES[change.new]
         self.since = unix_time()
         session = self._session
+        # Prefer the session's detailed explanation, if it is about this very error.
         why = session.explanation if session and session.last_error == change.why else change.why
         if change.new is State.ESTABLISHED:
             log.info("bgp_session_up", peer=name, address=str(self.peer.address or self.peer.interface))

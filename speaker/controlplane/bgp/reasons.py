@@ -27,10 +27,14 @@ _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
     NotRouted.NETWORK_UNAVAILABLE: NodeExclusion.NETWORK_UNAVAILABLE,
     NotRouted.EXCLUDED: NodeExclusion.EXCLUDED,
 }
+"""For each reason, the key under which `find_remedy` knows the remedy.  Any other reason is its own key."""
 
 
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
-    """Group the Services that this node does not announce by their root cause, and add the remedies."""
+    """Group the Services that this node does not announce by their root cause, and add the remedies.
+
+    A decision's `root` is None if this node announces the Service, or if only other nodes can know the cause.
+    """
     services: dict[Obstacle | NotRouted, list[str]] = {}
     for decision in decisions:
         if decision.root is not None:

@@ -32,6 +32,7 @@ def router_id(peer: BgpPeer, node: str) -> str:
         except OSError:
             raise OSError(f"there is no interface {peer.interface!r}") from None
         return _first(addresses(), {index}) or from_name(node)
+    # Without a configured source, ask the kernel which address it would use.
     local = str(peer.source) if peer.source else source_address(str(peer.address), peer.port, peer.vrf)
     ip = ipaddress.ip_address(local.partition("%")[0])
     if ip.version == 4:
@@ -47,4 +48,5 @@ def from_name(node: str) -> str:
 
 
 def _first(known: Iterable[Address], indices: set[int]) -> str:
+    """Return the first IPv4 address on the interfaces with these indexes; "" if they have none."""
     return next((str(own.ip) for own in known if own.index in indices and own.ip.version == 4), "")

@@ -92,6 +92,9 @@ class RouteTable(dict[Prefix, Path]):
         super().__init__()
         self._number, self._previous = next(self._numbers), 0
         self._changes: Mapping[Prefix, Path | None] = {}
+        """The changes from the table with the serial number `_previous`.  Numbers keep no old table in
+        memory.
+        """
 
     def with_changes(self, changes: Mapping[Prefix, Path | None]) -> RouteTable:
         """Return a table with these changes, or the same table if there are none.
@@ -150,6 +153,7 @@ class RoutePlanner:
         self._substitutes = NO_SUBSTITUTES
         self._decisions: dict[str, _PlannedService] = {}
         self._paths: dict[tuple[int, bool, bool], Path] = {}
+        """The cache of `_path`."""
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
         self._tables: dict[str, RouteTable] = {}
@@ -167,10 +171,12 @@ class RoutePlanner:
         this node's kube-proxy is broken: a Service that one of them announces gets no route here.
         """
         everything_changed = self._reset_if_inputs_changed(view, bgp, substitutes)
+        # None: the changes are unknown, or everything has changed, so all Services are visited.
         keys = view.changed_services(self._planned) if not everything_changed else None
         self._planned = view.number
         if keys is None:
             keys = self._decisions.keys() | view.services.keys()
+        # The prefixes whose route may change.  In `decisions` below, None removes a Service.
         touched: set[Prefix] = set()
         decisions: dict[str, RouteDecision | None] = {}
         for key in keys:
@@ -240,6 +246,7 @@ class RoutePlanner:
         if not isinstance(result, tuple):
             return self._refuse(service, view, result), ()
         ips, ads = result
+        # With externalTrafficPolicy Local, the nodes with endpoints; otherwise None.
         only_on = find_only_nodes(service, view.slices.get(key, ()))
         pool = (
             view.configuration.pools.locate_all(ips)
@@ -259,7 +266,12 @@ class RoutePlanner:
         *,
         is_local: bool,
     ) -> tuple[RouteDecision, _GroupedRoutes]:
-        """Return the routes of a Service that this node announces."""
+        """Return the routes of a Service that this node announces.
+
+        Advertisements that yield the same prefix for a peer share one route.  `ads` has the oldest first, and
+        one that contradicts the oldest is overruled.  `is_local`: the Service has externalTrafficPolicy
+        Local.
+        """
         is_draining = _drains(self._node, ips)
         overruled: set[str] = set()
         grouped_routes: dict[tuple[tuple[Prefix, Path], ...], list[str]] = {}
@@ -292,7 +304,11 @@ class RoutePlanner:
         )
 
     def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
-        """Return the decision not to announce a Service."""
+        """Return the decision not to announce a Service.
+
+        `root` is the cause to show if no node announces the Service.  It stays None if the cluster does not
+        use BGP, or if the endpoints are only on other nodes, which know the cause.
+        """
         if self._bgp is None or self._bgp.is_empty:
             return RouteDecision(service.key, objection)
         slices = view.slices.get(service.key, ())
@@ -304,6 +320,7 @@ class RoutePlanner:
         return RouteDecision(service.key, objection, is_local=is_local, root=objection)
 
     def _explain_no_peer(self, ads: Iterable[BgpAdvertisement]) -> NotRouted:
+        """Return why these advertisements have yielded no route for any peer."""
         if not self._peers:
             return NotRouted.NO_PEER
         is_named = any(ad.selects_peer(peer.name) for ad in ads for peer in self._peers)
@@ -469,6 +486,7 @@ def prefix_of(ip: Address, length: int) -> Prefix:
         return Prefix(family, bytes((length,)) + ip.packed)
     spare = ip.max_prefixlen - length
     network = (int(ip) >> spare << spare).to_bytes(len(ip.packed), "big")
+    # As in BGP's NLRI: the length in bits, and only the bytes that the prefix needs.
     return Prefix(family, bytes((length,)) + network[: (length + 7) // 8])
 
 
@@ -497,7 +515,8 @@ def _merged(one: Path | None, other: Path) -> Path:
     if one is None or one == other:
         return other
     if 0 in (one.local_pref, other.local_pref):
-        # if one Service of a shared prefix is drained, routers must avoid the whole prefix
+        # Only a drained path has the local preference 0.  If one Service of a shared prefix is drained,
+        # routers must avoid the whole prefix.
         return graceful_shutdown_path(_combine_attributes(one, other))
     return _combine_attributes(one, other)
 

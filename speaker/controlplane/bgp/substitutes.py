@@ -39,10 +39,13 @@ class Substitutes:
         usable = tuple(node for node in nodes if _may_announce(node, options))
         if not usable:
             return cls()
+        # Each reader returns the valid objects and the errors; those are reported elsewhere.  None: do not
+        # look up the passwords.
         peers, _ = read_bgp_peers(objects.peers, read_bfd_profiles(objects.profiles)[0], None)
         ads, _ = read_bgp_advertisements(objects.advertisements, read_communities(objects.communities)[0])
         return cls(
             usable,
+            # `blocked`: the password is missing.  `unknown`: communities that are not defined.
             tuple(peer for peer in peers if not peer.blocked),
             tuple(ad for ad in ads if not ad.unknown),
         )
@@ -64,6 +67,9 @@ class Substitutes:
         return True
 
     def _find_announcing(self, ad: BgpAdvertisement, version: int) -> frozenset[str]:
+        """Return the substitutes that the advertisement selects, and that have a peer for it and this IP
+        version.
+        """
         if (ad.name, version) not in self._announcing:
             peers = [peer for peer in self.peers if ad.selects_peer(peer.name) and version in peer.versions]
             self._announcing[ad.name, version] = frozenset(

@@ -128,6 +128,8 @@ class Turns:
 
         `up`: the names of the peers whose sessions are established.  `others`: the annotations of the other
         nodes that work.  `confirmed`: this node's annotation in the API.
+
+        A peer whose change needs a new session keeps its old settings while it is in `held`.
         """
         self._other_nodes = others
         self._follow_changes({peer.name for peer in wanted}, up, now)
@@ -137,7 +139,9 @@ class Turns:
             if (old := self._running.get(peer.name)) is not None and needs_new_session(old, peer)
         }
         if not self._together or not waiting & set(up):
-            waiting &= set(up)  # a session that is down has nothing to lose
+            # A session that is down has nothing to lose, so it changes at once.  But with `together`, it
+            # waits as long as any established session waits.
+            waiting &= set(up)
         self._hold(waiting, confirmed, now)
         chosen = tuple(
             _apply_in_place(self._running[peer.name], peer) if peer.name in self.held else peer
@@ -185,6 +189,7 @@ class Turns:
     def _reason_to_wait(self, confirmed: States, now: float) -> str:
         """Return why this node may not begin to renew its sessions; "" if it may."""
         waited = now - max(self._pending.values())
+        # Wait until the other nodes could publish their renewals, and until the API shows this node's.
         if waited < START_DELAY or (
             waited < ANNOTATION_TIMEOUT and not self._pending.keys() <= confirmed.keys()
         ):
@@ -199,6 +204,7 @@ class Turns:
         nodes = {**self._other_nodes, self._me: self.states}
         while True:
             busy = [
+                # False sorts first: a node that is already renewing, and otherwise the first by name.
                 (CHANGING not in states.values(), node)
                 for node, states in nodes.items()
                 if {CHANGING, PENDING} & set(states.values()) and self._passed_over.get(node) != states
@@ -208,4 +214,5 @@ class Turns:
                 self._current_turn, self._current_turn_since = (first, nodes[first]), now
             if first == self._me or now - self._current_turn_since < TURN_TIMEOUT:
                 return first
+            # The node is skipped until its states change.
             self._passed_over[first] = nodes[first]

@@ -34,6 +34,7 @@ def decode_password(data: bytes) -> Secret:
 @dataclass(slots=True, eq=False)
 class _WatchedSecret:
     mirror: Mirror[Secret] = field(default_factory=lambda: Mirror(decode_password))
+    """The local copy that the watch keeps up to date.  It is `synced` after the first successful read."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     overdue: bool = False
     """True if `SECRET_TIMEOUT` has passed since the watch began."""

@@ -2,6 +2,11 @@
 
 Users can create many EndpointSlices with 1,000 endpoints each, on nodes that do not exist.  So a change of
 one slice costs the same however many there are, and the plans see only nodes that exist.
+
+To save memory, a stored slice (`EndpointNodes`) has only the 64-bit hash of each endpoint's node name, packed
+into bytes: in `ready`, `draining` (not ready, but still serving) and `unready`.  For the planners of layer 2
+and BGP, this module builds one artificial EndpointSlice for each Service.  A `Mirror` is the local copy that
+a watch keeps.
 """
 
 from __future__ import annotations
@@ -18,7 +23,7 @@ from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
 
 ELSEWHERE: Final = "-"
-"""Stands for all nodes that do not exist.  No node can have this name."""
+"""Replaces the name of any node that does not exist.  No node can have this name."""
 MAX_ON_NODE: Final = 256
 """Largest number of endpoints of one Service that count on one node.  A node runs some hundred pods."""
 _FEW: Final = 8
@@ -54,6 +59,7 @@ class EndpointTable:
     def update(self) -> set[str]:
         """Read the changes of the slices and nodes.  Return the Services whose endpoints have changed."""
         changed = self._slices.take_changes()
+        # "" is the node of an endpoint that names none.
         names = {hash(name): name for name in ("", *self._nodes.objects)}
         if new := names.keys() ^ self._names.keys():
             self._names = names
@@ -91,6 +97,7 @@ class EndpointTable:
             for numbers, is_ready in ((found.ready, True), (found.draining, False))
             for number in array("q", numbers)
         )
+        # Of the endpoints that neither are ready nor serve, note only whether this node has any.
         if hash(self._me) in array("q", found.unready):
             counts[Place(self._me, ready=False, serving=False)] = 1
         return _share(frozenset(counts.items()))
@@ -98,6 +105,7 @@ class EndpointTable:
     def _update_service(self, service: str) -> bool:
         """Update `by_service` for one Service.  Return whether it changed."""
         after: tuple[EndpointSlice, ...] = ()
+        # Unary plus drops the places whose count has fallen to 0.
         if counts := +self._counts.pop(service, Counter()):
             self._counts[service] = counts
             after = _make_slices(frozenset((place, min(n, MAX_ON_NODE)) for place, n in counts.items()))

@@ -34,7 +34,8 @@ class MissingSpeakers:
         speakers."""
         pods = tuple(pod for pod in pods if not pod.has_ended)
         not_replaced = self._find_not_replaced(nodes, {pod.node_name for pod in pods}, now)
-        if not any(pod.node_name == self._node for pod in pods):  # --ml-labels selects other pods
+        # If this speaker's own pod is not among them, `--ml-labels` selects other pods, which prove nothing.
+        if not any(pod.node_name == self._node for pod in pods):
             return frozenset()
         return frozenset(_find_repelled(nodes, pods) | not_replaced)
 
@@ -51,7 +52,8 @@ class MissingSpeakers:
 def _find_repelled(nodes: Mapping[str, Node], pods: tuple[Pod, ...]) -> set[str]:
     """Return the nodes that keep no pod, and whose labels or taints admit no new one."""
     staying = {pod.node_name for pod in pods if not pod.terminating}
-    newest = max(pods, key=lambda pod: pod.created)  # it shows an edit of the DaemonSet first
+    # The newest pod has the DaemonSet's newest node selector and tolerations.
+    newest = max(pods, key=lambda pod: pod.created)
     return {
         name
         for name, node in nodes.items()

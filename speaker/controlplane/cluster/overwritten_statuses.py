@@ -20,7 +20,7 @@ class OverwrittenStatuses:
 
     def __init__(self) -> None:
         self.restored: dict[str, Service] = {}
-        """The Services whose status has something else than the controller wrote, with its addresses."""
+        """Copies of the overwritten Services, with the addresses that Crier's controller wrote last."""
         self._written: dict[str, tuple[str, tuple[str, ...]]] = {}
         """For each Service, its UID and the addresses that the controller wrote last."""
         self._pools: PoolIndex | None = None
@@ -40,6 +40,8 @@ class OverwrittenStatuses:
                 self._written.pop(key, None)
                 continue
             uid, addresses = self._written.get(key, ("", ()))
+            # The addresses in the status that lie in a pool are Crier's.  If there are none, use the
+            # remembered ones, unless the Service was created anew, or the controller has taken them away.
             if own := find_own_addresses(service, pools) if pools is not None else ():
                 addresses = own
                 self._written[key] = service.uid, own

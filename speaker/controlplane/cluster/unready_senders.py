@@ -1,6 +1,8 @@
 """With `--egress`: lets speakers announce a Service whose pods send from its address, although none is ready.
 
-A pod may need the replies to become ready.  Without this, no node would attract them.
+Egress translates the source address of the pods' outgoing connections to the Service's VIP (SNAT).  A pod may
+need the replies to become ready.  But speakers announce only Services with a serving endpoint, so no node
+would attract the replies.  This module adds an artificial endpoint to such Services.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ from crier.kube.model.service import Service
 _ANYWHERE: Final = EndpointSlice(
     namespace="", name="", service_key="", endpoints=(Endpoint(("unknown",), "", ready=False, serving=True),)
 )
-"""An endpoint without a node makes all nodes candidates, also with the policy Local."""
+"""The artificial endpoint.
+
+It names no node, so every node may announce the VIP, even with the policy Local.
+"""
 
 
 class UnreadySenders:
@@ -33,6 +38,9 @@ class UnreadySenders:
         services: Mapping[str, Service],
         slices: Mapping[str, tuple[EndpointSlice, ...]],
     ) -> None:
+        """Check the `changed` Services, given as `namespace/name`, again.  An invalid egress annotation
+        counts as none.
+        """
         for key in changed:
             self.slices.pop(key, None)
             own = slices.get(key, ())

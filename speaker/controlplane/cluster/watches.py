@@ -1,4 +1,10 @@
-"""Watches all Kubernetes objects that the speaker needs, and makes a `ClusterView` of them."""
+"""Watches all Kubernetes objects that the speaker needs, and makes a `ClusterView` of them.
+
+A `ClusterView` is the input from which the speaker *plans* its VIPs and routes.  Each speaker publishes
+*facts* about its node, such as addresses and subnets, in a Lease (`NodeFacts`, also called a *record* here).
+An address that one speaker reports for its node or for another host is *claimed*.  It is *confirmed*, and
+then announced for no Service, once there is a second source, such as the kubelet or another speaker.
+"""
 
 from __future__ import annotations
 
@@ -75,6 +81,7 @@ class Watches:
 
     def __init__(self, settings: Settings) -> None:
         self._labels = SelectedLabels()
+        """To save memory, the Services keep only the labels that some advertisement selects."""
         decode = functools.partial(Service.decode_for_speaker, with_ports=settings.keep_connections)
         self.services = self._labels.mirror(decode, keep_changes=True)
         self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
@@ -101,14 +108,18 @@ class Watches:
         self.extras = Mirror(ConfigMap.decode)
         self._settings = settings
         self._endpoints = EndpointTable(self.slices, self.nodes, settings.node_name)
+        """Condenses the EndpointSlices to the nodes that have endpoints."""
         self._overwritten = OverwrittenStatuses()
         self._unready = UnreadySenders()
+        """With `--egress`: adds an endpoint to Services that must be announced without a ready pod."""
         self._views = 0
+        """Number of views so far."""
         self._configuration: Configuration | None = None
         """The configuration for which the next three were found."""
         self.claimed_addresses: Mapping[Address, AddressUser] = {}
         """The addresses that lie in a pool, and that a speaker claims for its node or another host."""
         self._node_addresses: dict[Address, AddressUser] = {}
+        """The confirmed addresses that lie in a pool, each with its node or host."""
         self.has_node_entries = False
         """True if an entry of a pool is exactly the own address of some node."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
@@ -204,6 +215,7 @@ class Watches:
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
         records = frozenset(
+            # Blank the fields on which no plan depends, so that their changes cause none.
             replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None, lan_report="")
             for each in self.find_records()
         )
@@ -239,6 +251,7 @@ class Watches:
             self._endpoints.by_service | self._unready.slices,
             nodes,
             configuration,
+            # An API server's address may be a Service's VIP on purpose.
             without_own_api_servers(self._node_addresses, services.values()),
             metallb_election,
             self._subnets,
@@ -263,6 +276,7 @@ class Watches:
         if configuration is not None:
             self._configuration = configuration
             hosts = find_confirmed_hosts(records, self.bgp_peers.objects.values())
+            # () leaves out the Node objects, so that only the speakers' claims count.
             claimed = find_other_hosts(records) | find_node_addresses((), records)
             confirmed = hosts | find_confirmed_addresses(nodes.values(), records)
             self.claimed_addresses, self._node_addresses = (

@@ -1,6 +1,10 @@
 """Tracks which Services this node announces by ARP and NDP, and reports each change once.
 
 It compares the plan with the VIPs that the data plane reports, and does no I/O.
+
+The *plan* lists each Service's VIPs and *candidates*, the nodes that may own them, or an *objection*: the
+reason why no node may.  The *data plane*, the speaker's other process, gets the plan as its *desired state*,
+whose serial number is its *generation*.  It elects the owners and replies to ARP.
 """
 
 from __future__ import annotations
@@ -69,7 +73,7 @@ class AddressUsedByNode(Struct, frozen=True):
 
 
 class LeftOut(Struct, frozen=True):
-    """No speaker announces a Service, because its namespace has too many VIPs."""
+    """No speaker announces a Service: the plan leaves it out, because its namespace has too many VIPs."""
 
     service: str
 
@@ -179,9 +183,11 @@ class AnnouncedServices:
     def _withdraw(self, plan: L2Plan, key: str, before: Announced, *, lacks_interface: bool) -> Withdrawn:
         if lacks_interface:
             return Withdrawn(key, before.addresses, *_NO_INTERFACE)
-        if self._is_candidate(plan, key):  # a decision would hash all nodes
+        # This shortcut avoids `plan.decisions`, which would compute a hash for every node.
+        if self._is_candidate(plan, key):
             return Withdrawn(key, before.addresses, *_NOT_OWNER)
         decision = plan.decisions.get(key)
+        # With an objection, no other node announces the Service either.
         is_last = decision is not None and decision.objection is not None
         return Withdrawn(key, before.addresses, *self._explain(decision), is_last)
 
@@ -236,6 +242,7 @@ def _interfaces(selected: tuple[str, ...] | None, statuses: Iterable[VipStatus])
     if not selected:
         return ()
     names = {name for name in selected if not set("*?") & set(name)}
+    # Some are patterns, so add the interfaces that really respond.
     if len(names) < len(selected):
         names.update(name for status in statuses for name in status.interfaces)
     return tuple(sorted(names))

@@ -2,6 +2,12 @@
 
 A cluster may have 10,000 Services.  So `L2Planner` reads only those again that have changed, and a change of
 a node changes only `GroupedVips.nodes` and `GroupedVips.groups`.
+
+The result goes to the *data plane*, the speaker's process that replies to ARP.  A VIP's *candidates* are the
+nodes that may own it.  VIPs with the same L2Advertisements and *zones* (the nodes' subnets that contain the
+addresses) share one *group* of candidates.  A *selection* is the set of nodes that some L2Advertisements
+allow.  With *MetalLB's election*, only a hash orders the candidates: the controller's placement and the
+subnets are ignored.
 """
 
 from __future__ import annotations
@@ -92,7 +98,7 @@ class L2Plan:
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
     identity: object = field(default_factory=object)
-    """Stands for this plan in the history of later plans, without keeping it in memory."""
+    """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
     history: tuple[_Step, ...] = ()
     """The latest steps that have led to this plan, the newest first."""
 
@@ -106,6 +112,7 @@ class L2Plan:
             if step.start is earlier.identity:
                 break
         else:
+            # The earlier plan is not in the history, so compare all Services.
             keys = self.services.keys() | earlier.services.keys()
         pairs = ((key, earlier.services.get(key), self.services.get(key)) for key in sorted(keys))
         return [ServiceChange(key, before, after) for key, before, after in pairs if before is not after]
@@ -176,6 +183,7 @@ class L2Planner:
         self._metallb_election = False
         self._vips = VipTable()
         self._room = MessageBudget()
+        """Tracks whether all VIPs fit into one message to the data plane."""
         self._left_out: frozenset[str] = frozenset()
         """Services that the plan leaves out, because their VIPs do not fit into the message."""
         self._plan = L2Plan()
@@ -192,11 +200,14 @@ class L2Planner:
         if changed is None:
             changed = view.services.keys() | self._plan.services.keys()
         changed = changed | self._annotated_nodes.update(changed, view.services)
+        # `|` and not `or`: both calls store the new state.
         if self._take_configuration(view) | self._take_election(view):
             changed = view.services.keys() | self._plan.services.keys()
         updates: dict[str, PlannedService | None] = {}
         nodes = self._nodes.keys()
         has_new_nodes = self._take_nodes(view, updates)
+        # Plan some unchanged Services again, too: those that were left out may fit now, and others name a
+        # node that was added or removed.
         again = self._left_out | self._find_services_naming(nodes ^ self._nodes.keys())
         for key in changed | again:
             service, known = view.services.get(key), updates.get(key) or self._plan.services.get(key)
@@ -206,7 +217,7 @@ class L2Planner:
                 continue
             slices = view.slices.get(key, ())
             placed_on = "" if self._metallb_election else self._annotated_nodes.find(key)
-            if known is None or key in again or not _is_about(known, service, slices, placed_on):
+            if known is None or key in again or not _is_up_to_date(known, service, slices, placed_on):
                 planned = self._plan_service(service, slices, placed_on)
                 if known is not None or planned is not None:
                     updates[key] = planned
@@ -312,6 +323,7 @@ class L2Planner:
 
         The order of the checks is MetalLB's, so that the first objection is the one that MetalLB logs.
         """
+        # The Service's addresses and their pool, or the reason why it cannot be announced.
         located = locate_pool(service, self._configuration, self._node_addresses, self._options.lb_class)
         objection: Obstacle | L2Objection
         if located is NotAnnounceable.OTHER_CLASS:
@@ -331,12 +343,16 @@ class L2Planner:
                 texts = canonical_texts(ips)
                 # Users can write any names into annotations and EndpointSlices.  Those of no node have no
                 # effect.
-                place = placed_on if placed_on in self._nodes else ""
+                existing_node = placed_on if placed_on in self._nodes else ""
                 local = find_only_nodes(service, slices)
                 only_on = None if local is None else tuple(sorted(self._nodes.keys() & local))
                 untried = canonical_texts(service.untried_addresses)
                 vips = (
-                    GroupedVip(text, (service.key,), 0, texts[0], place, only_on, untried=text in untried)
+                    # The group 0 is a placeholder for `_assign_groups`.  The first address is the one to
+                    # hash, so all VIPs of a Service get the same node.
+                    GroupedVip(
+                        text, (service.key,), 0, texts[0], existing_node, only_on, untried=text in untried
+                    )
                     for text in texts
                 )
                 return self._assign_groups(
@@ -362,7 +378,7 @@ class L2Planner:
         return msgspec.structs.replace(planned, vips=tuple(vips))
 
 
-def _is_about(
+def _is_up_to_date(
     planned: PlannedService, service: Service, slices: tuple[EndpointSlice, ...], placed_on: str
 ) -> bool:
     """Return True if this part of the plan is about this Service with these EndpointSlices and this node."""

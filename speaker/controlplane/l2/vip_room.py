@@ -2,6 +2,9 @@
 
 Usually they take a small part of it.  If one namespace has so many VIPs that they do not fit, only its own
 Services lose theirs.
+
+The data plane is the speaker's process that replies to ARP.  The other process sends it all VIPs in one
+message of at most `MAX_FRAME` bytes.
 """
 
 from __future__ import annotations
@@ -29,7 +32,11 @@ class MessageBudget:
         """The size of each Service's VIPs, and the time at which the Service was created."""
 
     def put(self, service: str, vips: Iterable[GroupedVip], created: str = "") -> None:
-        """Replace the VIPs of a Service."""
+        """Replace the VIPs of a Service.
+
+        `service` is `namespace/name`, and `created` its creation timestamp.  Without VIPs, the Service is
+        forgotten.
+        """
         self._total -= self._sizes.pop(service, (0, ""))[0]
         if size := sum(map(size_of, vips)):
             self._sizes[service] = size, created
@@ -59,9 +66,9 @@ class MessageBudget:
 
 
 def _find_share(needed: Iterable[int], room: int) -> int:
-    """Return the largest amount that each may have, so that all together fit.
+    """Return the most bytes that one namespace may have, so that all fit into `room` (max-min fairness).
 
-    If some need less, the others get the rest.
+    `needed`: the bytes that each namespace needs.  What some do not need is divided among the rest.
     """
     ordered = sorted(needed)
     for index, each in enumerate(ordered):

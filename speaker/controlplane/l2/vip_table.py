@@ -1,4 +1,9 @@
-"""Collects the VIPs of all Services for the desired state, and updates only those that changed."""
+"""Collects the VIPs of all Services for the desired state, and updates only those that changed.
+
+The *desired state* is the list of VIPs for the speaker's data plane process.  An *entry* (`GroupedVip`) is an
+address with the rules for its *candidates*, the nodes that may own it.  A *Local* Service has
+externalTrafficPolicy Local: its `only_on` lists the nodes with endpoints, and is None for other Services.
+"""
 
 from __future__ import annotations
 
@@ -70,6 +75,8 @@ def _prefer_common_nodes(
     local = [each for each in by_age if each.only_on]
     if not local:
         return entries
+    # Intersect the nodes of the Local entries, from the oldest on, and skip an entry that shares none.
+    # `narrowed` is the last entry that has made the set smaller.  It goes first, limited to the common nodes.
     narrowed, common = local[0], set(local[0].only_on or ())
     for entry in local[1:]:
         # An entry that has all common nodes stays whole: its other nodes take over if these cannot serve.

@@ -42,7 +42,11 @@ class FactCollector:
         self._configuration, self._bgp_sessions = configuration, bgp_sessions
 
     def collect(self) -> Annotations | None:
-        """Return the facts as values of annotations; None while they are not known."""
+        """Return the facts as values of annotations; None while they are not known.
+
+        They are unknown until the data plane process has reported the interfaces, and a configuration is in
+        use.
+        """
         addresses, configuration = self._dataplane.addresses, self._configuration()
         if addresses is None or configuration is None:
             return None
@@ -60,6 +64,7 @@ class FactCollector:
             return ""
         api_servers = set(self._api_server)
         speakers = (facts.node for facts in self._watches.node_leases.objects.values())
+        # Only a few speakers publish the API's endpoints, because these change often.
         if other_hosts.reports_endpoints(self._node, speakers):
             api_servers |= other_hosts.read_endpoints(self._watches.api_endpoints.objects.values())
         return format_annotation(other_hosts.list_gateways(addresses, configuration.pools), api_servers)
@@ -70,14 +75,15 @@ class FactCollector:
         return (parse_address(entry.address) for entry in (found.addresses if found is not None else ()))
 
     def annotate(self, *, is_needed: bool) -> Annotations | None:
-        """Return the annotations of the ConfigurationState; None while they are not known.
+        """Return the facts as annotations of the ConfigurationState; None while they are not known.
 
-        Their values are None unless a program runs that does not read the Leases.  `is_needed` is True if the
-        caller already knows of such a program.
+        Only older speakers and controllers need them there.  If none runs, each value is None, which removes
+        the annotation.  `is_needed` is True if the caller already knows of such a program.
         """
         facts = self.collect()
         if facts is None or not self._dataplane.joined:
             return None
+        # Gossip shows which speakers are older.  Without gossip, an older speaker is one that has no Lease.
         if self._dataplane.hello.membership:
             is_needed |= self._dataplane.has_older_speaker(self._watches.nodes.objects)
         else:
@@ -93,5 +99,6 @@ class FactCollector:
             for address, user in self._watches.claimed_addresses.items()
             if not isinstance(user, NodeAddress) or user.node != self._node
         )
+        # Only two speakers verify each VIP: its owner, and the node that would take it over.
         reports = self._dataplane.reports_vip
         return tuple(sorted(address for address in claimed if any(map(reports, plan.find_vips(address)))))

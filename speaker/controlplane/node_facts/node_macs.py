@@ -36,7 +36,9 @@ class NodeMacs:
         self.nodes: dict[str, str] = {}
         """The node of each MAC address that has turned out to be a node's."""
         self._looked_up_at: dict[str, float] = {}
+        """The time of each recent lookup that has found no node so far, by MAC address."""
         self._waiting: list[str] = []
+        """The MAC addresses for the next `identify`."""
 
     def note(self, mac: str, now: float) -> bool:
         """Note a host that uses a VIP.  Return True if `identify` must be called."""
@@ -56,6 +58,7 @@ class NodeMacs:
 
     async def identify(self, nodes: Iterable[Node], interfaces: Collection[str]) -> None:
         """Look up the hosts that were noted.  `nodes`: those whose MAC addresses gossip does not know."""
+        # For each IP version, the node of each address.  A dual-stack node has two InternalIPs.
         families: dict[int, dict[Address, str]] = {}
         for node in islice(nodes, MAX_NODES):
             for address in valid_addresses(node.internal_ips[:2]):
@@ -67,6 +70,7 @@ class NodeMacs:
 
     async def _look_up(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
         with suppress(OSError):  # the host then counts as no node
+            # `probe_host` returns the addresses for which the host has replied.
             found = {names[address] for address in await probe_host(interface, mac, names)}
             if len(found) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
                 self.nodes[mac] = found.pop()

@@ -50,5 +50,8 @@ def read_endpoints(slices: Iterable[EndpointSlice]) -> set[tuple[Address, int]]:
 
 
 def reports_endpoints(node: str, speakers: Iterable[str]) -> bool:
-    """Return whether a node is one of the `API_REPORTERS`.  `speakers`: the nodes that have a Lease."""
+    """Return whether a node is one of the `API_REPORTERS`.  `speakers`: the nodes that have a Lease.
+
+    They are the first nodes by name.
+    """
     return sum(other < node for other in speakers) < API_REPORTERS

@@ -62,6 +62,8 @@ def find_former(before: NodeFacts | None, present: Iterable[Address], now: float
     """
     if before is None:
         return {}
+    # An address that the Lease still lists as present is lost now, in whole seconds.  Earlier losses keep
+    # their time.
     lost = dict.fromkeys(parse_annotation(before.node_addresses), float(int(now))) | dict(before.former)
     present_addresses = frozenset(present)
     return {
@@ -78,10 +80,12 @@ def find_confirmed(node: str, leases: Iterable[NodeFacts], vips: Iterable[VipSta
     `vips`: the results of the data plane's ARP requests for VIPs.
     """
     leases = tuple(leases)
+    # The addresses that other speakers list as their node's own.  () leaves out the Node objects.
     claimed = find_node_addresses((), (lease for lease in leases if lease.node != node))
     if not claimed:
         return frozenset()
     known = next((lease.confirmed for lease in leases if lease.node == node), frozenset())
+    # A claim is confirmed if the claiming node has replied for the VIP, although it is not the VIP's owner.
     claimed_by_text = {str(address): address for address in claimed}
     found = {
         claimed_by_text[vip.address]
@@ -111,7 +115,10 @@ def find_confirmed_gateways(
 
 
 def _is_used_by_host(vip: VipStatus) -> bool:
-    """Return whether a host that is not a speaker has replied.  It has a MAC address in place of a name."""
+    """Return whether a host that is not a speaker has replied to the ARP request for a VIP.
+
+    `answered_by` lists speakers by name, and other hosts by MAC address, which alone has colons.
+    """
     return vip.anomaly in CONFLICT_ANOMALIES and any(":" in name for name in vip.answered_by)
 
 
@@ -157,6 +164,7 @@ class NodeLeaseWriter(Writer):
 
     def _collect_taken(self, existing: NodeFacts | None, now: float) -> dict[Address, Taken]:
         """Return the taken addresses that the Lease must have."""
+        # `find_taken` drops expired entries, and `keep_newest` limits their number.
         published = find_taken([existing.taken] if existing else [], now)
         self._new_taken = {
             address: taken
@@ -172,6 +180,7 @@ class NodeLeaseWriter(Writer):
         return self._is_forbidden or cannot_read or self._has_old_controller
 
     async def write(self) -> float:
+        """Update the Lease, and return the time of the next check.  Raises ApiError."""
         before = self.needs_annotations
         try:
             await self._read_controller()
@@ -185,6 +194,7 @@ class NodeLeaseWriter(Writer):
                 self._on_change()
 
     async def _identify_hosts(self) -> None:
+        """Find out whether hosts that use a VIP are nodes without a reachable speaker."""
         if self.node_macs.is_due and (own := self._dataplane.addresses) is not None:
             known = {self._node, *(each.name for each in self._dataplane.member_statuses if each.reachable)}
             unknown_nodes = [node for name, node in self._nodes.objects.items() if name not in known]
@@ -230,5 +240,6 @@ class NodeLeaseWriter(Writer):
             )
             self._is_forbidden = False
             return min(check_at, trio.current_time() + WATCH_TIMEOUT)  # the watch must show what was written
+        # Nothing has changed.  Check again when the oldest former address expires, at the latest.
         oldest = min(former.values(), default=math.inf)
         return min(check_at, trio.current_time() + max(oldest + FORMER_ADDRESS_LIFETIME - now, 1.0))

@@ -8,6 +8,11 @@ MB.  So they are encoded in pieces.  `crier` requests shorter *views* (`crier/in
     own   only this node's VIPs, and what looks wrong from here
 
 With `--balance`, a node's *share* is its part of a Service's new connections.
+
+The *plan* (`L2Plan`) has all VIPs with their candidates, or the *objection* why a Service has none.  VIPs
+with the same rules share a *group* of candidates, in *tiers* of equal preference.  The controller *places*
+each Service on a node.  The *data plane*, the speaker's other process, reports the owners and gossip members,
+and who has replied to its ARP requests for VIPs.
 """
 
 from __future__ import annotations
@@ -66,6 +71,7 @@ _PLACEHOLDER: Final = msgspec.Raw(b"\0")
 
 
 def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
+    # All zero until the first report.
     health = dataplane.health or DataPlaneHealth(0.0, 0.0, 0.0, 0, 0)
     return DataPlaneStatus(
         pid=pid,
@@ -95,6 +101,7 @@ class Snapshot:
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
         self._without_share: dict[tuple[Tiers, NodeWeights], tuple[str, ...] | None] = {}
+        """The cache of `_find_nodes_without_share`."""
 
     @cached_property
     def _states(self) -> dict[str, VipStatus]:
@@ -147,6 +154,7 @@ class Snapshot:
         known = {each.name: each for each in self._dataplane.member_statuses}
         if self._node not in known:
             return head
+        # A speaker that gossip does not know gets an empty status, as not reachable.
         others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
         unusual = [each for each in others if not each.reachable and each.name != self._node]
         members = tuple(map(_describe_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
@@ -166,7 +174,10 @@ class Snapshot:
         return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
 
     def _list_arp_replies(self, speakers: int) -> tuple[LanAnswer, ...]:
-        """Return the newest ARP or NDP replies that this node has got for the VIPs of other nodes."""
+        """Return the newest ARP or NDP replies that this node has got for the VIPs of other nodes.
+
+        `speakers`: the number of speakers, among which the reporting is divided.
+        """
         states = self._dataplane.vip_statuses
         with_one_responder = (
             each for each in states if each.owner != self._node and len(each.answered_by) == 1
@@ -185,7 +196,10 @@ class Snapshot:
         return placed - {state.owner for state in self._states.values()}
 
     def _find_unannounced(self, *, has_bgp: bool) -> Generator[bytes, None, tuple[HinderedServices, ...]]:
-        """Return the Services with an address that no node may announce in layer 2, by the reason."""
+        """Return the Services with an address that no node may announce in layer 2, by the reason.
+
+        It yields an empty piece for each Service, so that the server can run other tasks meanwhile.
+        """
         plan = self._plan
         known: dict[object, HinderedServices | None] = {}
         causes: dict[HinderedServices, list[str]] = {}
@@ -193,6 +207,8 @@ class Snapshot:
             yield b""
             planned = plan.services[key]
             if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
+                # Services with the same objection and the same rules have the same cause, so compute it only
+                # once.
                 kind = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
                 if kind not in known:
                     known[kind] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
@@ -202,6 +218,7 @@ class Snapshot:
 
     def _describe_group(self, group: NodeGroup) -> CandidateGroup:
         nodes = self._dataplane.availability
+        # The nodes that cannot serve this network, or of which that is not known.
         unable = frozenset(
             node for node in nodes.list_impaired() if not nodes.judge(node, group.network_id).verdict
         )
@@ -209,6 +226,7 @@ class Snapshot:
 
     def _describe_vip(self, vip: GroupedVip, view: str) -> SpeakerVip:
         group, candidates = self._plan.grouped.groups[vip.group], self._plan.find_candidates(vip)
+        # A VIP that the data plane has not reported yet has no owner, and all counters are 0.
         state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
         report = SpeakerVip(
             services=vip.services,
@@ -221,6 +239,7 @@ class Snapshot:
         if view not in ("all", "own"):
             return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
         if weights and state.owner == self._node:  # only the owner's shares count
+            # To keep the view short, list the few nodes without a share instead of all shares, if possible.
             without = self._find_nodes_without_share(candidates.tiers, weights)
             report = replace(
                 report, shares_without=without, shares=find_portions(weights) if without is None else {}
@@ -255,6 +274,7 @@ class Snapshot:
             names = ((key, *key.partition("/")) for key in keys)
             keys = [key for key, space, _, name in names if not only.isdisjoint((key, name, f"{space}/"))]
         is_own = query.get("view") == "own"
+        # [1:-1] strips the braces, and leaves one `"key": value` of the large object.
         entries = (
             msgspec.json.encode({key: self._describe_placement(key, routes, is_own=is_own)})[1:-1]
             for key in keys
@@ -273,6 +293,7 @@ class Snapshot:
             here=reason.text if (reason := decision.why_not(self._node)) else None,
             bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
             shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
+            # A hash replaces the list, so that `crier` can still compare the speakers' candidates.
             digest=digest(decision.candidates) if is_own else 0,
         )
 

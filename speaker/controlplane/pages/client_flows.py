@@ -29,7 +29,7 @@ SCAN_TIME: Final = 0.5
 """Seconds after which the scan for one address ends.  A million entries would take several."""
 
 _TCP_TIMEOUTS: Final = {3: "tcp_timeout_established", 7: "tcp_timeout_time_wait", 8: "tcp_timeout_close"}
-"""The sysctl for each TCP state in which connections stay for a while."""
+"""The sysctl for each TCP state in which connections stay for a while, by conntrack's number of the state."""
 _UDP_TIMEOUTS: Final = {False: "udp_timeout", True: "udp_timeout_stream"}
 """The sysctl for flows without and with IPS_ASSURED."""
 _SYSCTLS: Final = Path("/proc/sys/net/netfilter")
@@ -57,6 +57,7 @@ def read_client_flows(
     with suppress(OSError, BadNetlink, struct.error):
         find_hop, vips = cache(find_next_hop), list(valid_addresses(addresses))
         # Pods and tunnels have other interfaces than those to the routers, the VIPs and other nodes.
+        # Two nodes are enough, because at most one of them is this node.
         hops = map(find_hop, (*vips, *valid_addresses((*routers, *nodes[:2]))))
         uplinks = {hop.interface for hop in hops if hop}
         of_nodes = set(valid_addresses(nodes))
@@ -69,7 +70,11 @@ def read_client_flows(
 def count_flows(
     flows: Iterable[Flow], find_hop: Callable[[Address], NextHop | None], uplinks: Container[str]
 ) -> list[ClientFlows]:
-    """Count the flows of those clients to which the route leads through one of the interfaces `uplinks`."""
+    """Count the flows of those clients to which the route leads through one of the interfaces `uplinks`.
+
+    There is one result for each VIP, protocol and port, separately for clients behind a gateway and on the
+    LAN.
+    """
     groups: dict[tuple[str, str, int, bool], list[Flow]] = {}
     for flow in flows:
         if (hop := find_hop(flow.client)) and hop.interface in uplinks:
@@ -78,6 +83,7 @@ def count_flows(
     counted = []
     for key, group in sorted(groups.items()):
         ages = [flow.age for flow in group if flow.is_replied]
+        # The flows with a reply, those without, and the age of the newest with a reply.
         counted.append(ClientFlows(*key, len(ages), len(group) - len(ages), min(ages, default=0)))
     return counted
 
@@ -106,6 +112,7 @@ def _make_flow(entry: conntrack.Entry, vip: Address, timeouts: Mapping[str, int]
         protocol, sysctl = "TCP", _TCP_TIMEOUTS.get(entry.tcp_state, "")
     else:
         return None
+    # For any other TCP state, -1 makes the age negative, so the flow is skipped.
     age = timeouts.get(sysctl, -1) - entry.timeout
     if not 0 <= age <= RECENT_REPLY:
         return None

@@ -4,6 +4,10 @@
 /why      for each Service, which nodes may announce it, and why the rest may not
 /routes   the routes that were sent to BGP peers
 /host     the node's kernel settings and interfaces, and tests of the other speakers' ports
+
+A *view* is a shorter form of a document, chosen by the query parameter `view`.  The *plan* has each Service's
+VIPs and the nodes that may own them.  The *data plane*, the speaker's other process, sends the ARP requests
+of the tests.
 """
 
 from __future__ import annotations
@@ -60,6 +64,9 @@ class Documents:
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
+        """Return the handler of each path.  `Queried` has one for requests without a query, and one for the
+        rest.
+        """
         return {
             "/status": Queried(self._status, self._status_with_query),
             "/why": Queried(lambda: self._why({}), self._why_with_query),
@@ -70,6 +77,7 @@ class Documents:
         }
 
     def _take_snapshot(self) -> Snapshot:
+        """Capture the present state.  A long document is sent in pieces, while new reports may arrive."""
         return Snapshot(copy(self._dataplane), self._planner.plan, self._features.find_weights)
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
@@ -85,6 +93,7 @@ class Documents:
             bgp=tuple(self._bgp.sessions),
             mistakes=tuple(mistakes),
             kube_proxy=self._kube_proxy.status,
+            # The status of connection persistence; that feature adds its other fields below.
             keeping=KeepingStatus(connections=connections),
             desired_state=DesiredStateStatus(self._sender.generation),
         )
@@ -99,6 +108,7 @@ class Documents:
         If there are many VIPs, this node tests only those whose last results are the oldest.
         """
         connections = await self._features.count_connections() if "connections" in query else None
+        # An interval of 0 disables all ARP requests for VIPs.
         if "lan" in query and self._settings.self_check_interval:
             vips = find_vips_to_query(self._dataplane.vip_statuses, unix_time())
             await query_lan(self._dataplane, self._send, vips)
@@ -125,6 +135,8 @@ class Documents:
         tried: tuple[Connection, ...] = ()
         if planned is not None:
             statuses = [each for each in self._dataplane.vip_statuses if each.address in planned.addresses]
+            # Connect only on a node that gets the Service's packets: as the VIP's owner, and not just with
+            # proxy ARP for it; because the VIP is the node's own address; or by BGP.
             gets_packets = any(each.answering and not each.stand_in_for for each in statuses)
             gets_packets |= isinstance(planned.objection, ServedByNode) and node in planned.objection.nodes
             # Run both tests at once.  In sequence, they could exceed the server's time limit for a request.

@@ -126,12 +126,14 @@ def _choose_speakers(
 
     In a large cluster, not all pairs can be checked.  This node's neighbors in the ring check it, too.
     """
+    # The port is 0 for a member that gossip has forgotten.
     others = {member.name: member for member in members if member.port}
     for name, address in speakers.items() if settings.membership else ():
         if name not in others:
             port = settings.ml_bind_port
             others[name] = MemberStatus(name, address, port, "dead", reachable=False)
     others.pop(settings.node_name, None)
+    # The names in a circle, beginning after this node's.  So both ends of the list are its neighbors.
     ring = sorted(others.values(), key=lambda each: (each.name < settings.node_name, each.name))
     if len(ring) <= MAX_PEERS_FOR_FULL_CHECK:
         return ring
@@ -147,7 +149,12 @@ async def _check_speaker(
     ping: Ping,
     neighbours: path_check.SharedNeighbours,
 ) -> PortCheck:
-    """Test what arrives between this node and another speaker."""
+    """Test what arrives between this node and another speaker.
+
+    Besides TCP and UDP to the gossip port, the result has: `node_answers`, the node replies to TCP on some
+    port; `is_heard`, its SYNs arrive here, but the replies do not get back; `is_neighbour`, the kernel knows
+    its MAC address; `lost_size`, the size of large packets that get lost, or 0.
+    """
     tcp_error, lost_size, node_answers = "", 0, True
     is_heard = is_neighbour = False
 
@@ -206,6 +213,8 @@ def interfaces() -> list[SpeakerInterface]:
     found = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for _, name in sorted(socket.if_nameindex(), key=lambda pair: pair[1])[:MAX_INTERFACES]:
+            # A `struct ifreq`: 16 bytes for the name, then the result.  The MAC address follows a 2-byte
+            # family.
             request = struct.pack("256s", name.encode()[:15])
             with suppress(OSError):  # the interface was removed meanwhile
                 flags = struct.unpack_from("H", fcntl.ioctl(sock, _SIOCGIFFLAGS, request), 16)[0]
@@ -241,6 +250,7 @@ def count_rp_filter_drops(statistics: Path = Path("/proc/self/net/netstat")) -> 
     """
     with suppress(ValueError):
         lines = _text(statistics).splitlines()
+        # Two lines begin with `TcpExt:`, one with the counters' names and one with their values.
         names, values = (line.split() for line in lines if line.startswith("TcpExt:"))
         return int(values[names.index("IPReversePathFilter")])
     return None

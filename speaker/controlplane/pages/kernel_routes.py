@@ -19,7 +19,10 @@ MAX_ROUTES: Final = 1000
 """Largest number of routes that are reported.  A node with more routes reports none, because an incomplete
 table would lead to wrong conclusions."""
 MAX_GATEWAYS: Final = 64
-"""If more routes have a gateway, a default route stands for them.  A CNI can have one for each node."""
+"""If more routes have a gateway, those that a default route covers are omitted.
+
+A CNI can have one per node.
+"""
 
 
 def read_routes() -> tuple[KernelRoute, ...]:
@@ -42,7 +45,8 @@ def select_routes(routes: Iterable[Route], macs: Mapping[str, str]) -> tuple[Ker
         useful = _without_covered(useful)
     if len(useful) > MAX_ROUTES:
         return ()
-    # The tools name a router by its MAC address, and its IPv4 address is the better name.
+    # `crier` uses these MAC addresses to name a router by its IP address.  Keep only IPv4, which gives the
+    # better name.
     macs = {address: mac for address, mac in macs.items() if ":" not in address}
     return tuple(
         KernelRoute(str(route.network), route.interface, route.gateway, macs.get(route.gateway, ""))
@@ -56,7 +60,7 @@ def _is_for_link(network: Network) -> bool:
 
 
 def _without_covered(routes: list[Route]) -> list[Route]:
-    """Leave out the routes with a gateway for which a default route can stand."""
+    """Leave out the more specific routes with a gateway, for each IP version that has a default route."""
     with_default = {route.network.version for route in routes if route.network.prefixlen == 0}
     return [
         route

@@ -3,6 +3,9 @@
 A connection through this node's kernel would never leave the node, because kube-proxy sends it to a pod at
 once.  So this module sends raw frames.  The *hop* of a test is the IP address that it resolves by ARP or NDP
 to get the destination MAC address: the VIP for its owner, and otherwise the node's own address.
+
+The response also says whether the Service has replied to real clients lately, which it reads from this node's
+conntrack table.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ class LanCheck:
             return await self._why.answer(query)
         found: list[LanConnection] = []
         clients: list[ClientFlows] = []
+        # The speaker's entry for the Service, with its VIPs.  An unknown Service gets an empty result.
         if planned := self._plan().services.get(query.get("service", "")):
             with suppress(ApiError, DecodeError):  # the speaker's own copy may lack the ports
                 data = await self._api.get(
@@ -74,7 +78,10 @@ class LanCheck:
 def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:
     """Return what to test.  If that is too much, each node gets at least the first port."""
     if isinstance(planned.objection, Obstacle) and not isinstance(planned.objection, ServedByNode):
-        return []  # its addresses need not be of a pool
+        # An `Obstacle` is a reason why Crier does not serve the Service, such as an address in no pool.  Its
+        # status may then name any host, which must get no SYNs.  The exception is a node's own address that a
+        # pool offers.
+        return []
     ports = [port.port for port in planned.service.ports if port.protocol == "TCP"]
     combinations = product(ports, planned.addresses, dict.fromkeys(nodes))
     return [LanConnection(node, address, port) for port, address, node in islice(combinations, MAX_TARGETS)]
@@ -90,6 +97,8 @@ async def check_nodes(
     owners = {each.address: each.owner for each in dataplane.vip_statuses}
     hops_by_route: dict[tuple[str, str], dict[LanConnection, str]] = {}
     for target in find_targets(planned, [node for node in nodes if node in members]):
+        # Send on the interface that reaches the VIP without a gateway, or else on the one that reaches the
+        # node.
         found = (find_route(ip_address(each), routes) for each in (target.address, members[target.node]))
         interface = next((route.interface for route in found if route and not route.gateway), "")
         # Clients resolve the VIP.  Routers, and nodes that forward a connection, resolve the node.
@@ -110,12 +119,17 @@ async def check_nodes(
 async def connect(
     interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL, syns: int = SYNS
 ) -> list[LanConnection]:
-    """Send SYNs for one VIP, each to the MAC address of its target's hop.  Return the results."""
+    """Send SYNs for one VIP, each to the MAC address of its target's hop.  Return the results.
+
+    Each target gets `syns` SYNs.  If the interface cannot be used, the targets return unchanged, with no SYN
+    counted as sent.
+    """
     with suppress(OSError), closing(SynSender(interface, ip_address(address))) as sender:
         macs = await _find_macs(interface, set(hops.values()))
         sent = [target for target, hop in hops.items() if hop in macs] * syns
         destinations = [(macs[hops[target]], target.port) for target in sent]
         replies = await sender.send(destinations, hardware_address(interface), SYN_TIMEOUT, ttl)
+        # `place` is the index of the SYN in `destinations`, and so in `sent`.
         outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
         return [
             replace(
@@ -130,6 +144,7 @@ async def connect(
 
 
 async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, str]:
+    """Resolve the addresses by ARP or NDP.  Those that get no reply are missing in the result."""
     macs: dict[str, str] = {}
 
     async def resolve(address: str) -> None:

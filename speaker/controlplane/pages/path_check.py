@@ -26,14 +26,19 @@ CLOSED_PORT: Final = 33434
 """UDP port that no program uses.  It is the first one of traceroute, which relies on the same ICMP error."""
 SMALL_SIZE: Final = 64
 MAX_DATA: Final = 65507
+"""The largest payload of a UDP datagram."""
 
+# Socket options from ip(7) and ipv6(7).
 _IP_MTU_DISCOVER, _IP_MTU, _IPV6_MTU_DISCOVER, _IPV6_MTU = 10, 14, 23, 24
 _PROBE: Final = 3
 """Send datagrams of any size that the interface accepts, and let no router split them (IP_PMTUDISC_PROBE)."""
 
 
 async def replies_to_tcp(address: str, port: int) -> bool:
-    """Return whether a node accepts or refuses a TCP connection.  Both show that packets arrive."""
+    """Return whether a node accepts or refuses a TCP connection.  Both show that packets arrive.
+
+    `connect` returns the error, or None after a success.
+    """
     return isinstance(await connect(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
 
 
@@ -45,6 +50,7 @@ async def find_lost_size(address: str) -> int:
     """
     version = ip_address(address).version
     family = socket.AF_INET6 if version == 6 else socket.AF_INET
+    # The IP header and the UDP header, in bytes.
     headers = 48 if version == 6 else 28
     with suppress(OSError), trio.socket.socket(family, socket.SOCK_DGRAM) as sock:
         level, discover, mtu = (
@@ -72,6 +78,8 @@ async def _gets_icmp_reply(sock: trio.socket.SocketType, size: int) -> bool:
             await sock.send(bytes(size))
             await sock.recv(1)
         except OSError as problem:
+            # The ICMP error arrives as an error of the socket.  EMSGSIZE only says that the packet was too
+            # large.
             return problem.errno != errno.EMSGSIZE
         return True
     return False
@@ -104,6 +112,7 @@ class SharedNeighbours:
         """Return a reading that has begun after this call."""
         before = self._readings
         async with self._lock:
+            # Otherwise another caller has begun and finished a reading while this one waited for the lock.
             if self._readings == before:
                 self._readings += 1
                 self.macs = await trio.to_thread.run_sync(neighbours, abandon_on_cancel=True)

@@ -2,6 +2,9 @@
 results.
 
 The control plane cannot send these pings itself, because it does not load the gossip library.
+
+A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
+watches the Kubernetes API.  This class lives in the control plane.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ class PingRequests:
         """Start without requests.  `send` passes a message to the data plane."""
         self._send = send
         self._waiting: dict[trio.MemorySendChannel[MemberPinged], PingMember] = {}
+        """For each waiting caller, the channel for its result, and its request."""
 
     async def ping(self, member: PingMember) -> MemberPinged:
         """Return the result.  Call it with a timeout, because the data plane drops excess requests."""
@@ -32,6 +36,7 @@ class PingRequests:
             self._waiting.pop(sender, None)
 
     def handle(self, result: MemberPinged) -> None:
+        """Pass a result of the data plane to all callers that wait for this member."""
         for sender in [each for each, member in self._waiting.items() if member == result.member]:
             del self._waiting[sender]
             sender.send_nowait(result)

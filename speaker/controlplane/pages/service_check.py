@@ -1,6 +1,9 @@
 """Tests a Service for `crier why`: who responds to ARP for its VIPs, and whether this node serves its ports.
 
 This happens only on a user's request.  Regular connections would appear in the logs of the Service's pods.
+
+The ARP requests are sent by the *data plane*, the speaker's other process.  It reports the time of each VIP's
+last test as `answered_at`.
 """
 
 from __future__ import annotations
@@ -100,6 +103,7 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
 
     There is at most one pod of each node.
     """
+    # TCP sorts before UDP.  The pods are tested only on the first port.
     ports = sorted((port for port in service.ports if port.protocol in PROTOCOLS), key=attrgetter("protocol"))
     ports = ports[:MAX_PORTS]
     if not ports:
@@ -118,9 +122,11 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
 
 
 def _find_pods(service: Service, slices: Iterable[EndpointSlice], port: ServicePort) -> Iterator[Connection]:
+    """Yield the ready endpoints of one Service port, with their target port, in the Service's IP versions."""
     versions = {ip_address(ip).version for ip in service.ingress_ips if ip}
     for each in slices:
         known = {(found.name, found.protocol): found.port for found in each.ports}
+        # 0: this slice does not have the port.
         number = known.get((port.name, port.protocol), 0)
         for endpoint in each.endpoints if number else ():
             address = next(iter(endpoint.addresses), "")

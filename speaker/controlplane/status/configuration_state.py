@@ -34,6 +34,7 @@ from speaker.controlplane.status.service_statuses import PodReference
 from speaker.ipc.messages import NodeAddresses
 
 CONDITION: Final = "configReconcilerValid"
+"""The type of the status condition.  This name and the two field managers are MetalLB's."""
 FIELD_MANAGER: Final = "configReconciler"
 RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
 
@@ -62,6 +63,8 @@ def is_current(state: ConfigurationState, condition: Condition, metallb_summary:
     """Return True if the status has this condition, and the result and summary that follow from it.
 
     `metallb_summary`: the result of `summarize`.
+
+    `judge` derives the result (valid or invalid) and the error summary from the conditions.
     """
     result, summary = judge([condition])
     judged = (result.value, metallb_summary or summary)
@@ -86,6 +89,7 @@ def make_annotations(
         address = parse_address(entry.address)
         if pools.containing(address) is not None:
             interfaces[address] = entry.interface
+    # `LOST` replaces the interface of a subnet in which none works now.
     subnets = [NodeSubnet(ip_network(entry.subnet), entry.interface or LOST) for entry in node.subnets]
     with_pools = {subnet.interface for subnet in subnets if pools.overlaps(subnet.network)} - {LOST}
     return PublishedFacts(
@@ -115,11 +119,13 @@ def metadata_patch(
 
 
 def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) -> dict[str, Any]:
+    """Return a new ConfigurationState without a status.  `wanted`: the annotations, or None if unknown."""
     metadata: dict[str, Any] = {
         "name": speaker_name(node),
         "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: fit_label(node)},
     }
     facts = {name: value for name, value in (wanted or {}).items() if value is not None}
+    # A node's name may be too long for the label, so an annotation has it in full then.
     if values := facts | name_annotation(node):
         metadata["annotations"] = values
     if pod is not None:

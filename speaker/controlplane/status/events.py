@@ -2,6 +2,8 @@
 
 If MetalLB has the same event, Crier uses MetalLB's reason and text.  The component is always
 `metallb-speaker`, as in MetalLB.
+
+The *BPF program* does connection persistence: it keeps connections alive when a VIP moves to another node.
 """
 
 from __future__ import annotations
@@ -45,6 +47,9 @@ def assigned(service: Service, node: str, protocol: str = "layer2", *, why: str 
 
 
 def no_interface(service: Service, address: str, node: str) -> Event:
+    """Return the event which says that a VIP's node has none of the interfaces that the L2Advertisements
+    name.
+    """
     message = (
         f'the interfaces specified by LB IP "{address}" doesn\'t exist in assigned node "{node}" '
         'with protocol "layer2"'
@@ -90,7 +95,10 @@ def connections_not_kept(node: str, why: str) -> Event:
 
 
 def egress_problem(service: Service, node: str, problem: str, annotation: str = "") -> Event:
-    """Return the event which says that pods of a node cannot send from the address of their Service."""
+    """Return the event which says that pods of a node cannot send from the address of their Service.
+
+    `annotation`: an annotation to suggest as a way out, or "".
+    """
     advice = (
         f". To keep the normal source there, annotate the Service with {annotation}" if annotation else ""
     )
@@ -98,12 +106,14 @@ def egress_problem(service: Service, node: str, problem: str, annotation: str = 
 
 
 def gateway_unusable(pool: PoolObject, node: str, status: GatewayStatus) -> Event:
+    """Return the event which says that a node cannot route replies through a gateway of a pool."""
     kind = resources.IP_ADDRESS_POOLS
     about = Reference(kind.api_version, kind.kind, pool.namespace, pool.name, pool.uid)
     return Event(about, "Warning", "GatewayUnusable", f"on node {node}, {status.problem}; {status.fix}")
 
 
 def sharing_fails(service: Service, why: str) -> Event:
+    """Return the event for a Local Service that shares its VIP, but cannot get its packets."""
     message = f"{SHARE_LOCAL_ANNOTATION} cannot bring the packets for this Service to its pods: {why}"
     return Event(_about(service), "Warning", "LocalSharingFails", message)
 

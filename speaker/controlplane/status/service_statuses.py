@@ -106,6 +106,9 @@ def next_action(
 
     `details`: the interfaces or peers to list; None if this node does not announce the Service.
     `existing`: the Service's objects, of all nodes.
+
+    This node keeps at most one object, and deletes its duplicates and those that cannot be updated.  Objects
+    of other nodes are deleted only if a Service has one object in all, and this node announces it.
     """
     own: S | None = None
     for status in sorted(existing, key=lambda status: status.name):

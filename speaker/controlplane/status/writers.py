@@ -2,6 +2,9 @@
 
 The objects may change while a write is under way.  So each writer performs one write, and then compares
 everything again before it decides on the next write.
+
+A *mirror* is the local copy of objects that a watch keeps up to date.  It is `synced` after the first
+complete list.
 """
 
 from __future__ import annotations
@@ -171,7 +174,9 @@ class ServiceStatusWriter(Writer, Generic[S]):
         now = trio.current_time()
         kind, details = self._status_kind, self._announced.get(service)
         node, pod = self._stand_in_nodes.get(service, self._node), self.pod
-        if node != self._node:  # the object may still belong to the pod of the other speaker
+        # This speaker stands in.  None accepts any owner, because the object may still belong to the other
+        # speaker's pod.
+        if node != self._node:
             pod = None
         action = next_action(kind, details, self._objects.groups.get(service, ()), node, pod)
         try:
@@ -182,9 +187,10 @@ class ServiceStatusWriter(Writer, Generic[S]):
                         return
                     body = new_object(kind, service, node, self.pod)
                     response = await self._api.create(kind.resource, body, namespace=self._namespace)
-                    self._mirror.record_response(response)  # so its status is the next write
+                    # without waiting for the watch, so that the status is written next
+                    self._mirror.record_response(response)
                     self._create_backoff.record_created(service, trio.current_time())
-                    self._due.add(service)  # the watch may have reported its deletion before this response
+                    self._due.add(service)  # check again: the object needs its status, or is deleted already
                 case Update(status) if details is not None:
                     await self._update(status, status_patch(kind, service, node, details))
                 case Delete(status):

@@ -4,6 +4,9 @@ After each change it sends only the difference between the wanted and the runnin
 (`changes.py`).  It reads the running configuration once for each connection.  So a restarted daemon gets the
 whole configuration, and a restarted control plane changes nothing.  The *extras* are an operator's own lines
 from the ConfigMap `bgpextras`.  Without vty sockets, the backend writes a frr.conf instead.
+
+A *block* is a list of commands for one section of one daemon's configuration.  A *view* is the state of a
+session for status pages and metrics.  A neighbor's *digest* is a hash of its settings.
 """
 
 from __future__ import annotations
@@ -81,7 +84,9 @@ def same_tables(one: Routes, other: Routes) -> bool:
 
 
 def find_withheld(wanted: Mapping[Prefix, RoutePath], versions: Collection[int]) -> tuple[int, ...]:
-    """Return the IP versions that have wanted routes and are not among `versions`."""
+    """Return the IP versions that have wanted routes, but are not among the `versions` that the session
+    carries.
+    """
     return tuple(
         version
         for version, family in ((4, Family.IPV4), (6, Family.IPV6))
@@ -207,6 +212,7 @@ class FrrBackend:
 
     async def close(self) -> None:
         self._closing = True
+        # Reconciling with an empty configuration removes all of Crier's neighbors.
         self._peer_settings, self._peers, self._routes = PeerSettings({}, {}, {}), (), {}
         with trio.move_on_after(CLOSE_TIMEOUT) as scope:
             try:
@@ -260,6 +266,7 @@ class FrrBackend:
         again.
         """
         sent: tuple[object, ...] = ()
+        # `sent` and `sent_extras` hold the objects that were sent last.  () forces another attempt.
         sent_extras: tuple[object, ...] = ()
         retry_at = float("inf")
         self._problem = ""
@@ -312,6 +319,7 @@ class FrrBackend:
             kept = tuple(
                 neighbor
                 for neighbor in router.neighbors
+                # Keep the neighbor unless FRR has refused exactly these settings.
                 if self._refused.get(neighbor.peer, ("", ""))[0] != neighbor.digest
             )
             routers[vrf] = replace(router, neighbors=kept)
@@ -413,6 +421,11 @@ class FrrBackend:
             self._changed()
 
     def _view(self, peer: BgpPeer) -> SessionView:
+        """Return the state of a peer's session, with the most relevant error.
+
+        That is the first of: withheld routes, a refusal, an unreachable FRR, the session's own error, and a
+        refused command that belongs to no peer.
+        """
         key = (vrf_of(peer), peer_id(peer))
         refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, ("", ""))[1]
         bgp = None if refused else self._bgp_states.get(key)
@@ -468,6 +481,7 @@ class FrrBackend:
         undo, lines = self._extras.changes(peer_settings)
         extra_text = self._extras.render(peer_settings)
         try:
+            # First the whole configuration, for MetalLB's reloader.  Then only the changes, for vtysh.
             await self._reload.put(
                 render_file([head, *changes(RunningConfig(), wanted)]) + extra_text,
                 render_file([head, *changes(self._running, wanted), *to_blocks(undo)]) + extra_text,

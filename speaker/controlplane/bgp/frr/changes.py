@@ -11,6 +11,9 @@ prefix-list.
 
 The tags and the numbers of the classes are hashes of their content.  So they are the same after a restart of
 the control plane.
+
+A *path* of a route (`Path`) is its set of BGP attributes.  `Block.path` is unrelated: the commands that open
+a section.
 """
 
 from __future__ import annotations
@@ -94,6 +97,8 @@ def _add_class(
     outgoing route-map of each of them.
     """
     shared = announced[0][1]
+    # If all peers get the same attributes, the class sets them.  The peers' entries then set nothing, so such
+    # classes share one tag and one entry.
     if _may_set_for_all_peers(shared) and all(path == shared for _, path in announced):
         announced, class_lines = [(neighbor, Path()) for neighbor, _ in announced], set_lines(shared)
     else:
@@ -182,6 +187,7 @@ def set_lines(path: Path, asn: int = 0) -> tuple[str, ...]:
     if path.prepend:
         lines.append(f"set as-path prepend {' '.join([str(asn)] * path.prepend)}")
     if path.next_hop is not None:
+        # An IPv6 next hop may have a link-local address after the global one.
         hop = ipaddress.ip_address(path.next_hop[:16])
         lines.append(f"set ip next-hop {hop}" if hop.version == 4 else f"set ipv6 next-hop global {hop}")
     return tuple(lines)
@@ -248,6 +254,8 @@ def _unwanted_routers(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
         # with graceful restart would keep the routes.
         blocks.append(Block(BGPD, (command,), tuple(f"no neighbor {name}" for name in crier_neighbors)))
         has_others = len(crier_neighbors) < len(current.neighbors)
+        # Remove the section if its AS number changes, or if only Crier has used it.  Otherwise remove only
+        # Crier's prefixes.
         if router is not None or (not has_others and (crier_neighbors or current.networks)):
             blocks.append(Block(BGPD, (), (f"no {command}",)))
         else:
@@ -278,7 +286,11 @@ def _router(router: Router, current: RunningRouter) -> list[Block]:
 def _find_changes_in_place(
     wanted: Mapping[str, Neighbor], current: RunningRouter
 ) -> dict[str, tuple[str, ...]]:
-    """Return the commands for each neighbor that can change while its session goes on."""
+    """Return the commands for each neighbor that can change while its session goes on.
+
+    That needs the old settings.  So it works only for a neighbor that this process has sent, and that FRR
+    still has in that form.  The description contains a hash of the settings.
+    """
     return {
         name: lines
         for name, neighbor in wanted.items()
@@ -330,6 +342,7 @@ def neighbor_blocks(router: Router, neighbor: Neighbor) -> list[Block]:
 def _networks(command: str, current: Mapping[str, int], wanted: Mapping[str, int]) -> list[Block]:
     """Return the commands that add, change and remove the `network` lines of a `router bgp` section."""
     lines: dict[int, list[str]] = {4: [], 6: []}
+    # Here `tag` is the number of the prefix's class.
     for prefix, tag in current.items():
         if prefix not in wanted:
             lines[_version(prefix)].append(f"no network {prefix} route-map crier-class-{tag}")
@@ -364,7 +377,10 @@ def _new_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
 
 
 def entry_numbers(current: Mapping[int, int], entries: Mapping[int, object]) -> dict[int, int]:
-    """Return the tag for each sequence number of a route-map.  Existing entries keep their numbers."""
+    """Return the tag for each sequence number of a route-map.  Existing entries keep their numbers.
+
+    `current`: the running route-map, as sequence number and tag.  `entries`: the wanted entries by tag.
+    """
     numbers: dict[int, int] = {}
     placed = set()
     for number, tag in current.items():

@@ -2,6 +2,8 @@
 
 MetalLB appends the text to its frr.conf.  Crier sends it to FRR's daemons after its own lines, and removes
 lines that are no longer in the text.
+
+`PeerSettings` has Crier's own lines for the BGP routers and neighbors.
 """
 
 from __future__ import annotations
@@ -55,8 +57,11 @@ def parse(text: str) -> tuple[Line, ...]:
         if line == "end":
             path.clear()
         elif _CLOSES.fullmatch(line):
+            # Leave the innermost section, if there is one.
             path[-1:] = []
         else:
+            # Texts often lack `exit`.  So a line without indentation leaves all sections if it opens a new
+            # one, or if the lines before it were indented.
             if raw[0] == " ":
                 indented = bool(path)
             elif indented or _OPENS.fullmatch(line):
@@ -64,6 +69,7 @@ def parse(text: str) -> tuple[Line, ...]:
                 indented = False
             inside = _OPENS_INSIDE.get(path[0].split()[0]) if path else None
             if inside is not None and inside.fullmatch(line):
+                # A subsection, such as an address family, ends the previous subsection.
                 del path[1:]
                 lines.append(Line(tuple(path), line, opens=True))
                 path.append(line)
@@ -144,9 +150,11 @@ def restored_lines(
 ) -> tuple[Line, ...]:
     """Return the lines of Crier's configuration that the operator's old lines may have replaced."""
     removed = _find_removed(old, wanted)
+    # The first three words identify a setting, as in `neighbor ADDRESS timers`.
     words = {tuple(line.text.removeprefix("no ").split()[:3]) for line in removed}
     lines: list[Line] = []
     for router in peer_settings.routers.values():
+        # Skip a `router bgp` section, and below a neighbor, that no removed line has touched.
         if not any(line.path[:1] == (router.command,) for line in removed):
             continue
         lines += [Line((router.command,), line) for line in router.lines]
@@ -168,6 +176,6 @@ def _find_removed(old: Sequence[Line], wanted: Sequence[Line]) -> list[Line]:
 
 
 def sections(lines: Iterable[Line]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
-    """Group adjacent lines of the same section."""
+    """Group adjacent lines of the same section.  Return each section's opening commands with its lines."""
     groups = itertools.groupby(lines, lambda line: line.path)
     return [(path, tuple(line.text for line in group)) for path, group in groups]

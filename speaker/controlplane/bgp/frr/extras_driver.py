@@ -26,7 +26,9 @@ UNKNOWN_COMMAND: Final = 2
 
 
 _LIST_SEQUENCE_NUMBER: Final = re.compile(r"(?<=-list )(?P<name>\S+) seq \d+ ")
+"""Matches `NAME seq NUMBER` in a line of a prefix-list or access-list."""
 _ALREADY_PRESENT: Final = Response("", 0)
+"""Counts as a success for a line that was not sent, because the daemon has it."""
 
 
 class ExtrasDriver:
@@ -47,7 +49,11 @@ class ExtrasDriver:
         self.text, self._lines = text, parse(text)
 
     def changes(self, peer_settings: PeerSettings) -> tuple[tuple[Line, ...], tuple[Line, ...]]:
-        """Return the lines that undo the old text, and those of the new one."""
+        """Return the lines that undo the old text, and those of the new one.
+
+        `peer_settings`: Crier's own lines, which the undo must restore.  The new lines include those that
+        attach the operator's incoming route-maps to Crier's neighbors.
+        """
         wanted = (*self._lines, *attached_route_maps(self._lines, peer_settings))
         return undo_lines(self._sent, wanted, peer_settings), wanted
 
@@ -134,6 +140,7 @@ async def _send_section(
     except ValueError as problem:
         return [f"{EXTRAS}: {problem}"]
     faults: list[str] = []
+    # Transpose: for each line, the responses of all daemons that could open the section.
     for line, responses in zip(lines, zip(*responses_of_daemons, strict=True), strict=False):
         if any(response.ok for response in responses):
             continue

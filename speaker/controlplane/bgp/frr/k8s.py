@@ -1,6 +1,9 @@
 """The BGP backend for FRR-K8s.
 
 The speaker writes an FRRConfiguration object for its node, and FRR-K8s configures FRR with it.
+
+A *mirror* is a local copy of objects that a watch keeps up to date.  A *view* is the state of a session for
+status pages and metrics.
 """
 
 from __future__ import annotations
@@ -118,6 +121,7 @@ class FrrK8sBackend:
         if ordered != self._peers:
             self._unsupported_fields = frozenset()  # FRR-K8s may be newer than at the last try
         self._peers, self._routes = ordered, dict(routes)
+        # Only the check for conflicts is used here, not FRR's lines.
         self._conflicts = render(self._peers, node).refused
         self._update_wanted()
         self._wakeup.set()
@@ -209,6 +213,8 @@ class FrrK8sBackend:
             return float("inf")
         kind, name = FRR_CONFIGURATIONS, document.object_name(self._me)
         found = self._mirror.objects.get(f"{self._namespace}/{name}")
+        # If this spec was written already, check that the watch shows it, and otherwise read the object after
+        # `WATCH_DELAY`.  A new spec waits for the pause between two writes.
         if self._written is not None and self._written[0] == wanted:
             if found is not None and found.spec == self._written[1]:
                 return float("inf")
@@ -230,6 +236,9 @@ class FrrK8sBackend:
             raw = await self._api.replace(kind, name, body, namespace=self._namespace)
         self._written, self._written_at = (wanted, StoredConfiguration.decode(raw).spec), now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
+        # The API server silently drops the fields that an older FRR-K8s lacks.  If it has dropped further
+        # ones, write the spec again without the peers that need them, unless a newer spec has arrived
+        # meanwhile.
         unknown = document.dropped_fields(wanted, self._written[1])
         if unknown > self._unsupported_fields and self._wanted is wanted:
             self._unsupported_fields = unknown

@@ -33,6 +33,7 @@ PREPEND: Final = "withAsPathPrepend"
 _MIN_VERSION: Final = {LOCAL_ASN: "0.0.24", PREPEND: "0.0.27"}
 """Fields that not every FRR-K8s has, and the first version with each."""
 _MAX_PORT: Final = 16384
+"""The highest port that the schema of an FRRConfiguration accepts."""
 _MAX_TEXT: Final = 256
 
 Routes = Mapping[str, Mapping[Prefix, Path]]
@@ -158,8 +159,10 @@ def _neighbor(peer: BgpPeer, routes: Mapping[Prefix, Path], secrets: bool) -> di
 
 
 def _advertise(routes: Mapping[Prefix, Path]) -> dict[str, Any]:
+    """Build a neighbor's `toAdvertise`: all prefixes, and the prefixes for each value of an attribute."""
     paths = {str(prefix): path for prefix, path in routes.items()}
     advertise: dict[str, Any] = {"allowed": {"prefixes": sorted(paths)}}
+    # For each attribute: the list's key, the value's key, and a function that yields a route's values.
     for field, name, values in (
         ("withCommunity", "community", _communities),
         ("withLocalPref", "localPref", lambda path: filter(None, [path.local_pref])),
@@ -207,6 +210,7 @@ class StoredConfiguration(msgspec.Struct, frozen=True):
     def decode(cls, data: bytes) -> StoredConfiguration:
         """Decode an FRRConfiguration.  Raises DecodeError."""
         configuration = wire.decode(_SPEC, data)
+        # Raises DecodeError if the object lacks a name or a namespace.
         wire.named(configuration.metadata, namespaced=True)
         return configuration
 

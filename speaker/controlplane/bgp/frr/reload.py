@@ -1,4 +1,8 @@
-"""Configures FRR with a frr.conf file, for nodes where its vty sockets are not available."""
+"""Configures FRR with a frr.conf file, for nodes where its vty sockets are not available.
+
+The *reloader* is MetalLB's sidecar that applies the file.  The vty sockets are the daemons' command sockets,
+which the speaker prefers.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ VTYSH_TIMEOUT: Final = 60.0
 _MAX_OUTPUT: Final = 512
 _PID: Final = re.compile(r"\s*([1-9]\d{0,9})\s*")
 _STATUS: Final = re.compile(r"\s*(\d{1,12}) (success|failure)\s*")
+"""The content of the reloader's file `.status`: a timestamp, and the result of the last reload."""
 
 
 class ReloadError(Exception):

@@ -52,9 +52,11 @@ class Neighbor:
     families: tuple[int, ...]
     """The IP versions of the routes that the neighbor gets."""
     source: BgpPeer = field(repr=False)
+    """The BGPPeer from which the lines were made."""
 
     @property
     def out_map(self) -> str:
+        """The name of the neighbor's outgoing route-map."""
         return own_name("out", self.peer)
 
     @property
@@ -168,6 +170,7 @@ def _conflict(peer: BgpPeer, others: Sequence[BgpPeer]) -> str:
 
 
 def _router(vrf: str, peers: Sequence[BgpPeer], node: Node) -> Router:
+    # `_conflict` has ensured that all peers of a VRF agree on the AS number and the router ID.
     first = peers[0]
     lines = [
         "bgp log-neighbor-changes",
@@ -224,7 +227,8 @@ def _neighbor(peer: BgpPeer) -> Neighbor:
 def _must_disable_connected_check(peer: BgpPeer) -> bool:
     """Return whether FRR must not check that the peer is on a connected network.
 
-    The check fails for link-local addresses.
+    The check fails for link-local addresses.  It is turned off for all single-hop eBGP peers with an IPv6
+    address.
     """
     external = peer.peer_asn not in (peer.asn, "internal")
     is_ipv6 = peer.address is not None and peer.address.version == 6

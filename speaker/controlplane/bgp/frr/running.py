@@ -1,6 +1,10 @@
 """Parses the parts of FRR's `show running-config` that Crier has written.  Does no I/O.
 
 `FrrBackend` compares the result with the wanted configuration, and sends only the difference.
+
+A *class* is a group of prefixes that are announced alike.  Each prefix's `network` line names the route-map
+`crier-class-NUMBER`, which sets a *tag*.  Each peer's outgoing route-map, `crier-out-PEER`, has one entry for
+each tag that the peer gets.
 """
 
 from __future__ import annotations
@@ -58,32 +62,35 @@ class RunningConfig:
 def parse_bgpd(text: str) -> RunningConfig:
     """Parse the output of `show running-config` in bgpd."""
     running = RunningConfig()
+    # The open section is at most one of these: `router bgp`, an entry of an outgoing route-map (its name and
+    # sequence number), or the route-map of a class (its number; 0 for none).
     router: RunningRouter | None = None
-    out: tuple[str, int] | None = None
-    number = 0
+    out_entry: tuple[str, int] | None = None
+    class_number = 0
     for raw in text.splitlines():
         line = raw.strip()
         if raw == line:  # a line without indentation opens or closes a section
-            router, out, number = None, None, 0
+            router, out_entry, class_number = None, None, 0
             if match := _ROUTER.fullmatch(line):
                 router = running.routers.setdefault(match[2] or "", RunningRouter(int(match[1])))
             elif match := _OUT.fullmatch(line):
-                out = (match[1], int(match[2]))
-                # The next line has the tag.  An entry without a tag matches all prefixes.  Tag 0 marks it for
-                # removal.
+                out_entry = (match[1], int(match[2]))
+                # The next line should replace this 0 by the tag.  An entry without a tag would match all
+                # prefixes.  No class has the tag 0, so such an entry is removed.
                 running.out_maps.setdefault(match[1], {})[int(match[2])] = 0
             elif match := _ANY_OUT.match(line):
                 running.out_maps.setdefault(match[1], {})
             elif match := _CLASS.match(line):
-                number = int(match[1])
+                class_number = int(match[1])
             else:
                 running.lines.add(line)
         elif router is not None:
             _router_line(router, line)
-        elif out is not None and (match := _TAG.fullmatch(line)):
-            running.out_maps[out[0]][out[1]] = int(match[1])
-        elif number and _SET_TAG.fullmatch(line):
-            running.classes.add(number)
+        elif out_entry is not None and (match := _TAG.fullmatch(line)):
+            running.out_maps[out_entry[0]][out_entry[1]] = int(match[1])
+        elif class_number and _SET_TAG.fullmatch(line):
+            # A class counts only with its tag.  Otherwise it is incomplete, and is sent again.
+            running.classes.add(class_number)
     return running
 
 

@@ -33,6 +33,7 @@ _STATS: Final = {
     "totalSent": "total_sent",
     "totalRecv": "total_received",
 }
+"""For each of FRR's counters, the last part of the name of MetalLB's metric; `_BFD_COUNTERS` is the same."""
 _BFD_COUNTERS: Final = {
     "control-packet-input": "control_packet_input",
     "control-packet-output": "control_packet_output",
@@ -63,7 +64,9 @@ class NeighborState:
     established_at: float | None
     """Unix time at which the session was established; None if it is not established."""
     error: Explanation | str
+    """Why the session last ended or does not start; "" if there is no reason."""
     sent: int
+    """Number of prefixes that were announced to the router."""
     versions: tuple[int, ...] = (4, 6)
     """The IP versions whose routes the router accepts in this session."""
     counters: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
@@ -102,6 +105,7 @@ def decode_bfd(peers: str, counters: str) -> dict[str, BfdState]:
         state = BFD_STATES.get(_text(session, "status"), "Down")
         states[address] = BfdState(state, counts.get(address, {}))
         if interface := _text(session, "interface"):
+            # An unnumbered peer is known by its interface, so that is a key, too.
             states.setdefault(interface, states[address])
     return states
 
@@ -136,12 +140,15 @@ def _versions(fields: Mapping[str, Any]) -> tuple[int, ...]:
 def _error(fields: Mapping[str, Any]) -> Explanation | str:
     """Return why the session last ended or does not start, with an explanation of a router's NOTIFICATION."""
     why = _text(fields, "lastResetDueTo")
+    # FRR shows a reason even for a session that never went down.  Ignore it if it is only such a default, or
+    # if the session is up.
     if not _number(fields, "connectionsDropped") and (
         why in _NEVER_UP or fields.get("bgpState") == "Established"
     ):
         why = ""
     code = _text(fields, "lastErrorCodeSubcode")
     if why == _RECEIVED and _HEX_CODE.fullmatch(code):
+        # Two bytes: the error code and the subcode.
         notification = Notification(*bytes.fromhex(code))
         local = _text(fields, "hostLocal") or "this node"
         explained = notification_received(notification, asn=_number(fields, "localAs"), local=local)

@@ -98,6 +98,7 @@ class Decoder:
                 break
             if not _END.startswith(buffer[at : at + 3]):
                 raise VtyError("zero bytes in the middle of an answer")
+            # The terminator, three zero bytes and the status, has not arrived completely.
             if at + 4 > len(buffer):
                 self._seen = at
                 break
@@ -158,6 +159,7 @@ class Vty:
         """Send `count` commands at once, and return their responses.  Raises VtyError."""
         if self._broken:
             raise VtyError(f"{self.name}: the connection broke before")
+        # It stays True after an error or a cancellation: responses could then belong to earlier commands.
         self._broken = True
         responses: list[Response] = []
         failure = ""
