@@ -49,11 +49,13 @@ def main(argv: list[str]) -> int:
 def complete_line() -> None:
     """Print the choices for the word at the cursor, and exit."""
     line = os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]
+    # Item 3 of `split_line` has the complete words before the cursor.  The first of them is `crier`.
     subcommand, _ = split_subcommand(split_line(line)[3][1:])
     if subcommand in verbs():  # its parser expects only the words after its name
         line = re.sub(rf"\s{subcommand}(?=\s)", "", line, count=1)
         os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
         try:
+            # During a completion, `main` raises `Completing` with its parser before it does anything else.
             module_of(subcommand).main([])
         except Completing as stopped:
             offer(stopped.flags)
@@ -77,6 +79,7 @@ def _choices(prefix: str, action: argparse.Action, parsed_args: argparse.Namespa
         return []
     parsed_args.timeout = TIMEOUT
     given = parsed_args.namespace
+    # For Services, -n selects their namespace, unless it names Crier's own.  None lists all namespaces.
     scope = given if kind is resources.SERVICES and given != usual_namespace() else None
     try:
         with closing(connect(parsed_args)) as api:

@@ -2,6 +2,9 @@
 
 The checks themselves are in `crier.diagnosis`.  This module adds a check of the user's RBAC permissions, and
 prints the results.
+
+Speakers are Crier's pods on the nodes.  A finding's grade says how sure its cause is; it is "" if the check
+has found nothing.
 """
 
 from __future__ import annotations
@@ -103,6 +106,8 @@ def main(argv: list[str]) -> int:
 
 async def show(command: Command) -> Exit:
     """Read the cluster, run all checks, print the results, and return the exit status."""
+    # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
+    # the Services' addresses.
     cluster = await read_cluster_best_effort(command, ReadOptions(host=True, recheck_lan=True))
     report = await examine(command, cluster)
     command.report("Doctor", report, print_checks)
@@ -152,6 +157,7 @@ async def check_permissions(command: Command) -> list[Finding]:
         try:
             allowed[permission] = await _is_allowed(command, permission)
         except ApiError as problem:
+            # Without an HTTP status, the API server has not responded at all, which ends the command.
             if not problem.status:
                 raise
             errors.append(problem.message)

@@ -40,6 +40,7 @@ async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
     if reason := cluster.read_errors.get("events"):
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
+    # The argument is called `service`, but can name any object.
     about: str | None = command.options.service
     events = [event for event in cluster.events if _is_about(event, about, command.scope)]
     if command.options.warnings:

@@ -67,8 +67,10 @@ def split_subcommand(arguments: list[str]) -> tuple[str, list[str]]:
 
 
 def _run(arguments: list[str]) -> int:
+    # A shell has started this process to complete a word.  `complete_line` prints the choices, and exits.
     if "_ARGCOMPLETE" in os.environ:
         module_of("completion").complete_line()
+    # `restore_dashes` turns the long dash of a pasted command back into `--`.
     subcommand, rest = split_subcommand(restore_dashes(arguments))
     if arguments[:1] == ["--version"]:
         Output(sys.stdout).say(__version__)

@@ -2,6 +2,10 @@
 
 In this standalone mode, a few machines share a virtual IP address (VIP), as with keepalived: one machine
 whose health check passes has the address.  The usual case is an address for the Kubernetes API server itself.
+
+The program is the speaker, which otherwise runs on each node of a cluster.  Its flags are passed through.
+They describe one VIP with `--vip`, or several in `--vips-file`; the machines' gossip uses the key in
+`--key-file`.
 """
 
 from __future__ import annotations
@@ -50,6 +54,7 @@ def main(argv: list[str]) -> int:
     options, flags = parser.parse_known_args(restore_dashes(argv))
     is_pod = options.kind == "api-server"
     given = flag_names(argv)
+    # Refuse the flag that belongs to the other kind of manifest.
     if (other := "program" if is_pod else "image") in given:
         Output(sys.stderr).say(f"crier manifest: --{other}: has no effect with {options.kind}; remove it")
         return Exit.USAGE
@@ -81,6 +86,7 @@ def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
     if why := explain_empty_check(vips):
         raise SettingsError(why)
     given, defaults = flag_names(flags), []
+    # Check the API server by default, unless each VIP comes from the file and has a check of its own.
     if is_pod and "check" not in given and (settings.vip or not all(vip.check for vip in vips)):
         defaults.append(f"--check={API_SERVER_CHECK}")
     if "key-file" not in given:

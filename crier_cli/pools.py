@@ -106,6 +106,8 @@ def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:
     for entry in sorted(read_node_entries(cluster, pools).values(), key=lambda entry: entry.node):
         if (pool := pools.containing(entry.address)) is not None:
             ports = tuple(map(str, sorted(entry.protected_ports)))
+            # Ask why a new Service without ports would not get the address, which leaves the reasons that
+            # hold for all Services.
             obstacle = entry.find_obstacle((), is_new=True)
             yield NodeAddressLine(str(entry.address), pool.name, entry.node, ports, obstacle)
 
@@ -119,6 +121,7 @@ def _node_addresses_table(lines: tuple[NodeAddressLine, ...]) -> Table:
 
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
+    # Each speaker, Crier's pod on a node, publishes the results of its ARP probes in its Lease.
     taken, pools = (
         find_taken((lease.taken for lease in cluster.leases), cluster.at),
         Survey(cluster).pool_index,

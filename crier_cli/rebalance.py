@@ -2,6 +2,10 @@
 
 `crier/diagnosis/spread.py` plans the moves.  To move a VIP, the command writes the new node into its
 Service's annotation `crier.dev/node`, which the speakers obey.
+
+A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  They list each VIP's
+candidate nodes, best first; the annotation makes a node the first candidate.  The owner is the node that has
+the VIP now.  VIPs that must stay together move as a group.
 """
 
 from __future__ import annotations
@@ -71,8 +75,9 @@ async def run(command: Command) -> Exit:
 async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]:
     """Read the cluster, and find the moves.  Raises ApiError and CliError.
 
-    A VIP moves when its first candidate changes.  After a failure that is still the failed node, so wait
-    until the annotation names the new owner.
+    A VIP moves when its first candidate changes.  Just after a failover, the annotation still names the
+    failed node.  A move back to that node would change nothing, so this function waits until the controller
+    has written the new owner into the annotation.
     """
     deadline = trio.current_time() + command.options.move_timeout
     while True:
@@ -89,6 +94,7 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
         first = {
             (vip.address, vip.candidates[0]) for vip in reports if vip.address in moving and vip.candidates
         }
+        # These nodes are the target of a move, but are the VIP's first candidate already.
         waiting = {node for _, node in first & targets}
         if not waiting or command.options.dry_run:
             return cluster, moves

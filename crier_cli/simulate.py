@@ -1,6 +1,10 @@
 """`crier simulate drain|fail NODE`: shows which addresses would move, and where.  It changes nothing.
 
 The command runs the speakers' election of VIP owners twice: for the cluster as it is, and without the node.
+
+A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  The owner is the node that
+has a VIP in layer 2.  An election has a *decision* for each Service, with the nodes that may own its VIPs.
+The *network ID* identifies the interfaces on which they are announced, such as one VLAN.
 """
 
 from __future__ import annotations
@@ -116,10 +120,14 @@ def _shift(
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp if name != node)
     outcome: Outcome = "none"
+    # Only a drain changes the Node object, so this is "" for a failure.
     to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
+    # A Service that only BGP announces needs no owner.
     why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
+        # A move to a node that cannot serve the VIP, for example without a working kube-proxy, is a loss,
+        # too.
         if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.list_obstacles(new_decision)
     elif bgp:
@@ -146,6 +154,8 @@ def _add_later_moves(shifts: Iterable[Shift], after: Election) -> Iterator[Shift
         if shift.after and shift.addresses not in later_nodes:
             decision = after.plan.decisions[shift.service]
             pod_node = after.find_pod_node(decision)
+            # `pod_node` has all ready pods, or is "".  The controller moves the VIPs there unless there is a
+            # reason against it.
             moves_on = pod_node not in ("", shift.after) and not after.explain_avoided_pods(decision)
             later_nodes[shift.addresses] = pod_node if moves_on else ""
         yield replace(shift, later=later_nodes[shift.addresses]) if shift.after else shift
@@ -160,7 +170,11 @@ def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
 def _stops_serving(
     election: Election, before: Sequence[str], after: Sequence[str], network_id: int | None
 ) -> bool:
-    """Return whether a node `before` may serve an address, and no node `after` is known to."""
+    """Return whether a node `before` may serve an address, and no node `after` is known to.
+
+    `network_id` is None for BGP, where the node's LAN interfaces do not matter.
+    """
+    # The `verdict` is True if a node can serve, False if it cannot, and None if that is not known yet.
     judge = election.speakers.judge
     may_work = any(judge(name, network_id).verdict is not False for name in before)
     return may_work and not any(judge(name, network_id).verdict for name in after)

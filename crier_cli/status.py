@@ -2,6 +2,8 @@
 
 `crier.diagnosis.overview` computes the content.  This module prints it, and shortens the long lists of a
 large cluster unless `--all` is given.
+
+Crier's pods are the controller, which allocates the VIPs, and the speakers, one on each node.
 """
 
 from __future__ import annotations
@@ -32,6 +34,8 @@ def main(argv: list[str]) -> int:
 
 
 async def show(command: Command) -> Exit:
+    # `host` also fetches the nodes' settings.  `recheck_lan` lets speakers send new ARP or NDP requests for
+    # the VIPs.
     cluster = await read_cluster(command, ReadOptions(host=True, recheck_lan=True))
     summary = overview(cluster)
     command.report("Status", summary, partial(render, everything=command.options.all))
@@ -58,6 +62,7 @@ def _render_problems(command: Command, summary: Overview, *, everything: bool) -
     if problems := [each for each in shown if each.severity != "info"]:
         _render_findings(command, "Problems", problems)
     else:
+        # `limit` names what the checks cannot show, if there is such a thing.
         command.say(f"No problems found. {summary.limit or '`crier why SERVICE` also tests connections.'}")
         command.say()
     if hints := [each for each in shown if each.severity == "info"]:

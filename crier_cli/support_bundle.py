@@ -2,6 +2,10 @@
 
 The archive has the results of `crier status` and `crier doctor`, the relevant API objects, and the logs and
 status documents of Crier's pods.  What cannot be read is listed as a gap, and does not stop the command.
+
+Crier's pods are the controller and the speakers, one on each node.  A speaker's documents are `/status` (its
+own state), `/why` (which nodes may announce each Service) and `/host` (its node's settings); `skew` is the
+offset of its clock.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ _SECRET_KEY: Final = re.compile(
 _ASSIGNMENT: Final = re.compile(
     r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
 )
+"""Matches a secret in a text, as in `password=VALUE`.  Group 1 is the part before the value."""
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 RESOURCES: Final[Mapping[Resource, bool]] = {
     **{
@@ -135,6 +140,7 @@ class Bundle:
                 async for page in pages:
                     objects += [msgspec.json.decode(item) for item in page.items]
         except ApiError as problem:
+            # Without an HTTP status, the API server has not responded at all, which ends the command.
             if not problem.status:
                 raise
             self.gaps[resource.plural] = problem.message
@@ -217,7 +223,8 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 
 def _encode(document: Any) -> bytes:
     """Return a document as JSON, without secrets."""
-    # Each address has a list of candidate nodes.  Long lists are left out, because its rule gives them, too.
+    # `enc_hook` gets each address's lazy list of the nodes that may announce it.  A list of more than 16
+    # nodes is left out: it can be derived from the address's `rule`, which is in the document, too.
     plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
     return json.dumps(redact(plain), indent=1).encode() + b"\n"
 

@@ -5,6 +5,10 @@ command removes the label, and then takes the VIPs out of the annotation group b
 checks with the speakers (Crier's pods on the nodes) that the move has worked.  Most layer 2 VIPs stay on
 their new nodes.  Only those for which the node is the first choice, for example because of
 `preferredNodeSelectors`, move back.
+
+A group is a set of VIPs that must move together.  A `DrainMark` is the Node's annotation together with its
+label.  The owner is the node that has a VIP in layer 2; the speakers elect it among the VIP's candidate
+nodes.
 """
 
 from __future__ import annotations
@@ -110,6 +114,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
     mark = await steps.change_mark(command, node, expand_wildcard)
     moved: list[Moved] = []
     stuck: list[Stuck] = []
+    # If the label stays, the node remains excluded, so no VIP would move and there is nothing to check.
     if mark.label is None and verify:
         cluster = await read_cluster(command, FOR_ELECTION)
         returning_services = _find_returning_services(cluster, node)
@@ -127,6 +132,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
             elif outcome is not None:
                 stuck.append(outcome)
                 break
+    # Clear the rest of the annotation, which without `verify` is all of it.
     if not stuck:
         await steps.change_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
     return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
@@ -161,6 +167,7 @@ async def _restore(
         return await routes.check_announced(command, speakers, group, node, remaining)
 
     peers, fault, seconds = result = await steps.wait_for_check(check, command.options.move_timeout)
+    # `fault` can be set without a failure, if the routes could not be checked because FRR runs the sessions.
     if result.failed:
         return Stuck(group.addresses, group.services, fault)
     if not becomes_owner and not peers:

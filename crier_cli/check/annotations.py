@@ -3,6 +3,10 @@
 An annotation may be misspelled, be on the wrong kind of object or in a pod template, be written as a label,
 or have an unusable value.  `crier.kube.model.annotations` (here `names`) declares the valid ones.  Mistakes
 of which Crier's controller warns are left out, because `crier check` also runs the controller's own code.
+
+`Fields` is a YAML mapping that knows the line of each key, `part` returns the mapping below some keys, and a
+`Remark` is a warning about one line.  `names.ON_ANY_KIND` has each valid annotation with the kind of object
+that it belongs on.  On the `BOOKKEEPING_KINDS`, such as Leases, Crier writes further annotations for itself.
 """
 
 from __future__ import annotations
@@ -58,6 +62,7 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
     for path in _PLACES:
         fields = part(document, *path.split("."))
         for key in fields:
+            # The controller's code warns of these keys.
             if is_served and path == _ANNOTATIONS and names.is_misspelled(key):
                 continue
             if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
@@ -72,6 +77,7 @@ def _check_name(kind: str, path: str, key: str) -> tuple[str, str] | None:
     """Return what is wrong with a key in this place, and the fix; None if nothing is."""
     declared = names.ON_ANY_KIND.get(key)
     if path == "metadata.labels":  # A Service's labels are checked later, because a pool may select by them.
+        # Report an annotation that is on the right kind of object, but among its labels.
         is_misplaced = declared and declared.kind == kind != "Service"
         return ("has no effect as a label", f"move it to {_ANNOTATIONS}") if is_misplaced else None
     if declared is None:
@@ -92,11 +98,14 @@ def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
     is_crier = prefix.startswith("crier.") or difflib.get_close_matches(
         prefix, [_PREFIX], cutoff=_MIN_SIMILARITY
     )
+    # `meant` is the valid annotation that the user has probably meant.  Under a prefix like Crier's, a loose
+    # match is enough.  Under one like MetalLB's (`is_for_us`), the name must be very similar.
     meant = ""
     if is_crier:
         meant = find_meant(key)
     elif names.is_for_us(key):
         meant = find_meant(key, _MIN_SIMILARITY)
+    # The name is right, but lacks its prefix.
     if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
         meant = bare
     if not meant:
@@ -110,6 +119,7 @@ def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
     texts = {key: "" if value is None else str(value) for key, value in annotations.items()}
     for key, (is_usable, wanted) in _VALUE_TESTS.items():
         is_read = key in texts and names.ON_ANY_KIND[key].kind == kind
+        # A value with a variable such as ${NODE} is not final yet.
         if is_read and not is_usable(texts[key]) and not find_variable(texts[key]):
             cause = f"{_ANNOTATIONS}: {key} has no effect with this value"
             yield Remark(annotations.lines[key], cause, f"write {wanted}, or remove the annotation")
@@ -120,7 +130,7 @@ def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
 
 
 def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
-    """Find gateways of an IP family of which the pool has no address."""
+    """Find routers in a pool's annotation `crier.dev/gateways` whose IP family the pool does not have."""
     annotations, key = part(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
     with suppress(InvalidGateways):  # that has an error of its own
         for gateway in parse_gateways(str(annotations.get(key) or "")):

@@ -3,6 +3,10 @@
 It decodes the pools, advertisements, BGP peers and Services with the code of Crier's controller, validates
 them together, and allocates the addresses that Services request.  Each mistake is printed with its file and
 line. With --cluster, the subcommand runs `preflight/` instead.
+
+The controller is the program that allocates the addresses.  `Fields` is a YAML mapping that knows the line of
+each key, and `part` returns the mapping below some keys.  `conversion` converts BGPPeers between the API
+versions `OLD` and `NEW`.
 """
 
 from __future__ import annotations
@@ -115,6 +119,7 @@ class _Source:
     title: str
     decoded: Any = None
     has_namespace: bool = True
+    """False if the manifest names no namespace, so that the object may be applied to any."""
 
     @property
     def place(self) -> str:
@@ -158,6 +163,7 @@ class Checker:
         return sorted(set(self._findings))
 
     def _report(self, source: _Source, cause: str, fix: str, *, error: bool = True, line: int = 0) -> None:
+        """Record an error or a warning.  Without `line`, use that of the field whose path begins `cause`."""
         line, severity = line or find_line(source.document, cause), "error" if error else "warning"
         self._findings.append(Finding(source.file, line, severity, source.title, cause, fix))
 
@@ -198,6 +204,8 @@ class Checker:
     def _add_object(self, source: _Source, kind: str, version: str) -> None:
         self._warn(source, find_useless_annotations(source.document, self._lb_class))
         self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
+        # The object is meant for Crier if its API group is nearly MetalLB's, or if it has one of MetalLB's
+        # kinds and no group at all.
         if re.match("metal+i?b", version.lower()) or (kind in _CONFIGURATION_KINDS and "." not in version):
             self._warn(source, find_variables(source.document))
             self._add_configuration(source, kind, version)
@@ -255,6 +263,7 @@ class Checker:
         self._check_fields(source, source.document["metadata"], "metadata.", None)
         spec = source.document.get("spec")
         self._check_fields(source, spec, "spec.", source.decoded.spec)
+        # Find the fields that only the new version has: a conversion to the old version drops them.
         if spec and resource is api.BGP_PEERS and version == conversion.OLD:
             old = conversion.convert({**source.document, "apiVersion": conversion.NEW}, version)["spec"]
             for key in (spec.keys() - old.keys()) & {*source.decoded.spec.__struct_encode_fields__}:
@@ -304,7 +313,12 @@ class Checker:
         return document
 
     def _check_fields(self, source: _Source, value: Any, path: str, decoded: Any) -> None:
-        """Find keys that are there twice, and fields that the decoder has skipped."""
+        """Find keys that are there twice, and fields that the decoder has skipped.
+
+        `value` is a part of the manifest, `path` its path with a final dot, and `decoded` the msgspec struct
+        that was decoded from it.  `decoded` is None for the top level and the metadata, whose fields
+        `_COMMON_FIELDS` lists.
+        """
         if isinstance(value, list):
             for index, (entry, inner) in enumerate(zip(value, decoded, strict=True)):
                 self._check_fields(source, entry, f"{path[:-1]}[{index}].", inner)
@@ -314,6 +328,7 @@ class Checker:
             self._report(
                 source, f"{path}{_printable_key(key)}: the key is there twice", "remove one", line=line
             )
+        # A map, such as `matchLabels`, may have any keys.
         if isinstance(decoded, dict):
             return
         known = _COMMON_FIELDS.get(path) or decoded.__struct_encode_fields__
@@ -335,6 +350,7 @@ class Checker:
         for problem in problems:
             name, _, cause = problem.partition(": ")
             fix = _FIX_FIELD
+            # The pool overlaps another one, whose name is in the error text.
             if (other := OTHER_POOL.search(cause)) and other[1] in sources:
                 fix = f"remove these addresses here or at {sources[other[1]].place}"
             else:
@@ -365,6 +381,7 @@ class Checker:
             else:
                 self._report(source, found.text, _FIX_FIELD, error=found.reason != LIKELY_MISTAKE)
         for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
+            # `blocked`: the peer has no usable password.  That is a mistake only if the input has the Secret.
             if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
                 cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
                 fix = f"give the Secret the type {BASIC_AUTH} and the key password"
@@ -374,9 +391,12 @@ class Checker:
         """Allocate addresses to the Services that request an address or a pool, and report each refusal."""
         table = AllocationTable()
         table.configure(map(_assume_lan, pools) if pools else (_EVERY_ADDRESS,))
+        # Node entries are the nodes' own addresses that a pool lists.  None: there are no reports from the
+        # nodes.
         table.set_node_entries(find_node_entries(table.pools, self._decoded(api.NODES), None))
         sources = self._sources[api.SERVICES].values()
         requests = [(self._read_request(each, table, bool(pools)), each) for each in sources]
+        # Services that request a specific address come first, so that no other Service takes it.
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
             for warning in request.warnings:
                 line = find_line(source.document, f"metadata.annotations[{warning.split()[1]}]")
@@ -392,6 +412,7 @@ class Checker:
                 table.assign(
                     Assignment(request.service, choice.pool, choice.addresses, request.ports, request.key)
                 )
+            # A Service that only waits for a DHCP lease is no mistake.
             elif choice.awaited_lease is None:
                 self._report_refusal(source, request, choice, table)
 
@@ -403,6 +424,8 @@ class Checker:
         if refusal.reason in (RefusalReason.UNKNOWN_POOL, RefusalReason.NOT_ALLOWED):
             error = self._has_all(api.IP_ADDRESS_POOLS)
         elif refusal.reason is RefusalReason.NOT_COMPATIBLE:
+            # The pool's `serviceAllocation` refuses the Service.  That is certain only if the Service's
+            # namespace is known, and its labels, too, if the pool selects by them.
             allocation = table.pools.pools[refusal.faulty_pool].allocation
             needs_labels = allocation is not None and allocation.namespace_selectors
             has_labels = request.namespace in self._sources[api.NAMESPACES]
@@ -448,7 +471,10 @@ class Checker:
         namespace = self._sources[api.NAMESPACES].get(service.namespace)
         labels = {**(namespace.decoded.labels if namespace else {})}
         labels["kubernetes.io/metadata.name"] = service.namespace
+        # A manifest has no cluster IP yet, so use a placeholder.  The IP family is corrected below.
         request = read_request(replace(service, cluster_ips=("192.0.2.1",)), labels)
+        # `spec.externalIPs` can request an address, too.  Without pools in the input, a requested pool cannot
+        # be checked.
         request = resolve_external(request, table) if has_pools else replace(request, pool="")
         policy, addresses = service.ip_family_policy, request.addresses
         if policy == "PreferDualStack":
@@ -484,6 +510,7 @@ def _explain_decode_error(cause: str) -> tuple[str, str]:
 def _find_second_object(document: Fields) -> int:
     """Return the line at which another object begins without `---`; 0 if there is none."""
     again = [line for key, line in document.repeated if key in ("apiVersion", "kind")]
+    # If both keys are repeated, the second object begins at the first repeated key of any name.
     if len(again) > 1:
         return document.repeated[0][1]
     return again[0] if again else 0
@@ -546,6 +573,7 @@ def main(argv: list[str]) -> int:
     )
     complete(flags)
     options = flags.parse_intermixed_args(argv)
+    # Exactly one of the two must be given.
     if options.cluster == bool(options.files):
         flags.error("give either FILE|DIR|- or --cluster")
     if options.cluster:

@@ -70,6 +70,7 @@ def find_line(document: Fields, text: str) -> int:
     line = document.lines.get("kind") or min(document.lines.values(), default=1)
     path = _FIELD.match(text)
     with suppress(LookupError, AttributeError, TypeError):
+        # A step of the path is a list index such as [1], a key in brackets, or a field's name.
         for index, key, name in re.findall(r'\[(\d+)\]|\["?([^]"]*)"?\]|([^.[]+)', path[0] if path else ""):
             step = int(index) if index else key or name
             line, value = value.lines[step], value[step]
@@ -94,6 +95,7 @@ def read_documents(data: bytes) -> Iterator[Any]:
 
 
 def _invalid(text: str, line: int, cause: str, fix: str) -> Unreadable:
+    """Return the error for invalid YAML.  A matching entry of `_FIXES` replaces `fix`."""
     lines = "".join(text.split("\n", line)[:line][-2:])
     fix = next((fix for sign, fix in _FIXES.items() if sign in lines), fix)
     return Unreadable(line, f"invalid YAML: {cause}", fix)
@@ -119,6 +121,7 @@ def _resolve(text: str) -> Any:
         return _WORDS[text]
     if _NUMBER.fullmatch(text):
         with suppress(ValueError):
+            # In YAML 1.1, a leading zero means an octal number.
             return int(text, 8 if text.startswith("0") and text.isdigit() else 0)
         with suppress(ValueError):
             return int(number) if (number := float(text)).is_integer() else number
@@ -145,6 +148,11 @@ class _Reader:
                 yield self._value(self._next(), 0)
 
     def _value(self, event: Any, depth: int) -> Any:
+        """Return the value that begins with this event, at this depth of nesting.
+
+        `_deepest` restarts at `depth` for each value, so that the height of an anchor's value is known.
+        Afterwards it gets its former value back, if that is larger.
+        """
         kind, size, deepest = type(event), self._size, self._deepest
         value: Any
         if kind is yaml.AliasEvent:
@@ -155,6 +163,7 @@ class _Reader:
         self._deepest = depth
         if kind is yaml.ScalarEvent:
             self._size += len(event.value)
+            # `implicit[0]` is True for a scalar without quotes or a tag.
             is_plain = event.implicit[0] or (event.tag or "").endswith((":int", ":bool", ":null"))
             value = _resolve(event.value) if is_plain else event.value
         elif depth > MAX_DEPTH:
@@ -191,6 +200,7 @@ class _Reader:
         """Read a mapping, and apply its merge keys (`<<`)."""
         fields = Fields()
         fields.lines, fields.repeated = {}, []
+        # A key of the mapping itself may override a merged one, which is no repetition.
         own: set[str] = set()
         while type(event := self._next()) is not yaml.MappingEndEvent:
             key, line = self._value(event, depth), event.start_mark.line + 1

@@ -2,6 +2,9 @@
 
 With the annotation `crier.dev/egress`, a Service's pods connect out from the Service's address (SNAT).  That
 fails for pods with hostNetwork, and for pods that two such Services select.
+
+`Fields` is a YAML mapping that knows the line of each key, `part` returns the mapping below some keys, and a
+`Remark` is a warning about one line.
 """
 
 from __future__ import annotations
@@ -66,7 +69,9 @@ class Senders:
         selecting = self._services.find(workload.namespace, workload.labels)
         names = sorted(each.name for each in selecting)
         sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}
-        may_share = len(sharing_keys) == 1 and all(sharing_keys)  # as a TCP and a UDP Service do
+        # Two Services with the same sharing key, such as one for TCP and one for UDP, may have the same
+        # address.  Then it does not matter which of them the pods use.
+        may_share = len(sharing_keys) == 1 and all(sharing_keys)
         if names and workload.host_network_line:
             cause = f"hostNetwork: its pods send from the node's address, not from that of Service {names[0]}"
             fix = f"remove hostNetwork, or {EGRESS_ANNOTATION} of the Service"

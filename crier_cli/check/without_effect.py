@@ -55,6 +55,7 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
 
     Other API groups have kinds of the same names, such as Knative's Service and Calico's BGPPeer.
     """
+    # The keys are compared in lower case, because `apiversion` is a mistake to find, too.
     texts = ((key, value) for key, value in document.items() if isinstance(value, str))
     given = {key.lower(): (value[:100], document.lines[key]) for key, value in texts}
     (kind, line), (version, _) = given.get("kind", ("", 0)), given.get("apiversion", ("", 0))
@@ -62,6 +63,7 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
     group = version.partition("/")[0].lower()
     for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=_MIN_SIMILARITY):
         meant = kinds[similar]
+        # Warn only if the object has no real API group, or one like the expected group.
         if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_MIN_SIMILARITY):
             cause = (
                 f"{printable(f'{version} {kind}'.strip())} is not checked: its kind or apiVersion is wrong"
@@ -70,7 +72,7 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
 
 
 def find_service_mistakes(document: Fields) -> Iterator[Remark]:
-    """Find wrong places and spellings in a Service.  Helm lets the API server drop unknown fields."""
+    """Find wrong places and spellings in a Service.  With Helm, unknown fields are dropped silently."""
     spec, meta = part(document, "spec"), part(document, "metadata")
     annotations = part(meta, "annotations")
     if spec.get("type") != "LoadBalancer":
@@ -91,6 +93,8 @@ def _correct_key(path: str, key: str) -> str:
     if key.lower() in ("annotation", "annotations") and path + key != "metadata.annotations":
         return "write metadata.annotations"
     spellings = {field.lower(): field for field in _FIELDS}
+    # The cutoff is strict, so that other valid fields with similar names, such as `internalTrafficPolicy`,
+    # are not reported.
     similar = difflib.get_close_matches(key[:100].lower(), spellings, n=1, cutoff=0.93)
     if not similar or path + key == f"spec.{spellings[similar[0]]}":
         return ""

@@ -100,6 +100,8 @@ def _build_request(mac: str, source: str, address: IPv4Address | IPv6Address) ->
 
     if isinstance(address, IPv4Address):
         return Ether(src=mac, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=mac, psrc=source, pdst=str(address))
+    # A neighbor solicitation goes to the solicited-node multicast group, which ends with the address's last
+    # 24 bits.
     group = IPv6Address("ff02::1:ff00:0") + int.from_bytes(address.packed[-3:])  # RFC 4291 §2.7.1
     head = Ether(src=mac, dst=f"33:33:{group.packed[-4:].hex(':')}") / IPv6(src=source, dst=str(group))
     return head / ICMPv6ND_NS(tgt=str(address)) / ICMPv6NDOptSrcLLAddr(lladdr=mac)

@@ -32,7 +32,7 @@ FOR_ELECTION: Final = ReadOptions(
         }
     )
 )
-"""The data that is needed to compute which node gets each Service's addresses."""
+"""The data that is needed for the election, which computes the node that gets each Service's addresses."""
 SHORT_TIMEOUT: Final = 1.0
 """Timeout in seconds for a speaker that did not respond to an earlier request."""
 
@@ -69,6 +69,7 @@ def check_node(cluster: ClusterState, node: str) -> None:
 
 def check_speakers(cluster: ClusterState) -> None:
     """Check that a speaker responds, and so can confirm that addresses have moved.  Raises CliError."""
+    # `documents` has the `/status` of each speaker that has responded.
     if not cluster.documents:
         error = next((speaker.error for speaker in cluster.speakers), "there is no speaker pod")
         raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
@@ -86,6 +87,7 @@ async def fetch_from_speakers(
     errors: dict[str, str] = {}
 
     async def fetch(speaker: Speaker, view: str) -> None:
+        # A query after `#` is sent in a header, which older speakers ignore.
         query = urlencode({"view": view, "only": ",".join(only)})
         # Some callers poll, so they must not wait long for a node that is down.
         timeout = SHORT_TIMEOUT if speaker.error else math.inf

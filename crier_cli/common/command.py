@@ -2,6 +2,9 @@
 
 A subcommand builds its parser with `subcommand_parser`, and passes an async function to `run_subcommand`.
 That function gets a `Command`, with clients for the Kubernetes API and for Crier's pods.
+
+`options.json` is True whenever a document is printed instead of text, also in YAML; `options.yaml` then
+selects YAML.  Crier's pods are the controller and the speakers, one on each node.
 """
 
 from __future__ import annotations
@@ -121,6 +124,7 @@ def add_basic_flags(flags: Parser) -> None:
     flags.add_argument(
         "-o",
         "--output",
+        # `_Format` sets this attribute and `json`.  `dest` only gives `yaml` its default.
         dest="yaml",
         default=False,
         action=_Format,
@@ -195,6 +199,7 @@ class Command:
 
     @property
     def namespace(self) -> str:
+        """The namespace in which Crier runs."""
         return str(self.options.namespace)
 
     def document(self, kind: str, document: Any) -> None:
@@ -258,6 +263,7 @@ async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
     kubectl, and this function corrects `options`.
     """
     given = str(options.namespace)
+    # Only the subcommands with an argument `service` give -n a second meaning.
     if "service" not in options or given == usual_namespace():
         return ""
     crier_namespace = await find_crier(api, (given, usual_namespace()))
@@ -310,7 +316,11 @@ def connect(options: argparse.Namespace) -> Api:
 
 
 def _explain_outage(host: str, reason: str) -> str:
-    """Return the text for an API server that does not respond.  `reason` is the HTTP library's error."""
+    """Return the text for an API server that does not respond.  `reason` is the HTTP library's error.
+
+    "Addresses keep working" in the text means the Services' addresses: the speakers go on announcing them
+    without the API.
+    """
     if found := re.search(r"\[Errno -?\d+\] ([^)]+)", reason):
         reason = found[1]
     elif "timed out" in reason:

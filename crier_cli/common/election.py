@@ -3,6 +3,12 @@
 The speakers, Crier's pods on the nodes, each run this election: it lists a Service's candidate nodes in
 order, and picks one that works as the owner.  `crier why` repeats it to explain the result.  `crier simulate`
 and `drain` run it for a changed cluster, to predict what would move.
+
+- A Service's *decision* has its candidates, or the reason why it has none (the *objection*).
+- *Tiers* are the sizes of the groups of equally preferred candidates.  Without tiers, a hash elects the
+  owner, as in MetalLB.  With tiers, Crier's controller chooses the node, and prefers the one that has all
+  ready pods.
+- The *network ID* identifies the set of interfaces on which a VIP is announced, such as one VLAN.
 """
 
 from __future__ import annotations
@@ -44,6 +50,7 @@ class Election:
     view: ClusterView
     options: ServiceOptions
     plan: L2Plan
+    """The decision for each Service."""
     speakers: Availability
     """Which nodes can serve VIPs at the moment, as the speakers report it."""
     faults: tuple[str, ...]
@@ -82,9 +89,11 @@ class Election:
         if exclusion := decision.why_not(node):
             return exclusion.text
         owner = self.owner(decision)
+        # A Service `is_pinned` if a user has named its node in an annotation.
         pins = (self.view.services[key] for key in self._find_group(decision))
         if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in pins):
             return f"a user has set the annotation {NODE_ANNOTATION}"
+        # The first tier has the most preferred nodes.
         if node not in decision.candidates[: decision.tiers[0]]:
             return "preferredNodeSelectors prefers other nodes"
         return (
@@ -94,10 +103,12 @@ class Election:
         )
 
     def _find_group(self, decision: ServiceDecision) -> set[str]:
+        """Return the Services that share addresses with this one, including itself."""
         return next(self.shared.groups(decision.addresses), set()) & self.view.services.keys()
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
+        # `judge` returns an enum whose value is the reason as a text, and "" for a node that can serve.
         return self.speakers.judge(node, decision.network_id).value
 
     def list_obstacles(self, decision: ServiceDecision) -> str:
@@ -129,6 +140,8 @@ def elect(cluster: ClusterState) -> Election:
     )
     pools = configuration.pools
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
+    # No speaker announces an address that certainly belongs to a gateway, a BGP peer, an API server or a
+    # node.
     hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
     node_addresses = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
     speakers = read_availability(cluster)
@@ -146,6 +159,7 @@ def elect(cluster: ClusterState) -> Election:
     has_egress = any(each.egress.enabled for each in cluster.documents.values())
     planned = _plan(view, options, has_egress=has_egress)
     votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
+    # The most frequent vote comes last, and so wins.
     owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
@@ -163,6 +177,7 @@ def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2
 def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:
     """Return the nodes.  One that has no speaker pod, and that gossip does not reach, is no candidate."""
     with_pod = {speaker.node for speaker in cluster.speakers}
+    # No speaker pod was found at all, which says nothing about single nodes.
     if not with_pod:
         return cluster.nodes
     working = with_pod | speakers.working
@@ -203,6 +218,7 @@ def read_availability(cluster: ClusterState) -> Availability:
     If no speaker responded to `crier`, the speakers whose pods are ready count as reachable.
     """
     member_reports = cluster.member_reports
+    # `member_reports` counts only what other speakers see.  Add each speaker's view of itself.
     for node, member in cluster.members:
         if member.name == node:
             member_reports.setdefault(node, Counter())[member] += 1
@@ -220,6 +236,9 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
             votes.update(dict.fromkeys(read_field(member), count))
         return tuple(value for value, count in votes.items() if 2 * count > reports.total())
 
+    # The election needs no gossip address, port or SWIM state, so these are empty.  `away`: the node works,
+    # but its speaker is down.  `unable`, `unheard`, `cut_off` and `missing` list the network IDs in which it
+    # has a fault.
     return MemberStatus(
         name,
         "",
@@ -239,6 +258,7 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
 def has_metallb_election(cluster: ClusterState) -> bool:
     """Return whether the speakers elect owners as MetalLB does, as at least one of them reports."""
     members = [member for _, member in cluster.members]
+    # Speakers without gossip list no members, and count as using MetalLB's election.
     return bool(cluster.documents) and (
         not members or any(member.metallb_election and member.name in cluster.nodes for member in members)
     )

@@ -15,7 +15,7 @@ from crier.kube.resources import PODS, Resource
 SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
 """Label selectors for the speakers, Crier's pods on the nodes.
 
-Many other programs have a "controller", too.
+The controller is not searched for, because many other programs have a pod with that component label.
 """
 
 
@@ -45,6 +45,7 @@ async def find_crier(api: Api, likely_namespaces: Iterable[str]) -> str:
 
     It is the first likely namespace with speakers, or else the only namespace of the cluster that has some.
     """
+    # None searches all namespaces.
     for namespace in (*likely_namespaces, None):
         for labels in SPEAKER_SELECTORS:
             namespaces = {pod.namespace for pod in await list_names(api, PODS, namespace, labels)}

@@ -2,6 +2,8 @@
 
 Only this module of `crier_cli` writes to a terminal.  Most of what it prints comes from the cluster, so
 every text passes `printable`, and rich never reads a text as markup.
+
+`printable` removes control characters from a text, and limits its length.
 """
 
 from __future__ import annotations
@@ -74,6 +76,8 @@ class Table:
         if sum(least) > available:
             return None
 
+        # Cut all columns to one common limit, but not below their longest word.  Bisection finds the largest
+        # limit that fits.
         def grow(limit: int) -> list[int]:
             return [max(word, min(limit, width)) for word, width in zip(least, widest, strict=True)]
 
@@ -93,6 +97,7 @@ class Output:
             stream.reconfigure(errors="backslashreplace")  # for terminals without UTF-8
         self._stream = stream
         self._is_new_page = False
+        """True after `turn_page`, until the next `write` has cleared the screen."""
         is_terminal = stream.isatty()
         self._console = Console(
             file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
@@ -149,6 +154,7 @@ class Output:
             for number, (head, cell) in enumerate(zip(table.columns, row, strict=True)):
                 if cell.plain in ("", "-"):
                     continue
+                # Each cell but the first gets its column's heading as a label.
                 part = Text.assemble((f"{head.lower()} " if head and number else "", "dim"), cell)
                 if line and line.cell_len + GAP + part.cell_len > self._console.width:
                     self._render(line)

@@ -1,6 +1,9 @@
 """Builds the tables of nodes, pools, VIPs (addresses of Services) and controllers that `crier` prints.
 
 The rows come from `crier.diagnosis`.  `Output.table` fits a table to the terminal.
+
+The controller is Crier's program that allocates the VIPs, and the speakers, one pod on each node, announce
+them.  In layer 2, a VIP's owner is the node that has it.
 """
 
 from __future__ import annotations
@@ -44,10 +47,13 @@ def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
     more = ("TIMEOUT", "SPEAKER", "VERSION", "DELAY") if details else ()
     table = Table("NODE", "GOSSIP", "REACHED BY", "VIPS", *more, "NOTE", title="Nodes")
     for node in nodes:
+        # Of the other speakers that have reported (`asked`), `reachable_for` reach this node by gossip.
         reached = f"{node.reachable_for}/{node.asked}" if node.asked else "-"
+        # This is the longest stall of the speaker's event loop.
         late = f"{node.loop_late_ms:g} ms" if node.responding else "-"
         timeout = f"{node.failure_timeout_ms:g} ms" if node.failure_timeout_ms else "-"
         values = (timeout, node.speaker or "-", node.version or "-", late) if details else ()
+        # A node is away if it works and keeps its VIPs, but its speaker is down.
         state = mark("away" if node.away else node.state)
         table.add_row(node.name, state, reached, str(node.vips), *values, node.note)
     return table
@@ -98,6 +104,7 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
     for vip in vips:
         groups.setdefault((vip.pool or "-", listed(vip.protocols), vip.health), []).append(vip)
     table = Table("POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs")
+    # Groups that are not healthy come first.
     for (pool, protocols, health), found in sorted(
         groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
     ):

@@ -4,6 +4,10 @@ VIPs move in groups, because the addresses of one Service must stay together.  F
 adds the VIPs to the Node's annotation `crier.dev/drain`.  The speakers (Crier's pods on the nodes) then hand
 them over, and the command waits until they confirm that.  At the end, it labels the Node, which then also
 withdraws its BGP routes.  Pods are not touched.
+
+In layer 2, a VIP's owner is the node that has it.  A `DrainMark` is the Node's annotation together with its
+label.  Before it changes anything, the command simulates the drain: each Service gets a `Shift`, with its
+owner `before` and `after`, its BGP nodes, and the outcome `lost` if no other node can serve it.
 """
 
 from __future__ import annotations
@@ -122,7 +126,8 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
     """Print how many connections still need a drained node, and wait for them if the user wants that.
 
     With connection persistence, a node goes on serving the connections that it had before the move.  Return
-    `Drained.connections` and the exit status.
+    `Drained.connections` and the exit status.  The count is None, and not 0, if the node has no connection
+    persistence.
     """
     waits: bool = command.options.wait_for_connections
     speaker = next((each for each in cluster.speakers if each.node == node), None)
@@ -145,7 +150,9 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
 
 
 def count_outgoing(cluster: ClusterState, node: str) -> int:
-    """Count the egress connections of a node's pods.  Of an older speaker, count the source ports in use."""
+    """Count the connections that a node's pods have opened from their Service's address (egress SNAT).  Of an
+    older speaker, count the source ports in use.
+    """
     document = cluster.documents.get(node)
     services = document.egress.services if document else ()
     addresses = {each.address: each for service in services for each in service.addresses}
@@ -188,6 +195,7 @@ class _Drain:
             stuck.append(outcome)
             if not self._force:
                 break  # the next move would probably fail, too
+        # Finally drain all addresses, also future ones, and set the label.
         if not stuck or self._force:
             await steps.change_mark(self._command, self._node, _drain_all)
             stuck += await self._wait_for_withdrawal([group for group in groups if self._is_routed(group)])
@@ -200,6 +208,8 @@ class _Drain:
         """
         if self._is_routed(group) and not self._force:
             state = await routes.read_announcements(self._command, self._speakers, group.addresses)
+            # `others` are the other nodes that announce the group.  If some speakers did not report, the move
+            # is tried.
             if not state.errors and not state.others(group, self._node):
                 reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
                 return self._stuck(group, f"stays: {reason}", reason)
@@ -207,6 +217,8 @@ class _Drain:
         after, fault, seconds = result = await steps.wait_for_check(
             partial(self._check, group), self._timeout
         )
+        # `after` names the new nodes.  `fault` can be set without a failure, if the routes could not be
+        # checked because FRR runs the sessions.
         if not result.failed:
             move = Moved(group.addresses, group.services, self._node, after, round(seconds, 2), fault)
             if self._is_in_layer2(group):
@@ -231,12 +243,14 @@ class _Drain:
         if owner.fault or not self._is_routed(group):
             return owner
         result = await routes.check_other_nodes_preferred(self._command, self._speakers, group, self._node)
+        # Name the layer 2 owner if there is one, and otherwise the nodes that announce the routes.
         return result._replace(names=owner.names or result.names)
 
     async def _hand_over(self, group: AddressGroup) -> None:
         """Add the group to the Node's drain annotation, which makes the speakers move it."""
 
         def add(mark: DrainMark) -> DrainMark:
+            # A complete mark drains all addresses already.
             return mark if mark.is_complete else replace(mark, drained=mark.drained | {*group.addresses})
 
         await steps.change_mark(self._command, self._node, add)

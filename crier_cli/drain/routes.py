@@ -3,6 +3,10 @@
 A drain has two stages.  First the node re-announces the routes with the community GRACEFUL_SHUTDOWN (RFC
 8326), so that routers prefer other nodes.  At the end it withdraws them.  The checks read the `/routes`
 document of each speaker, Crier's pod on a node.  A group is a set of addresses that move together.
+
+A `CheckResult` has the `names` of the nodes or peers that it has found, and a `fault`, which is "" after a
+success.  If FRR runs a node's sessions, its routes are not `visible`, and the fault is `ROUTES_UNKNOWN`,
+which does not count as a failure.
 """
 
 from __future__ import annotations
@@ -132,9 +136,12 @@ async def check_announced(
             raise speaker_unreachable(node, errors.get(node, "there is none"))
         return documents[node]
 
+    # `/why` says to which peers the speaker intends to announce each Service, or else why to none
+    # (`objection`).
     services = (await fetch("/why", WhyDocument)).services
     placements = [services[key].bgp for key in group.services if key in services]
     peers = {peer for placement in placements for peer in placement.peers}
+    # The speaker has not seen yet that the label which excludes the node was removed.
     if any(placement.objection == NotRouted.EXCLUDED.text for placement in placements):
         return CheckResult(fault=f"{node} does not know yet that it may announce the address")
     if not peers:

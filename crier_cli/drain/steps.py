@@ -6,6 +6,9 @@ VIP.  That node is the owner.  Only then does the next move begin.
 
 The Node's annotation `crier.dev/drain` lists the VIPs that it has handed over.  So `crier` can be interrupted
 at any time: the cluster stays in a valid state, and the next run continues.
+
+An `AddressGroup` is a set of VIPs that must move together.  At the end of a drain, the Node also gets
+`EXCLUDE_LABEL`, Kubernetes' label that excludes a node from load balancers.
 """
 
 from __future__ import annotations
@@ -109,6 +112,7 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
         patch = {
             "metadata": {
                 "resourceVersion": metadata.resource_version,
+                # In a merge patch, None removes an annotation or label.
                 "annotations": {DRAIN_ANNOTATION: ",".join(sorted(after.drained)) or None},
                 "labels": {EXCLUDE_LABEL: after.label},
             }
@@ -122,7 +126,8 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
 
 
 async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
-    """Assign Services to a node, with their annotation.  Return False if all were deleted.  Raises ApiError.
+    """Write a node into the annotation `crier.dev/node` of Services, so that the speakers move their VIPs
+    there.  Return False if all Services were deleted.  Raises ApiError.
 
     The subresource `status` is enough to change annotations.  So users need no permission to change Services.
     """
@@ -180,6 +185,9 @@ async def check_owner(
     """Check that exactly one node responds for the group's VIPs: `to` if it is given, and not `off`.
 
     Raises Unreachable if the speaker on the node `to` does not return its status.
+
+    `to` is the node that must have the VIPs, and `off` the one that must have lost them; "" sets no
+    condition.
     """
     owners = await read_owners(command, speakers, group.addresses)
     if to and to in owners.errors:
@@ -259,6 +267,8 @@ async def count_connections(command: Command, speaker: Speaker, timeout: float) 
         if errors and is_late:
             raise speaker_unreachable(speaker.node, errors[speaker.node])
         if not errors:
+            # `keeping` is the state of connection persistence, with which a node serves its open connections
+            # after a move.
             by_vip = documents[speaker.node].keeping.connections
             count = sum(by_vip.values()) if by_vip is not None else None
             if not count or is_late:

@@ -1,6 +1,8 @@
 """The TCP echo server behind the test Services that `crier verify` creates.
 
 It runs in a pod: `python -m crier.cli._verify.backend PORT`.
+
+`crier.cli._verify.backend` only starts this module.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Each pool and address family gets one test Service.  One pod is their backend, and a client pod on each node
 connects to their addresses (VIPs).  The command repeats its checks until all pass or time runs out, and then
 deletes the namespace.  The pods use the image of the speakers, Crier's pods on the nodes.
+
+A target is one pool and address family to test, and the `Stage` is the temporary namespace with its objects.
+`step` makes one line of the result.  `explain` is the function behind `crier why`.
 """
 
 from __future__ import annotations
@@ -109,6 +112,7 @@ class Verifier:
             for speaker in cluster.speakers
             if speaker.document and speaker.pod.image
         }
+        # `checks` has the reason already: there is no pool to test, or no speaker that works.
         if not targets or not images:
             return
         await stage.create()
@@ -131,6 +135,7 @@ class Verifier:
     async def _check_until_ok(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
         """Run all checks again and again until they succeed, or until `CHECK_TIMEOUT`."""
         deadline = trio.current_time() + CHECK_TIMEOUT
+        # No pod was started, so nothing can improve, and one round is enough.
         if not any(vip.address for vip in vips):
             deadline = 0.0
         while True:

@@ -3,6 +3,9 @@
 The speaker is Crier's pod on the node that has the Service's address (VIP) in layer 2.  During its restart,
 the test's client pods measure the longest time without a connection, and this machine keeps connections open
 to see whether any is reset.
+
+The owner is the node that has the VIP.  The `Stage` is the test's namespace with its pods, and `step` makes
+one line of the result.  The grade `possible` says that the cause of a fault is unknown.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ CONNECTION_COUNT: Final = 20
 OPEN_TIMEOUT: Final = 2.0
 SEND_INTERVAL: Final = 0.2
 _SPEAKERS: Final = ReadOptions(kinds=frozenset({"pods"}))
+"""Reads only Crier's pods and their status, and no other API objects."""
 
 
 async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
@@ -57,6 +61,7 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
     connections = Connections(vip.address)
     async with trio.open_nursery() as nursery:
         await connections.open(nursery)
+        # Count each client's reports so far, so that only later ones are measured.
         earlier = {client.node: len(client.reports) for client in await stage.read_clients()}
         await command.api.delete(PODS, speaker.pod.name, namespace=command.namespace)
         is_back = await _wait_for_successor(command, speaker)

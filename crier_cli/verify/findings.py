@@ -4,6 +4,10 @@ Each `check_...` function returns one line of the output.  The inputs are the re
 pods, one on each node, and the explanation that `crier why` would give for a test Service.  A client connects
 to the Service's address (VIP) through its node's kernel, and with raw frames over the LAN.  Speakers are
 Crier's pods on the nodes, and the owner is the node that has a VIP in layer 2.
+
+`step` makes such a line.  A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows`
+(the configuration proves it) or `possible` (only a symptom was observed).  With balancing (`--balance`),
+several nodes serve a VIP, and a node's `share` is its part of the connections.
 """
 
 from __future__ import annotations
@@ -68,7 +72,9 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     """
     # `crier status` excuses speakers that are away or new, but this check must prove that they work
     survey = Survey(cluster)
+    # `speakers` and `members` are checks of `crier doctor`, for the pods and for their gossip.
     found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
+    # Of the other speakers that have reported (`asked`), `reachable_for` reach the node by gossip.
     absent = [
         node.name
         for node in survey.nodes
@@ -179,6 +185,7 @@ def _judge_lan(
     node.
     """
     hosts = sorted({names.get(mac, mac) for report in reports.values() for mac in report.macs})
+    # `silent` clients got no ARP or NDP reply, and `closed` ones got no SYN-ACK.
     silent = [node for node, report in reports.items() if not report.macs]
     closed = [node for node, report in reports.items() if not report.connected]
     if not closed and len(hosts) == 1:
@@ -244,6 +251,7 @@ def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
 def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> Finding:
     """Compare the routes that BGP peers received with those that the speakers should announce."""
     key = next((key for key, service in cluster.services.items() if vip.address in service.ingress_ips), "")
+    # Each speaker says to which peers it should announce the Service, or else why to none (`objection`).
     placements = {node: plan.bgp for node, plan in cluster.placements(key).items()}
     received = {node: routes.at(vip.address, node).peers for node in placements}
     for node, placement in placements.items():

@@ -2,6 +2,8 @@
 
 The test has its own namespace with a Service for each pool and address family (a target), one backend pod
 behind all of them, and a client pod on each node.
+
+`step` makes one line of the test's result.  The grade `follows` says that the configuration proves a fault.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ class Target:
 
     @property
     def name(self) -> str:
+        # A Service's name is a DNS label: at most 63 characters, and no dots.
         return f"{self.family.lower()}-{self.pool}"[:63].rstrip("-.").replace(".", "-")
 
     def __str__(self) -> str:
@@ -68,6 +71,7 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
         return [], [step(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")]
     targets = []
     for each in pools:
+        # Skip a pool whose `serviceAllocation` would refuse the test's namespace or labels.
         if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
                 step(StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
@@ -164,6 +168,7 @@ def request_interval(clients: int, addresses: int) -> float:
 
 
 def _pod(name: str, node: str, image: str, module: list[str], *, lan: bool) -> dict[str, Any]:
+    # Only root gets the capability NET_RAW in effect.  65534 is the user `nobody`.
     user = 0 if lan else 65534
     capabilities = {"drop": ["ALL"], **({"add": ["NET_RAW"]} if lan else {})}
     container = {

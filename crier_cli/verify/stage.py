@@ -40,6 +40,7 @@ class Stage:
         self._created = False
         """True if the namespace may exist because of this run."""
         self._clients: tuple[str, ...] = ()
+        """The nodes that have a client pod; empty until `start_pods` has succeeded."""
         self.lan_refused = ""
         """Why the cluster refuses pods that use the node's network; "" if it allows them."""
 
@@ -132,6 +133,8 @@ class Stage:
         await self._create_pod(objects.backend_pod(first, image))
         interval = objects.request_interval(len(images), len(addresses))
         for node, image in images.items():
+            # Try a pod with hostNetwork, which can also test over the LAN.  After one refusal, use normal
+            # pods.
             if not self.lan_refused:
                 try:
                     await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=True))
@@ -167,6 +170,8 @@ class Stage:
                 clients[node] = Client(node, error=problem.message)
                 return
             reports, other = parse_log(log.decode("utf-8", "replace"))
+            # `other` is the last line that is no report, such as an error.  The error text is shown only if
+            # `reports` is empty.
             clients[node] = Client(node, reports, other or "it has reported nothing yet")
 
         async with trio.open_nursery() as nursery:

@@ -2,6 +2,9 @@
 
 `crier why` connects to the Service from the machine on which it runs.  That may be a host on the nodes' LAN,
 a laptop behind a router, or a node.  A failed connection proves a fault only from the nodes' LAN.
+
+A `doubt` is the reason why a failed test would prove nothing, and an `obstacle` the reason why no test is
+sent.
 """
 
 from __future__ import annotations
@@ -56,6 +59,8 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
     nodes = [each for node in cluster.nodes.values() for each in node.internal_ips]
     if not source:
         return ClientLocation(obstacle="it has no route there")
+    # A source that equals the address means that the address is local, as on a node with kube-proxy's IPVS
+    # mode.
     if source == address or source in nodes:
         return ClientLocation(obstacle="it is a node, whose connections do not cross the LAN")
     if not _may_reach(machine, address, nodes):

@@ -3,6 +3,13 @@
 There are two kinds.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to the nodes that serve
 the Service's address (VIP).  And this machine, on which `crier` runs, resolves the VIP by ARP or NDP, and
 connects to it.  Each result becomes a step of the output.  The owner is the node that has the VIP in layer 2.
+
+A step is a `Finding`, and `step` makes a simple one.  A finding's `grade` says how sure its cause is: `seen`
+(it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
+`symptom` lets `crier why` look for a finding of the cluster's checks that `explains` it.
+
+`vip.serving` has the nodes that serve new connections.  `location.doubt` is the reason why a failed test from
+this machine proves nothing, such as a router in between; it is "" on the nodes' LAN.
 """
 
 from __future__ import annotations
@@ -122,6 +129,7 @@ class ClientPath:
 
     def judge(self, tests: TestsBySender, local: LocalProbe | None = None) -> Iterator[Finding]:
         """Yield the results of the nodes' tests, and then those of this machine."""
+        # For each tested node and port: the result of each sender.
         tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
         for sender, connections in tests.items():
             for each in connections:
@@ -185,6 +193,8 @@ class ClientPath:
             return replace(
                 fault, suspects=named("Node", *conclusive), symptom=fault.symptom | Symptom.CLIENTS_FAIL
             )
+        # This machine reaches the only serving node from the LAN, so only the other nodes are blocked, and no
+        # client.
         if local and port in local.open_ports and not local.location.doubt and self._vip.serving == {node}:
             return step(
                 StepName.CLIENT,
@@ -279,11 +289,14 @@ class ClientPath:
         policy = (
             "" if result.accepted else self._admission.find_blocking_policy([location.source], result.address)
         )
+        # This machine is not known to be on the nodes' LAN, and no policy blocks it.  Then the nodes may lack
+        # a route back.
         is_far = location.doubt and not policy
         if is_far and (nodes := self._find_without_route(location.source)):
             return self._explain_no_route_back(fault, nodes, location.source)
         if doubt := f"{policy} may block it" if policy else location.doubt:
             return _skip(result.address, f"{THIS_MACHINE} gets no connection to port {result.port}; {doubt}")
+        # Other nodes connect, but this machine does not at all.
         is_only_here = nodes_connect and not result.accepted
         fault = replace(
             fault, symptom=Symptom.CLIENTS_FAIL if is_only_here else Symptom.CLIENTS_FAIL | fault.symptom
@@ -390,6 +403,7 @@ class ClientPath:
         text = f"no host answers {THIS_MACHINE}"
         if location.doubt:
             return _skip(self._vip.address, f"{text}; {location.doubt}")
+        # `seen` is the speakers' evidence that the VIP works, so then the fault is near this machine.
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
         next_step = self._capture_arp()
         return Finding(
@@ -409,7 +423,7 @@ class ClientPath:
         return watch_packets("see whether its requests arrive", self._vip.owner or "a node", *condition)
 
     def _fault(self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str) -> Finding:
-        """Return the finding about connections that fail."""
+        """Return the finding about failed connections: an error if all have failed, and else a warning."""
         address = self._vip.address
         condition = "host", address, "and", "port", str(port)
         return Finding(

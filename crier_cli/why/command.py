@@ -4,6 +4,9 @@ The command reads the cluster, lets the speakers (Crier's pods on the nodes) tes
 it from this machine.  `explain` turns the results into a list of steps on the path from a client to the pods,
 and a verdict.  The rest of the module prints them.  A VIP is an address of the Service, and its owner is the
 node that has it in layer 2.
+
+Each step has a grade, which says how sure its cause is.  Egress is the feature with which a Service's pods
+connect out from its VIP (SNAT).
 """
 
 from __future__ import annotations
@@ -193,11 +196,13 @@ def explain(
         local: the tests from this machine.
         clients: the flows of real clients in each node's conntrack.
     """
+    # Drop the failures of a node's connections to itself if other hosts reach the same port.
     cluster, disproved = drop_disproved(cluster, tests or {}, local)
     path = ServicePath(cluster, service)
     steps = [*path.steps(), *disproved]
     local_probes = {each.address: each for each in local}
     replies: list[ClientFlows] = []
+    # An idle Service only provides egress, and has no pod at the moment, so no port has to be open.
     if tests is not None and not path.is_idle:
         for vip in path.vips:
             client_path = ClientPath(cluster, service, vip)
@@ -251,7 +256,7 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
     failed = [step for step in steps if step.state == "fail"]
     warnings = [step for step in steps if step.state == "warn" and not _is_in_conclusion(step, explanation)]
-    # of several addresses or tests, the last one stands for all: it is the nearest to the client
+    # Of several steps with one name, show only the last, which is the nearest to the client.
     last = {step.step: step for step in steps if step.state in ("ok", "skipped")}
     main = [last[name] for name in MAIN_STEPS if name in last]
     chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
@@ -302,6 +307,8 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
             tables.mark("yes" if node.answers else "no"),
             *((f"{node.share:.0%}",) if is_shared else ()),
             tables.listed(node.bgp_peers),
+            # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at
+            # the moment.
             "; ".join(filter(None, (node.objection, node.obstacle, bgp))),
         )
     return table

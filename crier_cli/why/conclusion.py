@@ -4,6 +4,11 @@ The input is the result of each step on the path from a client to the Service.  
 client for each address and protocol: a connection from this machine, or replies to real clients in a node's
 conntrack.  Without a fault and without that proof, the verdict is "Not confirmed".  `verdict.py` has the
 table.
+
+Steps and the results of the cluster's checks are `Finding`s.  A finding's `symptom` is what was observed, and
+`explains` names the symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.
+`rank` sorts the most basic finding first.  A Service is *idle* if it only provides SNAT for pods (egress),
+and has no pod at the moment.
 """
 
 from __future__ import annotations
@@ -88,6 +93,7 @@ def _find_missing_proofs(results: Results) -> Iterator[Finding]:
     yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
     protocols = sorted({port.protocol for port in path.service.ports}) or ["TCP"]
     for protocol, address in product(protocols, path.addresses or ["it"]):
+        # This machine tests only TCP.
         of_this_machine = [each for each in local if (each.address, "TCP") == (address, protocol)]
         passed = {each.port for each in replies if (each.address, each.protocol) == (address, protocol)}
         passed.update(*(each.open_ports for each in of_this_machine))
@@ -97,6 +103,7 @@ def _find_missing_proofs(results: Results) -> Iterator[Finding]:
         yield from (
             each for each in path.findings if each.severity == "error" and each.explains & UNTESTED_SYMPTOMS
         )
+    # An egress step has a symptom if the pods have tried to reach servers, and none has replied.
     yield from (each for each in steps if each.check == StepName.EGRESS and each.symptom)
 
 
@@ -124,17 +131,22 @@ def _find_reach(results: Results, *, is_proven: bool) -> Reach:
     path, steps, local, replies = results
     if any(each.symptom & Symptom.ADDRESS_CONFLICT for each in steps):
         return Reach.NOTHING
+    # `CLIENT` steps are connections over the LAN, and `PORT` steps a node's own connections to the address.
     failed = {each.check for each in steps if is_fault(each)} & {StepName.CLIENT, StepName.PORT}
     if is_proven and not failed:
         return Reach.CLIENTS
     if any(result.accepted for each in local for result in each.connections):
         return Reach.SOME
+    # A closed port counts only if this machine is on the nodes' LAN (no `doubt`), or if a handshake has
+    # worked.
     conclusive = (each for each in local if each.stalled_ports or not each.location.doubt)
     if any(each.closed_ports for each in conclusive):
         return Reach.NOTHING
     over_lan = {each.severity for each in steps if each.check == StepName.CLIENT} - {"skipped"}
     if over_lan & {"ok", "warning"}:  # with a warning, some connections have worked
         return Reach.SOME if failed or replies else Reach.NODES
+    # No connection over the LAN has worked.  If none was tried, weaker signs count: after a failure, that a
+    # node reaches some ports or pods itself; otherwise, replies to real clients.
     has_other_signs = path.serves_in_part if failed else bool(replies)
     return Reach.SOME if has_other_signs and not over_lan else Reach.NOTHING
 
@@ -151,7 +163,9 @@ def _describe_unconfirmed(
     progress = next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
     if any(each.open_ports for each in results.local):
         progress, risks = "this machine connects to it", ()
+    # A warning of the step `ANSWER` says that it is uncertain which node replies to ARP or NDP.
     unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
+    # If a test was merely skipped, prefer a risk or that warning as the reason.
     is_only_untested = missing_proof.severity == "skipped"
     reason = next(chain(risks, unknown), missing_proof) if is_only_untested else missing_proof
     grade = reason.shown_grade if not results.path.is_idle else ""

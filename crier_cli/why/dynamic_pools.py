@@ -1,4 +1,9 @@
-"""Derives the steps of `crier why` for a Service whose pool gets its addresses from the LAN.  Does no I/O."""
+"""Derives the steps of `crier why` for a Service whose pool gets its addresses from the LAN.  Does no I/O.
+
+Such a pool follows the LAN's IPv6 prefix, or leases IPv4 addresses from its DHCP server.  A step is one line
+of the output.  The controller lists the DHCP leases that it wants; a lease's `grant` is the address from the
+server, or None so far.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +38,8 @@ def _explain_lease(cluster: ClusterState, lease: WantedLease) -> Finding:
     if lease.grant is None:
         return step(StepName.DHCP, "ok", f"a lease is requested for {identity}")
     text = f"leased from {lease.grant.server} for {identity}"
+    # The speakers, Crier's pods on the nodes, run the DHCP clients, and publish each result in their
+    # Kubernetes Lease.  The revision identifies the DHCP lease.
     results = (result for node in cluster.leases for result in decode_report(node.lan_report).leases)
     newest = max(
         (each for each in results if each.revision == lease.revision), key=lambda each: each.at, default=None

@@ -3,6 +3,9 @@
 With the annotation `crier.dev/egress`, the speaker (Crier's pod on each node) SNATs the Service's pods to the
 Service's address.  The nodes divide its source ports among them.  Each speaker reports its pods, its ports,
 and from which servers conntrack has seen replies.  A sender is a node with such pods.
+
+A step is one line of the output of `crier why`.  Those with the name `egress` describe what works, or explain
+a node's problem.  The grade `seen` marks an observed fact, and `follows` one that the configuration proves.
 """
 
 from __future__ import annotations
@@ -27,7 +30,10 @@ from crier_cli.why.steps import StepName
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
 _HARMLESS_PROBLEMS: Final = EXCLUDED_POD_PROBLEMS | EGRESS_DOUBTS
-"""The kinds of problems in spite of which the pods in `Sender.pods` may work."""
+"""The kinds of problems in spite of which the pods in `Sender.pods` may work.  `EXCLUDED_POD_PROBLEMS`
+concern only other pods, such as those with hostNetwork.  `EGRESS_DOUBTS` are only inferred from the node's
+routes, and were not observed.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +72,7 @@ class Sender:
     """The pods that will: they have no IP address yet, or the node has no ports."""
     addresses: tuple[SourcePorts, ...]
     problems: tuple[str, ...]
-    """The kinds of the node's problems, such as `no_path`. The steps `egress` explain them."""
+    """The kinds of the node's problems, such as `no_path`. The steps named `egress` explain them."""
 
     @classmethod
     def of(cls, node: str, report: EgressService) -> Sender:
@@ -102,6 +108,7 @@ def describe_senders(
     addresses = ", ".join(filter(None, service.ingress_ips))
     fails = any((each.check, each.severity) == (StepName.EGRESS, "error") for each in found)
     sending = [each for each in senders if each.pods]
+    # With an egress error, describe only the nodes that it cannot concern.
     if fails:
         sending = [each for each in sending if _HARMLESS_PROBLEMS.issuperset(each.problems)]
     if sending:
@@ -156,6 +163,9 @@ def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator
         if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
             text += f"; no reply from {servers}"
         found = step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+        # Servers were tried, but none has replied.  Any symptom on an egress step keeps `crier why` from
+        # saying "It works".  `Symptom` has no value for silent servers, so `NODE_SILENT` is used for them,
+        # too.
         yield replace(found, symptom=Symptom.NODE_SILENT) if is_untested and servers else found
 
 

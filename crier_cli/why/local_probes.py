@@ -3,6 +3,10 @@
 On the LAN of the address and with raw sockets, the test resolves the address by ARP or NDP, and sends TCP
 SYNs in frames of its own.  Then, and from everywhere else, it opens and closes normal TCP connections.  It
 sends no data, and nothing to any other address.
+
+A `LanConnection` counts the SYNs that were sent to one port, and those that were accepted.  Its first field
+names the target node, and is "" here, because a client does not choose the node.  `location.obstacle` is the
+reason why no test is sent, and `location.doubt` the reason why a failure would prove nothing.
 """
 
 from __future__ import annotations
@@ -46,6 +50,7 @@ async def probe_from_this_machine(
     interface = command.options.lan
     check_interface(interface)
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    # A pod is no client from outside: its node handles the connection without the LAN.
     if not interface and (command.options.no_client_test or is_in_pod):
         return ()
     # The tests correct an old entry of the neighbor table, so it is read before them.
@@ -91,8 +96,10 @@ async def _test(
     if not location.interface or not may_send_frames(location.interface):
         return LocalProbe(address, location, connections=await _connect_all(targets))
     resolution = _name_nodes(cluster, await resolve(location.interface, address))
+    # A node has replied, which proves that this machine is on the nodes' LAN.
     if any(resolution.nodes):
         location = replace(location, doubt="")
+    # Send each SYN to the MAC address that the Service's address itself resolves to.
     hops = dict.fromkeys(targets, address)
     connections = (
         await lan_check.connect(location.interface, address, hops, syns=SYNS_PER_PORT) if hops else []
@@ -123,6 +130,7 @@ async def try_closing(test: LocalProbe) -> LocalProbe:
     """
     if not tcp_check.CAN_TEST_CLOSING:
         return test
+    # Each attempt gives True if the FIN was acknowledged, False if it was not, and None without a connection.
     results: dict[int, list[bool | None]] = {port: [] for port in test.open_ports}
 
     async def attempt(port: int) -> None:

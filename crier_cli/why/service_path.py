@@ -6,6 +6,15 @@ of the cluster-wide checks (findings) follow, as far as they concern this path.
 
 The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as the VIP's owner.  This
 module repeats that election to explain it.
+
+The election's *decision* lists the candidates, best first.  If there are none, its `objection` is the reason,
+and `excluded` has the reason for each node.  Its `tiers`, the groups of equally preferred candidates, are
+empty if a hash elects the owner, as in MetalLB.  Otherwise Crier's controller *places* the VIPs, by naming a
+node in the Service's annotation `crier.dev/node`.
+
+A VIP's *verdict* is its health as the speakers observe it, with the cause of a fault.  The health `unserved`
+means that packets reach a node which does not forward them.  A finding's `grade` says how sure its cause is:
+`seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -90,8 +99,10 @@ class ServicePath:
             service = replace(service, ingress_ips=find_own_addresses(service, survey.pool_index))
         self.cluster, self.service, self._election = cluster, service, election
         self._refused = find_refused(cluster)
+        """The configuration objects that Crier refuses as invalid."""
         self._decision = election.plan.decisions.get(key) or ServiceDecision(key)
         self._peers = planned_peers(cluster.bgp_statuses).get(key, {})
+        """For each node, the BGP peers to which it should announce the Service."""
         self.addresses = tuple(filter(None, service.ingress_ips))
         self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
         self.vips = tuple(vip for vip, _ in self.verdicts)
@@ -134,9 +145,12 @@ class ServicePath:
 
         For a node that only runs its pods, only the faults that make pods unreachable count.
         """
+        # With `--balance`, every candidate may serve connections.  And if no node serves, each candidate's
+        # fault may be the reason.
         is_balanced = any(each.balancing.enabled for each in self.cluster.documents.values())
         candidates = self._decision.candidates if is_balanced or not self.serving else ()
         on_path = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
+        # With the policy Local, pods on other nodes get no traffic.
         pods = [pod for each in self._slices for pod in each.endpoints if not self.service.is_local]
         on_path_with_pods = {
             *on_path,
@@ -156,6 +170,7 @@ class ServicePath:
         yield from steps
         has_failed = any(each.severity == "error" for each in steps)
         for each in self.findings:
+            # Such a check's error is still shown if no step has failed, so that it is never lost.
             if each.check not in CHECKS_WITH_OWN_STEP or (each.severity == "error" and not has_failed):
                 is_of_node = each.severity == "error" and self._subjects.isdisjoint(each.subjects)
                 yield replace(each, severity="warning") if is_of_node else each
@@ -253,6 +268,7 @@ class ServicePath:
     def _explain_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
+        # The address is a node's own, which `_explain_node_addresses` describes.
         if isinstance(decision.objection, ServedByNode):
             return
         has_obstacle = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
@@ -305,6 +321,7 @@ class ServicePath:
         yield step(
             StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}{self._describe_pods_elsewhere()}"
         )
+        # `sole` is a subnet of the VIPs in which only one node has an interface, together with that node.
         planned = plan.services.get(self.service.key)
         sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
         if not sole:
@@ -350,6 +367,7 @@ class ServicePath:
 
     def _describe_last_move(self) -> str:
         for move in moves(self.cluster.events, {self.service.key: self.owner}):
+            # An entry with `second` records a split brain, not a move.
             if not move.second and (move.service, move.node) == (self.service.key, self.owner):
                 if not move.before:
                     return ""
@@ -418,6 +436,7 @@ class ServicePath:
         if count := len(self._decision.candidates):
             unable = sum(bool(role.obstacle) for role in self.roles)
             text = f"{count - unable} of {count} candidates can serve it"
+            # Warn if faults have left no second node for a failover.
             has_no_spare = unable and count - unable < 2
             yield step(StepName.GOSSIP, "warning" if has_no_spare else "ok", text, grade="seen")
         if disagreeing := some(role.node for role in self.roles if not role.agrees):

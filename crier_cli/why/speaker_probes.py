@@ -3,6 +3,9 @@
 In `check_service`, speakers send new ARP or NDP requests for the Service's addresses (VIPs), and the nodes
 that get its packets connect to its ports and pods.  In `connect_as_client`, other nodes send TCP SYNs to
 these nodes over the LAN.  The owner is the node that has a VIP in layer 2.
+
+The candidates are the nodes that may own a VIP.  A speaker runs the tests when its page `/why` is requested
+with `service=`, and for the SYNs also with `to=`.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
             ),
         )
         vips = _find_vips(cluster, service)
+        # Repeat only while a VIP's health is unknown although its owner's speaker has responded.
         if all(vip.health != "unknown" or vip.owner not in results for vip in vips):
             break
     return cluster

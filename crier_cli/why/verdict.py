@@ -3,6 +3,11 @@
 `crier why` tests each step on the path from a client to a Service.  The verdict depends on two things:
 whether a step has found a fault, and whose test connections have got through.  `conclusion.py` applies the
 rule.
+
+Steps and the results of the cluster's checks are `Finding`s.  A finding's `symptom` is what was observed, and
+`explains` names the symptoms that it can cause.  Its `subjects` are the nodes, addresses and Services that it
+concerns, and its `suspects` further places where the cause can be.  The grade `possible` marks a guess.  A
+`CLIENT` step is a connection over the LAN, and egress is the SNAT of the Service's pods.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 `crier check --cluster` computes both sides, in `metallb.py` and `speakers.py`.  A Service that the LAN or a
 BGP peer would no longer reach is an outage.  If only other nodes would announce it, that is a warning.
+
+"Before" is the present state with MetalLB, and "after" the predicted one.  A `ClusterFinding` has a severity,
+the object that it concerns, the cause and the fix.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ def report_other_nodes(
     compared: Iterable[ServiceAnnouncement], explainer: Explainer
 ) -> Iterator[ClusterFinding]:
     """Yield a warning for the nodes that would start or stop announcing Services which stay reachable."""
+    # For each text of a change and each node: the affected Services.
     causes: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     for each in compared:
         for node, change_text in _list_node_changes(each, explainer):

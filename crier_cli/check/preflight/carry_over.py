@@ -3,6 +3,10 @@
 `crier check --cluster` prints them as part of the migration.  A `Setting` is one field of MetalLB's
 controller Deployment or speaker DaemonSet (the two components) that the user has changed, such as a
 toleration or a flag.
+
+A setting has a `field`, such as `args`, and a `key`, such as `--lb-class`, which is "" for a whole field.
+Its `name` is `field[key]`, and its `scope` the part of the workload that has it.  "Stock" is what MetalLB
+ships.
 """
 
 from __future__ import annotations
@@ -47,6 +51,7 @@ def make_values(changes: Mapping[str, Sequence[Setting]]) -> dict[str, Any]:
                 values["imagePullSecrets"] = setting.value
             elif setting.name == "args[--lb-class]":
                 values["loadBalancerClass"] = read_flag([setting], "--lb-class")
+            # The value of a flag is the list of its words.  Here the flag stands alone, as a switch.
             elif setting.name == "args[--ignore-exclude-lb]" and setting.value == [setting.key]:
                 values.setdefault("speaker", {})["ignoreExcludeLB"] = True
             elif setting.name == "tolerations" and component == "speaker":
@@ -59,7 +64,7 @@ def make_values(changes: Mapping[str, Sequence[Setting]]) -> dict[str, Any]:
 def _split_tolerations(tolerations: list[Any]) -> dict[str, Any]:
     """Return the chart's values for the speaker's tolerations.
 
-    Those for control plane nodes have a switch.
+    The chart's switch `tolerateMaster` adds those for control plane nodes, so they are left out of the list.
     """
     has_stock = all(each in tolerations for each in CONTROL_PLANE_TOLERATIONS)
     custom = [each for each in tolerations if not (has_stock and each in CONTROL_PLANE_TOLERATIONS)]
@@ -99,6 +104,7 @@ def make_merge_patch(component: str, settings: Iterable[Setting]) -> dict[str, A
     # Crier's manifests may set the same variable from the other kind of source.
     if "env" in container:
         container["env"] = [_exclude_other_source(each) for each in container["env"]]
+    # Leave the container out if no setting concerns it.
     if parts[Scope.POD]["containers"] == [{"name": component}]:
         del parts[Scope.POD]["containers"]
     template = _omit_empty({"metadata": parts[Scope.POD_METADATA], "spec": parts[Scope.POD]})
@@ -107,6 +113,7 @@ def make_merge_patch(component: str, settings: Iterable[Setting]) -> dict[str, A
 
 def _exclude_other_source(variable: dict[str, Any]) -> dict[str, Any]:
     """Set the unused one of `value` and `valueFrom` to null, so that the patch removes it."""
+    # Only variables with this prefix can collide with those in Crier's manifests.
     if not variable["name"].startswith("METALLB_"):
         return variable
     return variable | {"value" if "valueFrom" in variable else "valueFrom": None}
@@ -125,6 +132,8 @@ def _put(target: dict[str, Any], name: str, setting: Setting) -> None:
         target.setdefault(name, {}).setdefault(kind, {})[resource] = setting.value
     elif not setting.key:
         target[name] = setting.value
+    # A keyed setting is either a named entry of a list, such as a variable, or one entry of a map, such as a
+    # label.
     elif isinstance(setting.value, dict):
         target.setdefault(name, []).append(setting.value)
     else:

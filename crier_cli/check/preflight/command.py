@@ -2,6 +2,9 @@
 
 The output lists the Services that would change, the findings, the nodes that announce each Service before and
 after, the objects that would be deleted, and the steps: a shell script that does the migration.
+
+A workload is MetalLB's controller Deployment or speaker DaemonSet.  `judge` computes the whole result from a
+snapshot of the cluster.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ async def check_cluster(command: Command) -> Exit:
     """Read the cluster, print the preflight's result, and return the exit status.  Changes nothing."""
     snapshot = await read_snapshot(command.api, command.namespace)
     if not snapshot.workloads and not snapshot.configuration.pools:
+        # `misplaced` are the pools, advertisements and peers in other namespaces.
         other_namespaces = some(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
         hint = f"; its objects are in {other_namespaces}" if other_namespaces else ""
         raise CliError(
@@ -74,6 +78,7 @@ def _show_changes(command: Command, result: Preflight) -> None:
     else:
         command.say(f"No Service would change ({count} checked).")
     for each in result.changes:
+        # An entry of the status that has a host name instead of an address is "".
         gone = [address or "a host name" for address in each.before if address not in each.after]
         phrase = _PHRASES[each.change].format(
             before=", ".join(gone or each.before), after=", ".join(each.after)
@@ -102,6 +107,7 @@ def _show_announcements(command: Command, result: Preflight) -> None:
 def _describe(announcement: Announcement) -> str:
     parts = []
     if announcement.layer2:
+        # The first node responds to ARP and NDP, and the rest take over if it fails.
         owner, *backups = announcement.layer2
         parts.append(f"layer 2 by {owner}" + (f" (else {some(backups, 2)})" if backups else ""))
     senders: dict[str, set[str]] = defaultdict(set)

@@ -39,9 +39,11 @@ _IN_CHART: Final = re.compile(
     | PrometheusRule/""",
     re.VERBOSE,
 )
+"""The objects that Crier's Helm chart replaces."""
 _IN_MANIFESTS: Final = re.compile(
     rf"{_IN_BOTH} | NetworkPolicy/(default-deny|controller) | Namespace/system", re.VERBOSE
 )
+"""The objects that Crier's manifests replace."""
 _OF_METALLB: Final = re.compile(
     r"""ClusterRole(Binding)?/speaker | Role(Binding)?/(pod-lister|prometheus-k8s) | ConfigMap/frr-startup
     | Service/webhook-service | Secret/webhook(-server)?-cert
@@ -78,6 +80,7 @@ def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr
         keeps_frr_k8s: True if the migration protects the objects of FRR-K8s.
     """
     found = set(_list_pruned(snapshot, tool, has_chart=has_chart, keeps_frr_k8s=keeps_frr_k8s))
+    # The migration deletes MetalLB's webhook configuration whatever the installer is.
     if snapshot.neighbors.has_webhooks:
         found.add(Deletion("ValidatingWebhookConfiguration", "", WEBHOOKS, "metallb"))
     return sorted(found)
@@ -109,7 +112,11 @@ def _list_pruned(
 
 
 def _shorten(member: Member, snapshot: Snapshot) -> str:
-    """Return "Kind/name" without the prefix that the chart or the manifests give their objects."""
+    """Return "Kind/name" without the prefix that the chart or the manifests give their objects.
+
+    Return "" for an object of another namespace, which no pattern matches.  The workloads' ServiceAccounts
+    can have any name, so they get that of the main workload's component, `controller` or `speaker`.
+    """
     meta, workload = member.metadata, snapshot.main_workload
     assert workload is not None
     if meta.namespace not in ("", snapshot.namespace):
@@ -134,6 +141,7 @@ def _is_protected(meta: Metadata, tool: Tool) -> bool:
 def _describe_instance(instance: Member, snapshot: Snapshot) -> Deletion:
     """Return the deletion of a custom resource, which Kubernetes deletes together with its CRD."""
     meta = instance.metadata
+    # `own_frr_configurations` are those that the user has written, and no speaker.
     is_own = f"{meta.namespace}/{meta.name}" in snapshot.neighbors.own_frr_configurations
     origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_own else "user"
     return Deletion(instance.kind, meta.namespace, meta.name, origin)

@@ -4,6 +4,9 @@ A `Setting` is one field of MetalLB's controller Deployment or speaker DaemonSet
 a toleration or a resource limit.  `crier check --cluster` prints the steps of the migration as a shell
 script. Unlike the plain commands in the migration guide, the steps carry such settings over where Crier can
 use them.
+
+A setting's `name` is `field[key]`, such as `args[--lb-class]`.  "Stock" settings are those that MetalLB
+ships.  A `ClusterFinding` has a severity, the object that it concerns, the cause and the fix.
 """
 
 from __future__ import annotations
@@ -114,6 +117,7 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
     `has_chart` is True if MetalLB came from its Helm chart, so that Crier will, too.
     """
     custom = [each for each in split_settings(workload) if not is_stock(each, workload.component)]
+    # The workload is migrated already, so nothing changes.
     if workload.runs_crier:
         return [Difference(each, Fate.KEPT, is_in_values=True) for each in custom]
     differences = [_decide(workload, each, has_chart=has_chart) for each in custom]
@@ -126,6 +130,8 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
 
 def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
     """Return the fate of one setting.  The first rule that applies decides."""
+    # A setting that nobody has edited by hand comes from the user's Helm values.  Crier's chart reads the
+    # same value if it has one for the field, except for single flags and variables.
     is_from_chart = has_chart and not is_edited(workload, setting)
     is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
     if why := _find_why_too_tight(setting, workload.component):
@@ -172,6 +178,7 @@ def _parse_quantity(text: object) -> float:
 
 def _find_why_unusable(setting: Setting, workload: Workload) -> str:
     """Return why Crier's program would refuse or ignore a flag or variable; "" if it would use it."""
+    # Let the program's own parser try this one setting.
     arguments, environ = [], dict(_REQUIRED_VARIABLES)
     if setting.field == "args":
         arguments = setting.value

@@ -4,6 +4,9 @@ Each `check_...` function examines a snapshot of the cluster: its configuration 
 (the controller Deployment and the speaker DaemonSet), and the programs that manage them.  "The steps" in the
 messages are the migration script that the command prints, and "the forecast" is its prediction for the
 Services.
+
+A speaker is the pod on each node that announces the addresses.  `snapshot.surroundings` and
+`snapshot.neighbors` have further objects, such as ConfigMaps and the Helm objects of K3s.
 """
 
 from __future__ import annotations
@@ -76,7 +79,11 @@ def check_legacy_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
 
 
 def check_workloads(snapshot: Snapshot, *, has_chart: bool) -> Iterator[ClusterFinding]:
-    """Yield the workloads that the steps would not replace, and the effects of MetalLB's version and mode."""
+    """Yield the workloads that the steps would not replace, and the effects of MetalLB's version and mode.
+
+    `has_chart` is True if MetalLB came from its Helm chart.  Otherwise Crier's manifests replace it, whose
+    workloads have the fixed names `controller` and `speaker`.
+    """
     for component in ("controller", "speaker"):
         if component not in snapshot.workloads:
             cause = f"MetalLB's {component} is not there, so the forecast assumes its default settings"
@@ -133,7 +140,9 @@ def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFin
 
 
 def _has_gossip(speaker: Workload) -> bool:
+    """Return whether the speakers have both settings that turn memberlist on, as variables or flags."""
     return all(
+        # A variable whose value only the kubelet knows is None, and counts as set.
         speaker.variables.get(variable, "") != "" or flag_of(speaker.arguments, flag)
         for variable, flag in (("METALLB_ML_BIND_ADDR", "ml-bindaddr"), ("METALLB_ML_LABELS", "ml-labels"))
     )

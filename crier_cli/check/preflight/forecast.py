@@ -61,9 +61,11 @@ def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
     for key, service in snapshot.services.items():
         before, after = service.ingress_ips, settled[key].ingress_ips
         old, new = set(addresses_in(service)), set(addresses_in(settled[key]))
+        # The Service keeps all its addresses, and gets more.
         if old < new:
             why = "it waits for an address, and Crier finds one"
             changes[key] = ServiceChange(key, "gains", before, after, why)
+        # The lengths differ if the status loses an entry that is no IP address, such as a host name.
         elif old != new or len(before) != len(after):
             why = _explain(events[key])
             changes[key] = ServiceChange(key, "moves" if new - old else "loses", before, after, why)
@@ -77,12 +79,18 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     objects = snapshot.configuration
     allocator = Allocator(lb_class=lb_class, namespace=snapshot.namespace)
     pools, problems = read_pools(objects.pools)
+    # The second argument names the pools with errors.  `run_at_once` runs all batches of the work without a
+    # pause.
     run_at_once(allocator.use_pools_in_steps(pools, set(map(find_object, problems)), now=0.0))
     allocator.set_namespaces(snapshot.namespace_labels)
+    # Each `()` and `None` below takes the place of the Leases in which Crier's pods describe their nodes.
     allocator.set_node_addresses(
         {**find_other_hosts((), objects.peers), **find_node_addresses(objects.nodes, ())}
     )
+    # Node entries are the nodes' own addresses that a pool lists, so that Services may use them.
     allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
+    # Suspects are allocated last: pod CIDRs, network and broadcast addresses, and addresses for which another
+    # host has replied to an ARP probe ({}: none is known).
     allocator.set_suspects(find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {})
     return allocator
 
@@ -104,6 +112,7 @@ def _settle(
                 events[event.service].append(event)
             for write in plan.writes:
                 service = services[write.service]
+                # Like the controller, note the pool, and the new addresses that no ARP probe has tested yet.
                 annotations = {
                     **service.annotations,
                     ALLOCATED_FROM: write.pool,

@@ -3,6 +3,10 @@
 The steps are those of docs/migrating.md for the tool that installed MetalLB (kubectl, Helm, Flux or Argo CD),
 with the user's own settings carried over.  `migration.py` has decided what to carry over and to protect.
 This module does no I/O.
+
+A workload is MetalLB's controller Deployment or speaker DaemonSet, the two components.  `migration.release`
+is the name of the Helm release, or "" if MetalLB came from manifests.  `make image` writes Crier's manifests
+and chart into `dist/`.  The admission policies in them need Kubernetes 1.30.
 """
 
 from __future__ import annotations
@@ -64,6 +68,7 @@ class _Steps:
         self._snapshot, self._migration, self._workload = snapshot, migration, workload
         self._namespace = snapshot.namespace
         self._changes = {name: list(list_changes(each)) for name, each in migration.differences.items()}
+        """For each component, the settings that the values or the kustomization must have."""
         self._values = self._make_values() if migration.release else {}
         self._kustomization = {} if migration.release else self._make_kustomization()
 
@@ -90,6 +95,7 @@ class _Steps:
     def _make_values(self) -> dict[str, Any]:
         values = make_values(self._changes)
         if self._migration.keeps_frr_k8s:
+            # Use the FRR-K8s that runs already, and install no second one.
             values["frrk8s"] = {"enabled": False, "external": True}
         return values
 
@@ -98,6 +104,7 @@ class _Steps:
         no change.
         """
         patches = make_patches(self._changes)
+        # The user has changed the list of interfaces on which nothing is announced.
         if text := self._migration.own_exclusions:
             operation = {"op": "replace", "path": "/data/excludel2.yaml", "value": text}
             target = {"kind": "ConfigMap", "name": EXCLUDED_INTERFACES}
@@ -147,6 +154,8 @@ class _Steps:
                 manager = find_reconciler(self._workload.metadata, self._snapshot.neighbors.helm_charts)
                 yield _comment(f"{manager} would undo the migration; see {_GUIDE}#other-managers")
                 yield _comment(f"stop it without deleting anything, and then apply {source}")
+            # A release with objects of the user, or with another chart's name, has MetalLB only as a
+            # dependency.
             case Tool.HELM | Tool.FLUX_HELM_RELEASE if migration.user_deletions or migration.parent_chart:
                 yield _comment("the release is of your own chart, so do not replace that chart")
                 yield _comment(f"replace its dependency on MetalLB by {source}: {_GUIDE}#helm")
@@ -185,6 +194,7 @@ class _Steps:
 
     def _apply_with_kubectl(self) -> Iterator[str]:
         source = ("-k" if self._kustomization else "-f", self._manifests)
+        # MetalLB's chart was rendered with `helm template`, and then applied with kubectl.
         if release := self._migration.release:
             source = ("-f", "crier.yaml")
             yield _comment(f"values.yaml has the values of MetalLB's chart: {_GUIDE}#a-rendered-chart")
@@ -194,6 +204,7 @@ class _Steps:
                 shell("helm", "template", release, _CHART, *where, *version, *self._value_files)
                 + " > crier.yaml"
             )
+        # After a server-side apply, only the same field manager can remove MetalLB's fields.
         if manager := find_applier(self._workload.metadata):
             apply = shell(
                 "kubectl",
@@ -208,7 +219,9 @@ class _Steps:
             yield shell("kubectl", "apply", *source)
 
     def _relax_edited_limits(self) -> Iterator[str]:
-        """Yield patches for the limits that were set by hand.  An installer removes only its own fields."""
+        """Yield patches that raise or remove the resource limits which were set by hand and are too tight for
+        Crier.  An installer would leave them, because it removes only its own fields.
+        """
         for component, differences in self._migration.differences.items():
             workload = self._snapshot.workloads[component]
             edited = (
@@ -242,6 +255,7 @@ def _release_ca_bundle(crd: Metadata | None) -> Iterator[str]:
     """
     if crd is None or not any(each.operation == "Apply" for each in crd.managed_fields):
         return
+    # Go backwards, because each removal shifts the later indexes.
     for index, entry in reversed(list(enumerate(crd.managed_fields))):
         if entry.operation == "Update" and entry.owns("caBundle"):
             path = f"/metadata/managedFields/{index}"

@@ -27,8 +27,11 @@ T = TypeVar("T")
 
 _ONLY_METADATA: Final = {"Accept": "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"}
 _PAGE: Final = 500
+"""Number of objects in one page of a list."""
 _NEVER_INSTALLED: Final = frozenset({"Event", "Node", "Lease", "IPAddress", "Endpoints"})
-"""Kinds with many objects that Kubernetes writes.  Endpoints have their Service's labels, but no owner."""
+"""Kinds that are not listed, because Kubernetes writes their many objects.  Endpoints would also look like
+members: they have their Service's labels, but no owner reference.
+"""
 
 
 class _GroupVersion(msgspec.Struct, frozen=True):
@@ -109,6 +112,7 @@ async def _discover(api: Api, unread: list[str]) -> dict[str, Resource]:
         (group.name, each.version) for group in (listed.groups if listed else ()) for each in group.versions
     ]
     kinds: dict[str, Resource] = {}
+    # The API lists a group's preferred version first, so `setdefault` keeps that one.
     for group, version in (("", "v1"), *versions):
         found = await fetch(f"/apis/{group}/{version}" if group else "/api/v1", _Kinds)
         for each in (found.resources if found else None) or ():

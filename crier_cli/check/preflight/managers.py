@@ -3,6 +3,8 @@
 The evidence is in the metadata of MetalLB's Deployment or DaemonSet: labels, annotations, owner references
 and field managers (together "marks").  A migration to Crier must use the same tool, or that tool would undo
 it.  This module does no I/O.
+
+A field manager `is_installer` if it has written the whole workload, and not only edited it.
 """
 
 from __future__ import annotations
@@ -96,6 +98,7 @@ def find_applier(meta: Metadata) -> str:
     """Return the field manager that has applied the object server-side, or ""."""
     appliers = [each for each in meta.managed_fields if each.operation == "Apply"]
     installers = [each for each in meta.managed_fields if each.is_installer]
+    # Prefer the installer.  If no manager is known as the installer, any applier counts.
     return next((each.manager for each in appliers if each in installers or not installers), "")
 
 
@@ -140,6 +143,7 @@ def find_bundle(meta: Metadata, tool: Tool) -> Bundle | None:
         case Tool.ARGO_CD if _ARGO_ID in meta.annotations:
             return Bundle(application=meta.annotations[_ARGO_ID].partition(":")[0])
         case Tool.ARGO_CD:
+            # Without the annotation, Argo CD tracks its objects by one of these labels.
             labels = copy(meta.labels, "argocd.argoproj.io/instance") or copy(
                 meta.labels, "app.kubernetes.io/instance"
             )

@@ -3,6 +3,9 @@
 `crier check --cluster` compares the result with what Crier would announce.  The rules are those of
 `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They are written out here,
 and not borrowed from Crier's own code, so that a difference between both shows.
+
+A speaker is MetalLB's pod on a node.  `excluded` is True for a node with the label
+`node.kubernetes.io/exclude-from-external-load-balancers`.
 """
 
 from __future__ import annotations
@@ -59,11 +62,13 @@ class Behavior:
         return self.version >= (0, 16, 2)
 
     def may_announce(self, node: Node) -> bool:
+        """Return whether this version of MetalLB lets a node announce Services at all."""
         if node.excluded and self.reads_exclude_label:
             return False
         if node.network_unavailable and self.version >= (0, 13, 10):
             return False
         is_cordoned = any(each.key == "node.kubernetes.io/unschedulable" for each in node.taints)
+        # Only version 0.14.9 excludes cordoned nodes.
         return not (is_cordoned and self.version == (0, 14, 9))
 
     def list_families(self, peer: BgpPeer) -> frozenset[int]:
@@ -100,6 +105,7 @@ class MetallbSetup:
             for pod in snapshot.pods
             if pod.phase == "Running" and not pod.terminating and labels.items() <= pod.labels.items()
         }
+        # None means no scheduling constraints, so these are all ready nodes.
         ready = find_scheduled(None, nodes)
         return cls(find_scheduled(read_scheduling(settings), nodes) | (ready & running), behavior)
 
@@ -112,6 +118,7 @@ class MetallbSpeakers:
         self._snapshot, self._behavior = snapshot, behavior
         self._slices = group_by_service(snapshot.slices)
         self._configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
+        # BFD profiles ({}) and Secrets (None) do not affect who announces.  All error texts are dropped.
         self._peers, _ = read_bgp_peers(objects.peers, {}, None)
         aliases, _ = read_communities(objects.communities)
         self._bgp_advertisements, _ = read_bgp_advertisements(objects.bgp_advertisements, aliases)
@@ -120,11 +127,14 @@ class MetallbSpeakers:
             for each in objects.nodes
             if each.name in setup.nodes and behavior.may_announce(each)
         }
+        """The labels of each node that has a speaker and may announce."""
         self._selected: dict[int, frozenset[str]] = {}
+        """A cache of the nodes that each advertisement or peer selects, by its `id`."""
 
     def announce(self, service: Service) -> Announcement:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
+        # The result is the reason why the Service is not announced, such as another class or no pool.
         if not isinstance(located, tuple):
             return Announcement(service.ingress_ips)
         addresses, pool = located
@@ -153,6 +163,8 @@ class MetallbSpeakers:
         names = {
             each.node_name for each in endpoints if each.ready or self._behavior.counts_terminating_endpoints
         }
+        # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only the endpoints'
+        # nodes may.
         return frozenset(self._labels if names and not service.is_local else names)
 
     def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:

@@ -3,6 +3,10 @@
 `crier check --cluster` prints the plan as the steps, a shell script that `installation.py` writes for the
 tool that installed MetalLB.  A component is the controller or the speaker, which both load balancers have.
 This module does no I/O.
+
+Each of the user's settings has a `Fate`, which says what the steps do with it: `KEPT` by the user's Helm
+values, or `ADDED` because Crier needs it, for example.  A setting `survives` if Crier's workload has it
+afterwards.  FRR-K8s is the separate program that may run MetalLB's BGP sessions.
 """
 
 from __future__ import annotations
@@ -76,6 +80,7 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
         settings = [*shared, *(each.setting for each in of_component if each.survives)]
         of_component.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
     needs_frr_k8s = bool(snapshot.configuration.peers or neighbors.own_frr_configurations)
+    # Predict the deletions without and with FRR-K8s kept.  The difference is what the steps must protect.
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
     remaining = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=needs_frr_k8s)
     return Migration(
@@ -98,6 +103,8 @@ def _list_missing_flags(
         why = "controller and speakers must serve the same class"
         yield Difference(make_flag("--lb-class", f"--lb-class={lb_class}"), Fate.ADDED, why)
     nodes = snapshot.configuration.nodes
+    # Some of MetalLB's speakers may announce from nodes with the label that excludes them.  Crier would stop
+    # that.
     labeled = [each.name for each in nodes if each.excluded and each.name in metallb.nodes]
     if labeled and not metallb.behavior.reads_exclude_label and not read_flag(settings, _IGNORE_LABEL):
         why = f"MetalLB ignores the label {EXCLUDE_LABEL} of {some(labeled)}; Crier needs this flag for that"

@@ -3,6 +3,8 @@
 Besides MetalLB's workloads and configuration, these are its webhook, its optional ConfigMaps,
 FRRConfigurations, LimitRanges, ResourceQuotas, and the Helm objects of K3s and Flux.  Most clusters have few
 of them.  A kind that cannot be read is noted, and does not end the check.
+
+The private structs mirror the API's JSON.  A speaker is MetalLB's pod on a node.
 """
 
 from __future__ import annotations
@@ -126,6 +128,7 @@ async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighb
         for each in await reader.list(kind, namespace)
     }
     return Neighbors(
+        # An unknown version (None) counts as new enough.
         has_admission_policies=await reader.read_minor_version() not in range(30),
         has_webhooks=webhooks is not None,
         has_bgp_extras=bool(extras and extras.data.get("extras", "").strip()),
@@ -183,11 +186,13 @@ class _Reader:
         return found
 
     async def _note(self, kind: Resource, problem: Exception) -> None:
-        # The API server also forbids kinds that it does not have.
+        # The API server responds with 403 even for a kind that it does not have.  Such a kind is not worth a
+        # note.
         if not isinstance(problem, NotFound) and await self._may_exist(kind):
             self.unread.append(kind.plural)
 
     async def _may_exist(self, kind: Resource) -> bool:
+        """Return False if the API's discovery shows that the cluster does not have this kind."""
         try:
             discovery = await self._api.fetch(kind.path().rpartition("/")[0], headers={})
         except NotFound:

@@ -3,6 +3,9 @@
 `judge` plans the migration from MetalLB to Crier, predicts each Service's addresses and announcing nodes, and
 compares them with the present.  The migration is printed as "the steps", a shell script that also carries the
 user's settings over.  The "plain commands" of the migration guide do not, so both are predicted.
+
+A speaker is MetalLB's or Crier's pod on a node, which announces the addresses.  `migration.differences` has
+the user's own settings of the controller and of the speakers.
 """
 
 from __future__ import annotations
@@ -69,6 +72,7 @@ def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
     metallb = MetallbSetup.read(snapshot, lb_class)
     migration = plan_migration(snapshot, metallb, lb_class)
     comparison = _Comparison(snapshot, metallb, forecast_addresses(snapshot, lb_class), lb_class)
+    # These are Crier's speakers after the printed steps, and after the guide's plain commands.
     printed, plain = _set_up_speakers(snapshot, migration, metallb, lb_class)
     speakers = CrierSpeakers(snapshot, comparison.allocation, printed)
     announcements = comparison.compare(speakers)
@@ -109,10 +113,13 @@ def _set_up_speakers(
     snapshot: Snapshot, migration: Migration, metallb: MetallbSetup, lb_class: str
 ) -> tuple[SpeakerSetup, SpeakerSetup]:
     """Return Crier's speakers after the printed steps, and after the guide's plain commands."""
+    # MetalLB's DaemonSet was not found, so there are no settings to carry over.
     if "speaker" not in migration.differences:
         return (SpeakerSetup(metallb.nodes, ServiceOptions(lb_class)),) * 2
     differences, nodes = migration.differences["speaker"], snapshot.configuration.nodes
     return (
+        # The steps keep each setting that `survives`.  The plain commands keep only those in the user's Helm
+        # values.
         SpeakerSetup.read([each.setting for each in differences if each.survives], nodes),
         SpeakerSetup.read([each.setting for each in differences if each.is_in_values], nodes),
     )
@@ -147,6 +154,7 @@ class _Comparison:
         changes = dict(self.allocation.changes)
         for each in announcements:
             change = changes.get(each.service)
+            # An outage matters more than a gained address, but does not replace a lost or changed one.
             if (change is None or change.change == "gains") and (why := find_outage(each, speakers)):
                 before, after = each.before.addresses, each.after.addresses
                 changes[each.service] = ServiceChange(each.service, "unannounced", before, after, why)

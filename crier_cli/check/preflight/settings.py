@@ -84,7 +84,7 @@ def read_scheduling(settings: Sequence[Setting]) -> Scheduling:
 
 
 def find_scheduled(scheduling: Scheduling | None, nodes: Iterable[Node]) -> frozenset[str]:
-    """Return the ready nodes on which a DaemonSet starts new pods.  None selects all."""
+    """Return the ready nodes on which a DaemonSet starts new pods; all ready ones without `scheduling`."""
 
     def fits(node: Node) -> bool:
         taints = (each for each in node.taints if not each.key.startswith(_CONDITION_TAINTS))
@@ -95,6 +95,8 @@ def find_scheduled(scheduling: Scheduling | None, nodes: Iterable[Node]) -> froz
 
 def is_edited(workload: Workload, setting: Setting) -> bool:
     """Return whether someone other than the installer has written a setting, as `kubectl edit` does."""
+    # `managedFields` shows which client has written which field.  The installer has written the whole
+    # workload.
     editors = [each for each in workload.metadata.managed_fields if not each.is_installer]
     if setting.field in ("containers", "initContainers", "volumes", "env"):
         return any(each.owns_entry(setting.key) for each in editors)
@@ -111,6 +113,7 @@ def split_settings(workload: Workload) -> Iterator[Setting]:
     pod["containers"] = [each for each in pod["containers"] if each["name"] != workload.container]
     if workload.component == "speaker":
         pod.setdefault("tolerations", [])  # MetalLB ships some, so their absence is a setting, too
+    # `workload.arguments` has `args` and the rest of `command`, so only the program's name stays here.
     container.pop("args", None)
     container["command"] = container.get("command", [])[:1] or None
     resources = container.pop("resources", {})

@@ -83,6 +83,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     async def read(
         resource: Resource, decode: Callable[[bytes], T], where: str | None = namespace
     ) -> tuple[T, ...]:
+        """List the objects of a kind in the namespace `where`, or in all namespaces if that is None."""
         found: list[T] = []
         with suppress(NotFound):  # an older MetalLB lacks some CRDs
             async for page in api.list_pages(resource, namespace=where):
@@ -108,6 +109,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     workloads = {each.component: each for each in found}  # the shortest name is the one that MetalLB ships
     main = _choose_main(workloads)
     neighbors = await read_neighbors(api, namespace, main.metadata if main else Metadata())
+    # The bundle says how Helm, Flux or Argo CD recognizes its objects.  It is None for other installers.
     bundle = main and find_bundle(main.metadata, find_tool(main.metadata, neighbors.helm_charts))
     return Snapshot(
         namespace,

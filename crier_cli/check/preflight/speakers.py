@@ -3,6 +3,10 @@
 For `crier check --cluster`, this module finds the nodes that get a speaker (Crier's pod on a node), and runs
 the speakers' own planners for layer 2 and BGP.  A Service without pods is assumed to have them on all nodes,
 so that its configuration can be compared, too.
+
+A planner computes a *decision* for each Service.  In layer 2, it lists the *candidates*, the nodes that may
+respond to ARP and NDP, best first.  For BGP, it lists the peers.  Its `objection` is the reason if there are
+none.
 """
 
 from __future__ import annotations
@@ -100,13 +104,20 @@ class CrierSpeakers:
             metallb_election=True,
         )
         self._slices = slices
+        # The planner's node name is "", because it affects only the interfaces in the result, which are not
+        # compared.
         self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
         self._with_assumed_endpoints = plan(self._view, "", setup.options)
         planned = self._with_real_endpoints.services.values()
         self._users = Counter(address for each in planned for address in each.addresses)
         """The number of Services that have each address."""
         bgp = BgpObjects(
-            objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, None
+            # None: the Secrets with the BGP passwords are not read.
+            objects.peers,
+            objects.bgp_advertisements,
+            objects.profiles,
+            objects.communities,
+            None,
         )
         self._groups = list(self._plan_routes(bgp, configuration, setup)) if bgp.peers else []
 
@@ -118,6 +129,8 @@ class CrierSpeakers:
         for node in map(self._view.nodes.__getitem__, sorted(setup.nodes)):
             peers = tuple(selects_or_invalid(each, node) for each in bgp.peers)
             ads = tuple(selects_or_invalid(each, node) for each in bgp.advertisements)
+            # Nodes are equal if the same peers and advertisements select them, and they are excluded or
+            # drained alike.
             groups[peers, ads, node.excluded, node.network_unavailable, node.drained].append(node)
         for nodes in groups.values():
             own, _ = BgpConfiguration.read(bgp, configuration.pools.pools.values(), nodes[0])
@@ -128,7 +141,9 @@ class CrierSpeakers:
     def announce(self, key: str) -> Announcement:
         """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
         service = self._view.services[key]
+        # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
         only_on = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
+        # For each peer and index of an address: the nodes that send the route.
         senders: dict[tuple[str, int], set[str]] = defaultdict(set)
         ips = addresses(service) or ()
         for group in self._groups:

@@ -3,6 +3,9 @@
 These are the settings that MetalLB 0.13 to 0.16 ships, and the defaults that the API server adds.  Crier's
 manifests and chart have an equivalent for each, or do not need it.  `crier check --cluster` reports every
 other setting, because a migration to Crier must carry it over.
+
+A `Setting` is one field of a workload, or one entry of such a field.  Its `name` is `field[key]`, such as
+`env[METALLB_HOST]`, which the tables below use.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ _WITH_ANY_VALUE: Final = re.compile(
 
 
 def _variable(name: str, **source: Any) -> tuple[str, tuple[Any, ...]]:
+    """Return an entry of `_VALUES` for an environment variable."""
     return f"env[{name}]", ({"name": name, **source},)
 
 
@@ -99,8 +103,11 @@ _VALUES_OF_COMPONENT: Final[Mapping[str, Mapping[str, Any]]] = {
         "tolerations": CONTROL_PLANE_TOLERATIONS,
     },
 }
+"""The stock value of each setting in which the controller and the speakers differ."""
 _FLAGS: Final = {"--port": ("7472", "9120"), "--log-level": ("info",), "--tls-min-version": ("VersionTLS12",)}
+"""The stock values of each flag."""
 _PORTS: Final = (7472, 7946, 9120, 9443)
+"""The stock container ports: HTTP metrics, gossip, HTTPS metrics and the webhook."""
 _PROBE: Final = {
     "initialDelaySeconds": 10,
     "periodSeconds": 10,
@@ -108,6 +115,7 @@ _PROBE: Final = {
     "successThreshold": 1,
     "failureThreshold": 3,
 }
+"""The stock timing of the liveness and readiness probes."""
 _VOLUMES: Final = {
     "memberlist": ("memberlist", "/etc/ml_secret_key"),
     "metallb-excludel2": ("metallb-excludel2", "/etc/metallb"),

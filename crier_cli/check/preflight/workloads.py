@@ -2,6 +2,9 @@
 
 `crier check --cluster` reads from them MetalLB's version, its settings, and the tool that installed it, to
 plan a migration to Crier.
+
+The private structs mirror the API's JSON, with only the fields that are needed.  The same code reads a
+workload that runs Crier already.
 """
 
 from __future__ import annotations
@@ -33,6 +36,7 @@ class FieldManager(msgspec.Struct, frozen=True, rename="camel"):
 
     def owns(self, field: str) -> bool:
         """Return whether the manager has set a field with this name, at any depth."""
+        # `fieldsV1` has the key `f:NAME` for a field, and `k:{"name":"NAME"}` for a named entry of a list.
         return f'"f:{field}"'.encode() in bytes(self.fields_v1)
 
     def owns_entry(self, name: str) -> bool:
@@ -154,6 +158,7 @@ def decode_workload(data: bytes) -> Workload | None:
     for container in template.spec.containers:
         variables = {each.name: None if each.value_from else each.value for each in container.env}
         component = find_component(template.metadata.labels, variables)
+        # Skip sidecars, such as FRR.
         if component in ("controller", "speaker") and container.name.endswith(component):
             return Workload(
                 component,
