@@ -14,6 +14,8 @@ loadBalancerClass: ""
 #   l2Advertisements: {lan: {}}
 # A server without a spare address offers its own, and needs no advertisement (docs/node-address.md):
 #   ipAddressPools: {server: {addresses: [192.0.2.11/32]}}
+# Addresses from the router, by DHCP and in the LAN's IPv6 prefix, need an L2Advertisement (docs/dynamic-pools.md):
+#   ipAddressPools: {home: {addresses: [0.0.0.0/32, "::200-::250"]}}
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}

@@ -407,6 +407,19 @@ def test_a_pool_carries_its_annotations(tmp_path):
     assert (pool["metadata"]["annotations"], pool["spec"]) == (gateways, spec)
 
 
+def test_the_examples_in_the_values_give_pools_of_all_three_kinds_without_a_range(tmp_path):
+    text = (helm.CHART / "values.yaml").read_text(encoding="utf-8")
+    examples = [
+        yaml.safe_load(line[1:]) for line in text.splitlines() if line.startswith("#   ipAddressPools:")
+    ]
+    pools = {name: spec for each in examples for name, spec in each["ipAddressPools"].items()}
+    documents = helm.render({"ipAddressPools": pools}, tmp_path)
+    entries = {
+        entry for each in documents if each["kind"] == "IPAddressPool" for entry in each["spec"]["addresses"]
+    }
+    assert entries >= {"192.0.2.11/32", "0.0.0.0/32", "::200-::250"}
+
+
 def test_extra_flags_and_variables_override_the_charts(tmp_path):
     variables = [{"name": "METALLB_POD_NAME", "value": "mine"}, {"name": "NUMBER", "value": 1000000}]
     extra = {"extraArgs": ["--log-level=debug"], "extraEnv": variables}

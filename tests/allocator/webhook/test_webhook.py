@@ -144,6 +144,15 @@ def test_only_our_namespace(kind: str) -> None:
     assert verdict.message == f"resource must be created in {SYSTEM} namespace"
 
 
+def test_pools_with_addresses_from_the_lan() -> None:
+    home = {"addresses": ["0.0.0.0/32", "::200-::250"]}
+    assert ask("ipaddresspool", "home", home).allowed
+    assert not ask(
+        "ipaddresspool", "other", {"addresses": ["::240-::260"]}, ("ipaddresspool", "home", home)
+    ).allowed
+    assert not ask("ipaddresspool", "mixed", {"addresses": ["0.0.0.0/32", "192.0.2.0/28"]}).allowed
+
+
 def test_a_profile_in_use_stays() -> None:
     peer = ("bgppeer", "r", {**PEER, "bfdProfile": "fast"})
     verdict = ask("bfdprofile", "fast", None, peer, operation="DELETE")
