@@ -12,6 +12,7 @@ from memberlist.errors import UsageError
 
 Host: TypeAlias = str | IPv4Address | IPv6Address
 Seed: TypeAlias = Host | tuple[Host, int]
+"""The address of a member to join."""
 Given = TypeVar("Given", contravariant=True)
 Stored = TypeVar("Stored", covariant=True)
 
@@ -24,12 +25,15 @@ class Field(Protocol[Given, Stored]):
 
 
 def default(value: object) -> Any:
-    """Return the default value of a `Field`."""
+    """Return `value` unchanged, but typed as Any, so that it can be the default of a `Field`."""
     return value
 
 
 def check_addresses(addresses: Iterable[Seed]) -> list[str]:
-    """Return the addresses as a list of texts.  A single text would be a list of its letters."""
+    """Return the addresses as a list of texts.
+
+    Raises UsageError, also for a single text instead of a list.
+    """
     if isinstance(addresses, str | bytes) or not isinstance(addresses, Iterable):
         raise UsageError(f"addresses: {addresses!r} is not a list; write [{addresses!r}]")
     return [_seed_text(address) for address in addresses]

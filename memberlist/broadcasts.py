@@ -1,4 +1,8 @@
-"""The queue of messages to gossip.  Each one is sent a limited number of times."""
+"""The queue of messages to gossip.  Each one is sent a limited number of times.
+
+The protocol puts them into the free space of its packets.  A *token* is a number with which the caller can
+find out when a message has been sent often enough.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,9 @@ class Broadcasts:
 
     def __init__(self) -> None:
         self._items: dict[int, _Item] = {}
+        """The messages by their serial number."""
         self._order: list[_Key] = []
+        """The sort keys of all messages, sorted."""
         self._by_name: dict[str, int] = {}
         self._next_id = 0
         self._finished: list[int] = []
@@ -60,6 +66,7 @@ class Broadcasts:
         for key in self._order:
             if used + overhead >= limit:
                 break
+            # The key has both values negated: `-key[1]` is the message's length, and `-key[2]` its number.
             if used + overhead - key[1] <= limit:
                 taken.append(-key[2])
                 used += overhead - key[1]

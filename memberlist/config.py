@@ -1,4 +1,9 @@
-"""The settings of a member.  Invalid settings raise an error when `Config` is created."""
+"""The settings of a member.  Invalid settings raise an error when `Config` is created.
+
+The protocol is SWIM: each member *probes* one other member at a time with pings.  A silent member becomes a
+*suspect*, and is declared dead unless it *refutes* that in time.  Such news travels as *broadcasts* in rounds
+of *gossip*.
+"""
 
 from __future__ import annotations
 
@@ -317,3 +322,4 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
         if isinstance(setting.default, bool)
     ),
 )
+"""For each setting: its name, the test of its value, and the allowed values as a text for the error."""

@@ -9,6 +9,11 @@ each message and each timeout to the part that handles it:
     swim/dissemination.py  gossip
     swim/push_pull.py      checks of the member lists that are exchanged over TCP
     watchers/detector.py   the optional fast failure detector, which finds a failure in 0.1 to 0.2 s
+
+An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
+a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  The *delegate* has
+the hooks of the application.  `member.speaks(5)` is True if a member knows protocol version 5, and so accepts
+checksums.
 """
 
 from __future__ import annotations
@@ -90,10 +95,12 @@ class Core:
         """Create a member that is not started yet.  `address` and `port` are those that peers send to."""
         self.config = config
         self.health = Awareness(config.awareness_max)
+        """Lifeguard's score of this member's own health.  A bad score makes its probes wait longer."""
         self.delegate = SafeDelegate(delegate)
         self.table = MemberTable(config, port=port, rng=rng, refuse_alive=self.delegate.refuse_alive)
         self._address, self._rng = address, rng
         self._piggyback = Piggyback(config, self.table, self.delegate)
+        """Adds queued broadcasts to outgoing packets."""
         self.broadcasts = self._piggyback.queue
         self.has_joined = False
         """True after the first push/pull of a join, in either direction."""
@@ -146,6 +153,7 @@ class Core:
         """Number of deadlines that this process has handled more than `LATENESS_THRESHOLD` seconds too
         late."""
         self._lateness = LatenessBudget(now)
+        """Limits how often a late process may extend the deadlines of other members."""
 
     # ------------------------------------------------------------------------------------ commands
 
@@ -179,6 +187,7 @@ class Core:
         """Return the seconds for `update` and `leave` if each round reaches one member, and a second more."""
         config = self.config
         rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
+        # Without rounds of gossip, broadcasts travel only with the probes.
         return 1 + rounds * ((config.gossip_nodes and config.gossip_interval) or config.probe_interval)
 
     def send_user(self, names: Iterable[str], payload: bytes) -> list[Effect]:
@@ -240,6 +249,7 @@ class Core:
         member refuses to merge the peer's list.
         """
         match message:
+            # A ping without a name is meant for whichever member gets it.
             case Ping() if message.node in ("", self.config.name):
                 return Ack(message.seq_no), []
             case PushPull():
@@ -330,6 +340,10 @@ class Core:
         return [self._ping_server.handle_ping(ping, source, now)]
 
     def _on_ack(self, ack: Ack, now: float) -> list[Effect]:
+        """Pass an ack to the part that has sent the ping.
+
+        That is the fast failure detector, a relayed indirect ping, the application, or SWIM's probe.
+        """
         if self.detector is not None:
             effects = self.detector.ack_received(ack.seq_no, now)
             if effects is not None:
@@ -356,6 +370,7 @@ class Core:
         returns.  hashicorp/memberlist then takes a healthy member for dead until its refutation comes.
         """
         effects = self._repeat_refutation(message)
+        # A member announces that it leaves with a dead message about itself.
         has_left = message.sender == message.node
         if not has_left and self._is_reachable_by_detector(message.node):
             suspicion = Suspect(message.incarnation, message.node, message.sender)
@@ -455,7 +470,11 @@ class Core:
     # ----------------------------------------------------------------------------------- probing
 
     def _probe_early(self, now: float) -> list[Effect]:
-        """Start a probe now that is due soon, because the process is awake.  This saves a wake-up."""
+        """Start a probe now that is due soon, because the process is awake.  This saves a wake-up.
+
+        "Soon" is within the fraction `COALESCING` of the interval.  The next interval is longer by that
+        fraction.
+        """
         interval = self.config.probe_interval
         prober = self.prober
         if prober.probe is not None or not now < prober.next_probe_at <= now + COALESCING * interval:

@@ -1,4 +1,8 @@
-"""The hooks that an application can override.  Errors in a hook are logged and do not end the membership."""
+"""The hooks that an application can override.  Errors in a hook are logged and do not end the membership.
+
+A *push/pull* is an exchange of whole member lists over TCP.  Its argument `join` is True if it is part of a
+join.  A *seed* is an address given to `Member.join`.
+"""
 
 from __future__ import annotations
 
@@ -91,9 +95,11 @@ class Delegate:
         return None
 
     def decrypts_all_forms(self, node: Node) -> bool:  # noqa: ARG002
-        """Return True if this member can decrypt both AES-256 forms of a `MetallbKey`, as its metadata says.
+        """Return True if this member can decrypt both AES-256 keys that MetalLB's versions derive from a
+        secret.
 
-        Otherwise it may get a packet twice, once in each form.
+        The application can tell from the member's metadata.  Otherwise the member may get a packet twice,
+        once with each key.
         """
         return False
 
@@ -166,6 +172,7 @@ class SafeDelegate:
         return _call(lambda: bool(self._delegate.decrypts_all_forms(node)), False)
 
     def _overrides(self, name: str) -> bool:
+        """Return whether the application has replaced a hook, in a subclass or on the object."""
         if getattr(type(self._delegate), name, None) is not getattr(Delegate, name):
             return True
         return _call(lambda: name in getattr(self._delegate, "__dict__", ()), True)
@@ -207,6 +214,10 @@ def _octets_or_none(value: object) -> bytes | None:
 
 
 def _fitting(messages: list[bytes], overhead: int, limit: int) -> list[bytes]:
+    """Return the messages if they fit into `limit` bytes.
+
+    Raises ValueError otherwise, which `_call` logs.
+    """
     room = limit - sum(len(_octets(message, limit)) + overhead for message in messages)
     if room < 0:
         raise ValueError(f"{-room} bytes more than fit")

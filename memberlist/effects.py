@@ -1,4 +1,8 @@
-"""The effects that `Core` returns, such as a packet to send.  The driver or a simulation carries them out."""
+"""The effects that `Core` returns, such as a packet to send.  The driver or a simulation carries them out.
+
+`Core` is the gossip protocol of one member, without I/O.  A *push/pull* is an exchange of whole member lists,
+and a *stream* is a TCP connection.  The last two effects serve the fast failure detector.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,9 @@ class Notify:
 
 @dataclass(frozen=True, slots=True)
 class BroadcastFinished:
-    """Report that the broadcast with this token was sent as often as planned."""
+    """Report that a broadcast was sent as often as planned.  `Core.update` or `Core.leave` returned its
+    token.
+    """
 
     token: int
 

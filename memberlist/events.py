@@ -1,4 +1,8 @@
-"""The events that a member reports, and `Node`, the public description of a member."""
+"""The events that a member reports, and `Node`, the public description of a member.
+
+Two detectors report.  SWIM makes a silent member a *suspect*, and declares it dead after seconds.  The
+optional *fast failure detector* calls it *unreachable* within about 0.2 s.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,11 @@ class Node:
     reachable: bool
     """False if the fast failure detector cannot reach the member, or if it is dead or has left."""
     incarnation: int
+    """The version number of the member's state.  The member raises it to refute a suspicion, or for new
+    metadata.
+    """
     meta: bytes | None
+    """The metadata that the member's application announces; None if it has none."""
     changed_at: float
     """Time of the last change of `state`, in seconds on the event loop's clock."""
 

@@ -46,7 +46,7 @@ VOTING_TIME: Final = 0.004
 
 
 def _scale(failover_time: float) -> float:
-    """Return the factor for the default's times."""
+    """Return the factor by which this failover time stretches the steps of the default."""
     return (failover_time - VOTING_TIME) / (DEFAULT_FAILOVER_TIME - VOTING_TIME)
 
 
@@ -64,7 +64,9 @@ class HostTiming:
     @classmethod
     def derive(cls, failover_time: float) -> HostTiming:
         scale = _scale(failover_time)
-        interval = round(0.04 * min(scale, 1.0), 3)  # the cheapest way to wait counts milliseconds
+        # The constants are the times at the default.  The interval is rounded because `poll` counts
+        # milliseconds.
+        interval = round(0.04 * min(scale, 1.0), 3)
         silent_after = max(0.022 * scale, MIN_HOST_SILENCE)
         return cls(interval, retry_interval=min(0.008 * scale, interval), silent_after=silent_after)
 
@@ -125,6 +127,7 @@ class Timing:
             host = HostTiming.derive(failover_time)
             scale = _scale(failover_time)
             silent_host = Check(0.01 * scale, 0.02 * scale, failover_time - host.interval - VOTING_TIME)
+        # The base unit of the times for a silent process.  It never falls below the watch interval.
         process_wait = max(watch_interval, failover_time / WATCH_INTERVALS)
         return cls(
             failover_time=failover_time,

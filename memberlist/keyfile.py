@@ -46,6 +46,7 @@ def possible(path: str | PathLike[str], *, metallb: bool = False) -> list[list[b
     try:
         text = "\n".join(text_lines(secret))
         if keys := from_text(text):
+            # One key as text.  If the file has the length of a key, its raw bytes are a further reading.
             return [keys + [secret] * (len(secret) in KEY_SIZES)]
         return _several(text) or [readings(secret)]
     except ConfigError as problem:
@@ -62,7 +63,8 @@ def text_lines(content: bytes) -> list[str]:
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         with suppress(UnicodeDecodeError):
             text = content.decode("utf-16")
-    if re.search("[\x00-\x08\x0e-\x1f]", text):  # random bytes, of which each one counts
+    # control characters: a binary key, from which nothing may be stripped
+    if re.search("[\x00-\x08\x0e-\x1f]", text):
         return [text]
     lines = [stripped for line in re.split("[\r\n]", text) if (stripped := line.strip())]
     return [line for line in lines if not line.startswith("#")] or lines
@@ -94,6 +96,7 @@ def from_text(text: str) -> list[bytes]:
     with suppress(ValueError):
         keys.append(bytes.fromhex(text))
     with suppress(ValueError):
+        # Accept base64 without padding, and its URL-safe alphabet.
         bare = text.rstrip("=").replace("-", "+").replace("_", "/")
         keys.append(base64.b64decode(bare + "=" * (-len(bare) % 4), validate=True))
     return [key for key in keys if len(key) in KEY_SIZES]

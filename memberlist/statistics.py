@@ -1,4 +1,8 @@
-"""The counters of a member, for monitoring."""
+"""The counters of a member, for monitoring.
+
+SWIM *probes* one member at a time.  The optional *fast failure detector* pings a few *watched* members much
+more often.  A *pause* is a silence from which a member has recovered.
+"""
 
 from __future__ import annotations
 

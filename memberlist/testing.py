@@ -8,6 +8,9 @@
     assert reporters == set(cluster.running)
 
 The same seed and the same calls always give the same run.
+
+`Core` is the protocol of one member without I/O.  It returns *effects*, such as packets to send, which this
+module performs on the simulated network.  A *push/pull* is an exchange of whole member lists over TCP.
 """
 
 from __future__ import annotations
@@ -86,13 +89,17 @@ class Host:
     clock: float
     """Difference between the clock of this host and that of the simulation, in seconds."""
     wake_at: float = NEVER
+    """The simulation's time for which the host's timer is set."""
     frozen_until: float = 0.0
+    """Until then, the member's process is stopped, and its datagrams wait in `inbox`."""
     inbox: list[_Datagram] = field(default_factory=list)
     running: bool = True
     powered: bool = True
     """False if the whole machine has failed.  Otherwise its kernel replies to pings to the host."""
     paused_until: float = 0.0
+    """Until then, the whole machine is stopped, so its kernel's echo replies are late, too."""
     monitor: HostMonitor = field(default_factory=HostMonitor)
+    """Decides when this host pings the hosts of other members (ICMP echo)."""
     echo_replies: list[tuple[float, str]] = field(default_factory=list)
     """Arrival time and sender of each ICMP echo reply that is still on its way."""
     connections: set[Address] = field(default_factory=set)
@@ -265,6 +272,7 @@ class Simulation:
         heapq.heappush(self._agenda, (when, self._number, due))
 
     def _rearm(self, host: Host) -> None:
+        """Put the host on the agenda for its core's next deadline, unless it wakes up earlier anyway."""
         deadline = host.core.next_deadline()
         at = deadline - host.clock
         if at + host.clock < deadline:  # `at` was rounded down, so the deadline would not have passed yet
@@ -276,6 +284,7 @@ class Simulation:
             self._at(max(at, self.now), host)
 
     def _wake(self, host: Host) -> None:
+        """Let a host handle the datagrams that have waited, and its deadline if that has come."""
         if not host.running or self.now < host.frozen_until:
             return
         now = self.now + host.clock
@@ -334,6 +343,7 @@ class Simulation:
             self._at(when, _Datagram(effect.to[0], messages, host.address))
 
     def _carry(self, effect: SendPacket) -> Sequence[PacketMessage]:
+        """Return the messages of a packet as its receiver decodes them."""
         if self._wire is None:
             if len(effect.parts) == 1 and not isinstance(effect.parts[0], bytes):
                 return (effect.parts[0],)  # the most frequent case
@@ -395,6 +405,7 @@ class Simulation:
         links = ((host.name, name), (name, host.name))
         if network.cut and not network.cut.isdisjoint(links):
             return
+        # The request or the reply can be lost.
         if network.loss and (self._random() < network.loss or self._random() < network.loss):
             return
         at = max(self.now, other.paused_until) + 2 * network.latency[1]

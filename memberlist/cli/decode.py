@@ -1,4 +1,9 @@
-"""`python -m memberlist decode`: shows the messages in captured packets or streams."""
+"""`python -m memberlist decode`: shows the messages in captured packets or streams.
+
+The *label* is the name of the cluster, in front of each packet.  A packet's *layers* are its wrappers: label,
+encryption, checksum, compression, and compound (several messages).  `Wire` has the keys and the label with
+which to open them.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +69,7 @@ def run(args: argparse.Namespace) -> int:
     try:
         if args.stream and args.file:
             raise ConfigError("--stream: streams are read from standard input, not from a pcap file")
+        # `verify_incoming=False` accepts unencrypted packets, too.
         wire = Wire(_keyring(args), args.label or "", verify_incoming=False)
         with hexdump.open_input(args.file) as file:
             if not pcap.is_capture(file):
@@ -99,6 +105,7 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
     def decode(data: bytes) -> Description:
         if args.stream:
             return decode_stream(data, wire, any_label=any_label)
+        # A dump may include the headers of Ethernet, IP and UDP.
         datagram = pcap.find_datagram(data, pcap.UDP)
         return decode_packet(datagram.payload if datagram else data, wire, any_label=any_label)
 
@@ -170,8 +177,10 @@ def _unknown_key_hint(data: bytes, wire: Wire, *, failed: bool) -> str:
     # content. But a real ping ends there, and an encrypted packet is longer.
     try:
         _, data = split_label(data)
+        # 0 and 1 are the versions of the encryption.  `OVERHEAD[1]` is the least that it adds.
         if data[:1] not in (b"\x00", b"\x01") or len(data) < OVERHEAD[1]:
             return ""
+        # `measure` returns where the ping ends.  An encrypted packet has at least its tag after that.
         if not failed and len(data) - (measure(data, 1) or 0) < TAG_SIZE:
             return ""
     except DecodeError:
@@ -180,6 +189,7 @@ def _unknown_key_hint(data: bytes, wire: Wire, *, failed: bool) -> str:
 
 
 def _labelled(wire: Wire, data: bytes) -> Wire:
+    """Return a `Wire` that expects the label which this packet has."""
     label, _ = split_label(data)
     return dataclasses.replace(wire, label=label.decode("utf-8", "surrogateescape")) if label else wire
 

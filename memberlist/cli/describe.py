@@ -38,6 +38,7 @@ _LAYOUTS: Final[Mapping[type, tuple[str, StructCodec[Any]]]] = {
     Dead: ("dead", codec.DEAD),
     Error: ("err", codec.ERROR),
 }
+"""For each type of message, its name in hashicorp/memberlist and its codec."""
 _ADDRESSES: Final = ("Addr", "SourceAddr", "Target")
 _STATES: Final = ("alive", "suspect", "dead", "left")
 _PLAIN: Final = re.compile(r"[\w.:/@+-]+", re.ASCII)
@@ -87,8 +88,10 @@ def _render_value(name: str, value: object) -> str:
         return "nil"
     if isinstance(value, bool):
         return "true" if value else "false"
+    # The value is hexadecimal: 8 digits for IPv4, 32 for IPv6.
     if name in _ADDRESSES and isinstance(value, str) and len(value) in (8, 32):
         return str(ipaddress.ip_address(bytes.fromhex(value)))
+    # Six bytes: the lowest, highest and current version of the protocol, and the same for the application.
     if name == "Vsn" and isinstance(value, str) and len(value) >= 12:
         versions = bytes.fromhex(value)
         return "protocol:{}-{}:{},delegate:{}-{}:{}".format(*versions[:6])

@@ -1,4 +1,9 @@
-"""`python -m memberlist join`: runs a member and prints its events."""
+"""`python -m memberlist join`: runs a member and prints its events.
+
+An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
+a suspicion by raising it.  `--watch` enables the fast failure detector, which reports `silent`, `unreachable`
+and `reachable`.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +65,7 @@ NAMES: Final[dict[type[Event], str]] = {
     Conflict: "conflict",
     UserMessage: "user",
 }
+"""The name of each event in the output.  The only other event is `Lagged`, for dropped events."""
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -116,6 +122,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _reload(config: Config, args: argparse.Namespace) -> None:
+    """Read `--secret-file` again, and replace the keys.  After an error, the old keys stay."""
     assert config.keyring is not None
     try:
         config.keyring.replace(read_keys(args))
@@ -208,6 +215,7 @@ def show(event: Event, *, as_json: bool) -> None:
     if as_json:
         print(json.dumps(fields), flush=True)
         return
+    # [1:] drops the 0 before the decimal point of the fraction.
     at = time.strftime("%H:%M:%S", time.localtime(fields["t"])) + f"{fields['t'] % 1:.3f}"[1:]
     if "name" not in fields:
         print(f"{at} {fields['event']:<12}{fields.get('payload', fields.get('count'))}", flush=True)

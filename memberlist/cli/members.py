@@ -1,4 +1,8 @@
-"""`python -m memberlist members`: asks one member for its member list and prints it."""
+"""`python -m memberlist members`: asks one member for its member list and prints it.
+
+It uses a *push/pull*, memberlist's exchange of whole member lists over TCP, and sends an empty list itself.
+A member's *incarnation* is the version number of its state.
+"""
 
 from __future__ import annotations
 
@@ -71,6 +75,7 @@ async def ask(host: str, port: int, wire: Wire, timeout: float) -> tuple[PushNod
 
 
 def describe(state: PushNodeState) -> dict[str, Any]:
+    """Return a member as a JSON object.  A hostile peer may send any bytes as a name, address or state."""
     try:
         addr = address_text(state.addr)
     except ValueError:

@@ -1,4 +1,8 @@
-"""The command line options that several commands have: keys, label and addresses."""
+"""The command line options that several commands have: keys, label and addresses.
+
+The *label* is the name of the cluster, in front of each packet.  The same text can be a valid key in
+hexadecimal and in base64, so a key can have several *readings*.
+"""
 
 from __future__ import annotations
 
@@ -74,6 +78,7 @@ def parse_address(text: str, flag: str) -> Address:
     Raises ConfigError, which names `flag`, if the port is invalid.  The host is not checked.
     """
     host, colon, port = text.rpartition(":")
+    # An IPv6 address without brackets has no port.
     bare = ":" in host and not host.startswith("[")
     if not colon or bare or text.endswith("]"):
         host, port = text, str(DEFAULT_PORT)

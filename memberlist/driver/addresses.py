@@ -23,6 +23,7 @@ SIOCGIFFLAGS: Final = 0x8913
 IFF_UP: Final = 0x1
 IFF_LOOPBACK: Final = 0x8
 NUMERIC_END: Final = re.compile(r"(?:^|\.)(?:\d+|0[xX][0-9a-fA-F]*)\.?$", re.ASCII)
+"""Matches a text whose last label is a decimal or hexadecimal number."""
 NOT_IN_HOST_NAME: Final = re.compile(r"[\s,;]")
 
 
@@ -87,6 +88,8 @@ def advertised(bind: Address, advertise: Address | None, port: int) -> Address:
     """Return the address that this member announces, to which other members send.
 
     Raises ConfigError if this host has no private address.
+
+    `port`: the port that was really bound.  It replaces a port 0 in `advertise`.
     """
     if advertise is not None:
         return (advertise[0], advertise[1] or port)
@@ -116,11 +119,13 @@ def host_addresses(version: int) -> Iterator[str]:
 
 def _ipv4_addresses(probe: socket.socket) -> Iterator[tuple[bytes, str]]:
     """Yield the name and the address of each interface with an IPv4 address (SIOCGIFCONF)."""
+    # Room for 256 `struct ifreq` of 40 bytes: the name in the first 16, and the IPv4 address at 20.
     buffer = array.array("B", bytes(40 * 256))
     request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
     (used,) = struct.unpack_from("i", fcntl.ioctl(probe, SIOCGIFCONF, request))
     for start in range(0, used, 40):
         record = buffer[start : start + 40].tobytes()
+        # An alias such as `eth0:1` belongs to `eth0`.
         yield record[:16].partition(b":")[0], socket.inet_ntoa(record[20:24])
 
 

@@ -1,4 +1,8 @@
-"""Runs a member in a thread of its own, for programs without an event loop."""
+"""Runs a member in a thread of its own, for programs without an event loop.
+
+The *delegate* has the application's hooks, and *observers* are its callbacks for events.  A *portal* is
+anyio's way to call into the event loop of another thread.
+"""
 
 from __future__ import annotations
 
@@ -155,6 +159,7 @@ class BlockingMember:
             except UsageError:
                 raise
             except (StopAsyncIteration, MemberlistError):  # the block has ended
+                # Yield the events that were still waiting.
                 rest = events.take()
                 if rest is None:
                     return

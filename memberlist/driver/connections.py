@@ -2,6 +2,9 @@
 
 When a member's process ends, its kernel closes the connection.  So the detector notices a crash at once,
 without any packets before.
+
+In the *fast failure detector*, a few members, the *watchers*, ping each member often.  This member keeps a
+connection to each member of which it is a watcher.
 """
 
 from __future__ import annotations
@@ -47,10 +50,13 @@ class Connections:
             self._tasks.start_soon(self._keep, address, self._scopes[address])
 
     async def _keep(self, address: Address, scope: anyio.CancelScope) -> None:
+        """Connect to a member, and again after each end of the connection, until `scope` is cancelled."""
         changed = partial(self._changed, address)
         with scope:
             while True:
                 try:
+                    # Returns when the connection has ended: False if the member has closed it right after its
+                    # first reply, as hashicorp/memberlist does.
                     is_supported = await tcp.keep_connection(
                         address, self._wire, changed, timeout=self._timeout
                     )

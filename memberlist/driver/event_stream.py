@@ -18,10 +18,12 @@ class Events:
         self._waiting: deque[Event] = deque()
         self._capacity, self._on_close = capacity, on_close
         self._lost = 0
+        """Number of events that were dropped since the last `Lagged`, the event that reports such a gap."""
         self._closed = False
         self._changed = anyio.Event()
 
     def push(self, event: Event) -> None:
+        """Queue an event, or drop it if the queue is full.  The next event that fits follows a `Lagged`."""
         if len(self._waiting) >= self._capacity:
             self._lost += 1
         else:

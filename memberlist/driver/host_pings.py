@@ -62,9 +62,11 @@ class _PingSocket:
         self.address, self._connected = address, False
         self._protocol = protocol = _ICMPV6 if ":" in address else _ICMP
         self._port = struct.pack("!H", local[1])
+        """The local member's UDP port, to recognize its packets in ICMP errors."""
         self._identity = os.urandom(4)
         """Identifier and sequence number.  The replies end with them."""
         first, second = struct.unpack("!HH", self._identity)
+        # The Internet checksum of the three 16-bit words that are not zero (RFC 1071).
         total = (protocol.request << 8) + first + second
         checksum = 0xFFFF ^ (total % 0xFFFF)  # for ICMPv6, the kernel replaces it
         self._request = struct.pack("!BBH", protocol.request, 0, checksum) + self._identity
@@ -105,6 +107,7 @@ class _PingSocket:
         if packet.endswith(self._identity):
             return True
         message = packet[_ipv4_header(packet) :] if self._protocol is _ICMP else packet
+        # An ICMP error has 8 bytes of header, and then quotes the refused packet.
         is_error = message.startswith(self._protocol.port_closed) and self._is_own_packet(message[8:])
         return False if is_error else None
 
@@ -130,6 +133,7 @@ def _plan_rounds(
     hosts: Collection[_PingSocket], timings: Mapping[str, HostTiming], interval: float
 ) -> list[list[_PingSocket]]:
     """Return the hosts to ping in each of several rounds, which follow each other after `interval`."""
+    # Each host is pinged in every n-th round.  0.01 makes up for rounding errors.
     period = {host: int(timings[host.address].interval / interval + 0.01) for host in hosts}
     return [[host for host in hosts if number % period[host] == 0] for number in range(max(period.values()))]
 
@@ -154,6 +158,7 @@ class HostPings:
         self._reported.setblocking(False)
         self._notify.setblocking(False)
         self._clock_offset = clock()() - time.monotonic()
+        """The event loop's clock minus `time.monotonic`, which the thread uses."""
         # A real-time priority is not inherited if the process has set SCHED_RESET_ON_FORK.
         priority = os.sched_getscheduler(0), os.sched_getparam(0)
         # The thread gets its own descriptor, because it may end before or after `close`.
@@ -197,6 +202,7 @@ class HostPings:
                     {host.address: timings[host.address] for host in hosts.values()}, self._now()
                 )
             seconds = min(max(monitor.due_at - self._now(), 0), IDLE_INTERVAL)
+            # A flood: read nothing more until the next ping.
             if packet_count >= _MAX_PACKETS:
                 time.sleep(seconds)
             elif ready := _wait(readable, seconds):
@@ -246,6 +252,8 @@ class HostPings:
                 if not is_readable and not reply_timeout_ms:  # `poll` cannot wait for a part of a millisecond
                     is_readable = _wait(host.readable, reply_timeout)
                 has_replied = host.read() if is_readable else None
+                # None: no reply.  False: the member's port is closed.  Bring the monitor up to date, which
+                # has seen none of these pings, and let the general loop go on.
                 if not has_replied:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:
@@ -253,6 +261,7 @@ class HostPings:
                     if has_replied is False:
                         self._forward(monitor.port_unreachable_received(host.address))
                     return
+            # This waits for the next round.  Any other packet, or a wake-up, ends the fast loop.
             if readable.poll(interval_ms):
                 monitor.skip_to(pinged_at + self._clock_offset + interval)
                 return

@@ -2,6 +2,10 @@
 
 UDP packets are handled in synchronous calls.  So a slow TCP peer cannot delay the reply to a ping, and a
 cancellation cannot interrupt the handling of a packet.
+
+`Core` returns *effects*, which are instructions such as "send this packet".  A *push/pull* is an exchange of
+whole member lists over TCP.  The *delegate* has the hooks of the application.  A *form* is the number of a
+variant of the key: versions of MetalLB derive different keys from one secret.
 """
 
 from __future__ import annotations
@@ -98,11 +102,14 @@ class Member:
         self._observers: list[Callable[[Event], None]] = []
         self._streams: list[Events] = []
         self._finished: dict[int, anyio.Event] = {}
+        """For each broadcast that `leave` or `update` waits for: its event, by the core's token."""
         self._push_pulls = 0
         self._pending_pings: dict[int, tuple[anyio.Event, list[float]]] = {}
+        """For each running `ping`, by sequence number: its event, and a list for the round-trip time."""
         self._received = self._dropped = self._sent = self._unsent = 0
         self._messages: Counter[type] = Counter()
         self._backlog: deque[SendPacket] = deque(maxlen=MAX_BACKLOG)
+        """Packets of a message to many members that exceed `MAX_BURST`, and are sent in later turns."""
         self._late_max = 0.0
         self.ended = False
         """True after the `async with` block of `open_member`."""
@@ -382,6 +389,7 @@ class Member:
                 return True
             host = sender[0]
             if self._ipv6 and host.startswith("::ffff:") and "." in host:
+                # An IPv4 sender on a dual-stack socket: remove the prefix `::ffff:`.
                 host = host[7:]
             source = (host, sender[1])
             if allowed and not any(ipaddress.ip_address(source[0]) in network for network in allowed):
@@ -394,6 +402,7 @@ class Member:
                 log.debug("packet_dropped", extra={"sender": source, "why": str(problem)})
                 continue
             self._received += 1
+            # -1: the packet was not encrypted.  Otherwise, reply to this sender in the same form.
             if opened.form >= 0:
                 self._wire.peer_forms.record(source, opened.form, now)
             for message in messages:
@@ -407,7 +416,8 @@ class Member:
         self._poller.set(self._now() if self._backlog else self._core.next_deadline())
 
     def _execute(self, effects: Sequence[Effect]) -> None:  # noqa: C901 - one case for each effect
-        # Pings and their replies never wait.  Only messages to many members are encoded in advance.
+        # Of a message to many members, only `MAX_BURST` packets leave now, and the rest go to the backlog.
+        # Such a message is recognized by being encoded in advance, as bytes.  Pings and acks never wait.
         burst_left = 0 if self._backlog else MAX_BURST
         for effect in effects:
             match effect:
@@ -528,6 +538,7 @@ class Member:
                 self._perform(self._core.stream_acked(reply.seq_no, self._now()))
 
     async def _wait(self, command: tuple[int, list[Effect]], timeout: float) -> None:
+        """Perform a command of the core, a token and effects, and wait until its broadcast is finished."""
         token, effects = command
         finished = self._finished[token] = anyio.Event()
         try:

@@ -1,4 +1,8 @@
-"""Opens the sockets of a member, and runs the member until its `async with` block ends."""
+"""Opens the sockets of a member, and runs the member until its `async with` block ends.
+
+The member's `Core` is the protocol without I/O, `Wire` encrypts and compresses its packets, and `Member` does
+the I/O.  The *delegate* has the hooks of the application.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +48,8 @@ async def open_member(
     """
     member = _run_member(config, delegate, rng or random.Random())
     if in_asyncio():
+        # asyncio programs often leave the block in another task than they entered it, which a task group
+        # forbids.
         from memberlist.driver.own_task import in_own_task
 
         member = in_own_task(member)
@@ -70,6 +76,8 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
         )
         now = clock()()
         core = Core(config, address=address, port=port, now=now, rng=rng, delegate=delegate)
+        # The incarnation is the version number of this member's state.  With the Unix time, it exceeds that
+        # from before a restart.
         effects = core.start(now, incarnation=int(time.time()))
         async with anyio.create_task_group() as tasks:
             member = Member(config, core, wire, udp, udp_poller, tasks, rng)

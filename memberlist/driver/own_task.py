@@ -31,6 +31,7 @@ async def in_own_task(context: AbstractAsyncContextManager[T]) -> AsyncIterator[
             await ended.wait()
 
     def report(_: asyncio.Task[None]) -> None:
+        # The holder has ended while the block still runs, so it has failed.  Interrupt the block.
         if entered.done() and not ended.is_set():
             opener.cancel()
 
@@ -44,5 +45,6 @@ async def in_own_task(context: AbstractAsyncContextManager[T]) -> AsyncIterator[
         has_failed = holder.done() and entered.done()
         ended.set()
         if has_failed:  # `report` has cancelled the opener; `await holder` raises the real error instead
+            # Undo the cancellation of `report`, because `await holder` raises the real error instead.
             opener.uncancel()
         await holder

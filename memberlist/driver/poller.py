@@ -35,6 +35,7 @@ class KernelTimer:
         self._setting = _Setting()
         self._at = 0.0
         self._offset = clock()() - time.monotonic()
+        """The event loop's clock minus the kernel's monotonic clock."""
 
     def set(self, at: float) -> None:
         """Replace the deadline.  `at` is a time on the event loop's clock."""
@@ -61,6 +62,7 @@ class TimerPoller:
     def __init__(self, udp: socket.socket) -> None:
         self._timer = KernelTimer()
         self._either = select.epoll()
+        """An epoll descriptor, which is readable if the socket or the timer is."""
         self._either.register(udp, select.EPOLLIN)
         self._either.register(self._timer.fd, select.EPOLLIN)
         self._either_fd = self._either.fileno()

@@ -1,6 +1,8 @@
 """Joins the configured addresses (seeds) again whenever no member has them, for example after a partition.
 
 After a partition, each side has declared the other one dead.  SWIM itself would not join them again.
+
+To *dial* is to connect to a seed and try to join it.
 """
 
 from __future__ import annotations
@@ -71,7 +73,9 @@ class Reconnector:
         self._members, self._join, self._resolve, self._rng = members, join, resolve, rng
         self._seeds: dict[tuple[str, int], _Seed] = {}
         self._dials: Counter[Address] = Counter()
+        """Number of running attempts for each address."""
         self._not_before: dict[Address, float] = {}
+        """After a refusal, the earliest time of the next attempt for the address."""
         self._changed = anyio.Event()
         self._failures: dict[Address, set[str]] = {}
         """The errors that were logged already, by address."""
@@ -105,6 +109,7 @@ class Reconnector:
                     tasks.start_soon(self._look_up, seed)
                 seeds = self._seeds.values()
                 missing = [to for seed in seeds for to in seed.addresses if to not in members]
+                # All seeds are resolved and are members, so sleep until `wake_up`.
                 if not missing and all(seed.addresses for seed in seeds):
                     await self._changed.wait()
                     continue
@@ -169,6 +174,7 @@ def choose(missing: Sequence[T], members: int, rng: random.Random, dials: int = 
 
     In a cluster of many `members` the result is mostly empty, because each one connects only now and then.
     """
+    # Each member dials with the probability `DIALS / members`.
     if rng.random() * members >= DIALS:
         return []
     return rng.sample(missing, min(dials, len(missing)))

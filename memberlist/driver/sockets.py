@@ -58,7 +58,7 @@ async def accept(listening: socket.socket) -> tuple[socket.socket, Address]:
 
 
 async def receive(connection: socket.socket, limit: int) -> bytes:
-    """Return up to `limit` bytes, or none if the peer has closed the connection.  Raises OSError."""
+    """Return up to `limit` bytes, or b"" if the peer has closed the connection.  Raises OSError."""
     while True:
         await anyio.wait_readable(connection)
         with suppress(BlockingIOError):

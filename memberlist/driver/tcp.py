@@ -59,6 +59,9 @@ class Listener:
     def __init__(self, listening: socket.socket, wire: Wire, *, timeout: float, serve: Serve) -> None:
         self._listening, self._wire, self._timeout, self._serve = listening, wire, timeout, serve
         self._connections: dict[anyio.CancelScope, None] = {}
+        """The scopes of the inbound connections, the oldest first.  Those that are held open are not among
+        them.
+        """
         self._held_open = 0
         """Number of connections that stay open after a ping."""
         self._buffered = 0
@@ -124,6 +127,8 @@ class Listener:
         """Read the peer's message, or return None after a timeout.  Also return the form of its key.
 
         Raises DecodeError and OSError.
+
+        The form is -1 if the message was not encrypted.
         """
         buffered = 0
         reader = stream.Reader(self._wire, accepted=True, max_nodes=MAX_MEMBERS)
@@ -171,6 +176,7 @@ async def exchange(
     has_several_forms = wire.keyring is not None and wire.keyring.forms > 1
     if has_several_forms and not expects_reply and not wire.peer_forms.knows(to):
         # Without a reply, this member would not notice that the other one cannot decrypt the message.
+        # So first learn its form from the reply to a ping.  Any member replies to a ping without a name.
         await exchange(to, Ping(0, ""), wire, timeout=timeout, connect_timeout=connect_timeout)
     form = wire.peer_forms.last(to)
     reply = await _exchange(to, message, wire, form, timeout, connect_timeout, expects_reply=expects_reply)
@@ -224,6 +230,7 @@ async def keep_connection(
             raise DecodeError(reply.error)
         with anyio.move_on_after(CLOSE_TIMEOUT) as scope:
             await _wait_for_close(connection)
+        # The member has closed the connection right after its ack.
         if not scope.cancelled_caught:
             return False
         changed(True)
@@ -256,7 +263,10 @@ async def _read_reply(connection: socket.socket, to: Address, wire: Wire, timeou
 
 
 async def _run_steps(steps: Steps[T], lock: anyio.Lock | None = None) -> T:
-    """Let other tasks run between the steps.  Work with only one step does not wait for the lock."""
+    """Let other tasks run between the steps.  Work with only one step does not wait for the lock.
+
+    `steps` is a generator that pauses during long work, such as compression, and returns the result.
+    """
     try:
         next(steps)
         async with lock or nullcontext():

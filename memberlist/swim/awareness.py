@@ -1,4 +1,7 @@
-"""Estimates how healthy this member itself is (Lifeguard's local health multiplier)."""
+"""Estimates how healthy this member itself is (Lifeguard's local health multiplier).
+
+It also limits how often a member that was late itself may extend the deadlines of its peers.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +22,7 @@ class Awareness:
         self.score = 0
 
     def adjust(self, delta: int) -> None:
+        """Change the score: up after a failed probe or when suspected, down after a successful probe."""
         self.score = min(max(self.score + delta, 0), self._limit - 1)
 
     def scale(self, interval: float) -> float:

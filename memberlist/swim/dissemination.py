@@ -3,6 +3,11 @@
 `Core` passes each result of `MemberTable` to `Disseminator.apply`.  Messages go into the broadcast queue,
 from which rounds of gossip send them to random members.  Events become effects for the application.  With
 the fast failure detector (`Config.watch`), news about the local member also goes directly to all members.
+
+An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
+a suspicion by raising it.  If a forged incarnation is too high for that, an *incarnation reset* makes the
+cluster accept a lower one.  A *token* is a number by which the application learns that its broadcast was sent
+often enough.
 """
 
 from __future__ import annotations
@@ -100,11 +105,13 @@ class Disseminator:
         for change in changes:
             match change:
                 case Broadcast(name, message):
+                    # A member that only observes spreads no accusation of its own.
                     if not (self._config.observe and self._table.accuses(message)):
                         self._queue.queue(name, codec.encode(message), token)
                     if isinstance(message, Alive) and self._on_alive is not None:
                         effects += self._on_alive(name, now)
                 case Refutation(message):
+                    # Being suspected is a sign that this member is slow itself.  0 is healthy.
                     self._health.adjust(1)
                     self._queue.queue(self._config.name, codec.encode(message))
                     self.send_urgently(message, now)
@@ -113,6 +120,7 @@ class Disseminator:
                     self._reset.start(incarnation, self._table.me.alive(), now)
                 case NotifySuspect(member, message):
                     if not self._config.observe:
+                        # Protocol version 5 accepts a checksum.
                         effects.append(SendPacket(member.to, (message,), member.speaks(5)))
                 case _:
                     effects.append(Notify(change))
@@ -165,7 +173,7 @@ class Disseminator:
         for message in self._reset.tick(now):
             if self._table.leaving:
                 break
-            if message is None:  # the last step
+            if message is None:  # the last step: announce this member as usual, and drop the token
                 effects += self.announce(self._table.me.meta, now)[1]
             else:
                 effects += self._send_to_all(codec.encode(message))

@@ -38,8 +38,13 @@ class MemberEntry:
     bytes and the same one in 16 bytes for two different addresses."""
     port: int
     meta: bytes | None
+    """The metadata of the member's application."""
     vsn: bytes
+    """Six bytes: the lowest, highest and current protocol version, and the same for the application."""
     incarnation: int
+    """The version number of the member's state.  Only the member raises it, for example to refute a
+    suspicion.
+    """
     state: State
     changed_at: float
     unreachable: bool = False
@@ -98,6 +103,7 @@ class MemberEntry:
         )
 
     def alive(self) -> Alive:
+        """Return the message that announces this member."""
         return Alive(
             incarnation=self.incarnation,
             node=self.name,
@@ -108,6 +114,7 @@ class MemberEntry:
         )
 
     def push_state(self) -> PushNodeState:
+        """Return the member's entry for a push/pull, the exchange of whole member lists over TCP."""
         return PushNodeState(
             name=self.name,
             addr=self.addr,

@@ -33,7 +33,7 @@ MIN_RESET_INTERVAL: Final = 10.0
 
 
 def detour_port(port: int) -> int:
-    """Return the port with which a member returns in step 2."""
+    """Return the port with which a member returns in step 2.  Any other port would do."""
     return port ^ 1
 
 
@@ -42,6 +42,7 @@ class IncarnationReset:
 
     def __init__(self) -> None:
         self._steps: list[tuple[float, Alive | Dead | None]] = []
+        """The time and the message of each remaining step, in order.  None is step 4."""
         self._may_start_at = LONG_AGO
 
     def start(self, forged: int, me: Alive, now: float) -> None:
@@ -53,6 +54,7 @@ class IncarnationReset:
         moved = replace(me, incarnation=low, port=detour_port(me.port))
         returns_at = now + ECHO_TIME
         first_sends: list[tuple[float, Alive | Dead]] = [
+            # A dead message from the member itself means that it leaves.
             (now, Dead(forged, me.node, me.node)),
             (returns_at, moved),
             (returns_at + STEP_TIME, Dead(low, me.node, me.node)),

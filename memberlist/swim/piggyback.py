@@ -1,4 +1,9 @@
-"""Sends queued broadcasts, in gossip packets or piggybacked on other packets."""
+"""Sends queued broadcasts, in gossip packets or piggybacked on other packets.
+
+A *broadcast* is a message that must reach all members, such as a suspicion.  A *compound message* packs
+several messages into one packet, with a header of 2 bytes.  The *delegate*, which has the application's
+hooks, may add user messages.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,7 @@ class Piggyback:
         self.queue = Broadcasts()
         label = config.label.encode("utf-8", "surrogateescape")
         self._label_octets = 2 + len(label) if label else 0
+        """Bytes of the label, the cluster's name in front of each packet, with its type and length."""
 
     @property
     def waiting(self) -> bool:
@@ -49,6 +55,7 @@ class Piggyback:
             messages = self._take(self._config.udp_buffer_size - 2 - self.overhead())
             if not messages:
                 break
+            # `split` keeps each packet within `MAX_PARTS`.  Protocol version 5 accepts a checksum.
             packets += [SendPacket(member.to, tuple(parts), member.speaks(5)) for parts in split(messages)]
         return packets
 
@@ -64,10 +71,12 @@ class Piggyback:
         """Return how many bytes the label and the encryption add to a packet."""
         config = self._config
         encrypting = config.keyring is not None and len(config.keyring) and config.verify_outgoing
+        # Protocol version 1 uses the older format of encryption, version 0.
         version = 0 if config.protocol_version == 1 else 1
         return self._label_octets + (OVERHEAD[version] if encrypting else 0)
 
     def _take(self, room: int) -> list[bytes]:
+        """Return broadcasts that fit into `room` bytes: first the protocol's, then the application's."""
         limit = timing.retransmit_limit(len(self._table.members), mult=self._config.retransmit_mult)
         messages = self.queue.take(PART_OVERHEAD, room, limit)
         room -= sum(PART_OVERHEAD + len(message) for message in messages)

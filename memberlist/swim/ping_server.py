@@ -1,6 +1,9 @@
 """Serves the pings of other members: acks direct pings, and relays indirect ones (SWIM, section 3.1).
 
 `Core` passes in the received messages, and sends the packets that `PingServer` returns.
+
+In an *indirect ping*, a requester has this member ping a target and pass the ack back.  A *nack* says that
+the target has not replied.  `Piggyback` fills the rest of a packet with queued broadcasts.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ class PingServer:
         if now - sender.piggyback_at < self._config.probe_interval / 2:
             return SendPacket(to, (ack,))
         sender.piggyback_at = now
+        # `gone`: dead or left.  `may_move`: the old address is dead, so a new one may take the name.
         is_entry_stale = sender.gone if to == sender.to else self._table.may_move(sender, now)
         if is_entry_stale and not self._config.observe:
             # The table lists the sender as dead, or with its old address.  The dead message makes the sender
@@ -56,6 +60,7 @@ class PingServer:
 
     def handle_indirect_ping(self, request: IndirectPing, source: Address, now: float) -> list[Effect]:
         """Ping the request's target, unless its address is invalid or too many requests are pending."""
+        # The lengths of an IPv4 and an IPv6 address.
         if len(request.target) not in (4, 16):
             return []
         seq_no, requester = self._next_seq(), return_address(request, source)

@@ -11,6 +11,7 @@ class Probe:
 
     target: str
     incarnation: int
+    """The version number of the target's state when the probe began.  A suspicion names this version."""
     seq_no: int
     """Sequence number of the direct ping, the indirect pings and the TCP ping.  Any reply ends the probe."""
     started_at: float

@@ -3,6 +3,10 @@
 A probe begins with a direct ping.  Without an ack, other members are requested to ping the target, and the
 target gets a ping over TCP.  If the probe ends without any ack, the target becomes a suspect.  `Core` calls
 `Prober` with the received acks and nacks and with the time, and sends the packets that it returns.
+
+A *nack* is a helper's report that it cannot reach the target either.  The *health score* (Lifeguard) is 0 if
+this member is healthy; a higher one lengthens its probes.  `member.speaks(N)` tests the protocol version: 3
+added TCP pings, 4 nacks, and 5 checksums.
 """
 
 from __future__ import annotations
@@ -129,6 +133,7 @@ class Prober:
         if not probe.indirect:
             return self._ping_indirectly(probe, member)
         self.probe = None
+        # The target has replied over TCP, so it is alive.
         if probe.stream_contact:
             log.info("udp_blocked", extra={"member": member.name, "address": member.to[0]})
             self._health.adjust(-1)

@@ -21,6 +21,8 @@ def check_can_merge(remote: PushPull, table: MemberTable, delegate: SafeDelegate
     if (reason := incompatible(versions)) is not None:
         raise JoinError(reason)
     if join:
+        # The delegate, which has the application's hooks, sees only entries with a valid IPv4 or IPv6
+        # address.
         nodes = tuple(remote_node(state) for state in remote.nodes if len(state.addr) in (4, 16))
         if (refusal := delegate.refuse_merge(nodes)) is not None:
             raise JoinError(f"merge refused: {refusal}")
@@ -34,6 +36,7 @@ def check_duplicate_name(remote: PushPull, source: Address, me: MemberEntry) -> 
     for state in remote.nodes:
         if state.name == me.name and len(state.addr) in (4, 16):
             address = (address_text(state.addr), state.port)
+            # A list with one entry can only describe its sender, even if NAT has changed the address.
             is_sender = address == source or len(remote.nodes) == 1
             if is_sender and address != me.to:
                 raise JoinError(f"it has the name {me.name!r}, too; give each member its own Config.name")

@@ -37,8 +37,10 @@ class Suspicion:
         self.started_at = now
         self.confirmed = 0
         self._notice, self._notices, self._notified_at = notice, 0, now
+        """Seconds before `due_at` at which the suspect gets its first message; 0 sends none."""
         self._wanted, self._shortest, self._longest = wanted, shortest, longest
         self._senders = {sender}
+        """The members that have reported the suspicion, each of which counts once."""
         # If no other member can confirm the suspicion, there is nothing to wait for.
         self.due_at = now + (longest if wanted > 0 else shortest)
 
@@ -62,6 +64,7 @@ class Suspicion:
         """Return when the suspect gets the next message or, after the last one, is declared dead."""
         if self._notices == 0:
             return self.due_at - self._notice
+        # The suspect gets an equal share of `notice` to reply to each message.
         reply_due_at = self._notified_at + self._notice / MAX_NOTICES
         return reply_due_at if self._notices < MAX_NOTICES else max(self.due_at, reply_due_at)
 

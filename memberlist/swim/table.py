@@ -1,4 +1,10 @@
-"""The table of all members, and SWIM's rules that decide which are alive, suspect, dead or have left."""
+"""The table of all members, and SWIM's rules that decide which are alive, suspect, dead or have left.
+
+An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
+a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  A member is *gone*
+if it is dead or has left.  It is *unreachable* if the optional fast failure detector (`Config.watch`) has
+lost it, which happens seconds before SWIM declares it dead.
+"""
 
 from __future__ import annotations
 
@@ -152,6 +158,7 @@ class MemberTable:
         """Handle an alive message from another member."""
         if not message.node or not _is_valid(message):
             return []
+        # A message without a port means the cluster's usual one.
         if message.port == 0:
             message = dataclasses.replace(message, port=self._port)
         if message.node == self._config.name:
@@ -170,6 +177,7 @@ class MemberTable:
         if (message.addr, message.port) != (member.addr, member.port):
             if not self._is_allowed(message.addr):
                 return []
+            # Another address claims the name of a member that may still be alive.
             if not self.may_move(member, now):
                 return _conflict(member, message, now)
         self._suspicions.pop(member.name, None)
@@ -196,6 +204,7 @@ class MemberTable:
         return [Broadcast(message.node, message), Joined(member.node())]
 
     def _replace(self, member: MemberEntry, message: Alive, now: float) -> list[MembershipEffect]:
+        """Apply a newer alive message to a known member.  Return the broadcast and the resulting events."""
         state, meta, address = member.state, member.meta, member.to
         member.vsn = message.vsn or member.vsn
         member.incarnation, member.meta = message.incarnation, message.meta
@@ -341,6 +350,7 @@ class MemberTable:
         Each member gets its turn before one is probed again (SWIM, section 4.3).  After each round the order
         is shuffled, and members that have been dead for long are removed.
         """
+        # The rest of this round, and then at most one new round.
         for _ in range(2):
             while self._next_probe < len(self._probe_order):
                 member = self.members[self._probe_order[self._next_probe]]
@@ -368,6 +378,7 @@ class MemberTable:
         self.generation += 1
         position = self._rng.randint(0, len(self._probe_order))
         self._probe_order.insert(position, member.name)
+        # Keep pointing at the same member.
         if position < self._next_probe:
             self._next_probe += 1
 
@@ -405,6 +416,7 @@ def _is_valid(message: Alive) -> bool:
         return True
     if len(message.vsn) < 6:  # hashicorp/memberlist crashes if there are one or two
         return False
+    # The lowest and the highest protocol version that the member supports.
     return 0 < message.vsn[0] <= message.vsn[1]
 
 
@@ -422,9 +434,12 @@ def _new_entry(message: Alive, now: float) -> MemberEntry:
 
 
 def _conflict(member: MemberEntry, message: Alive, now: float) -> list[MembershipEffect]:
+    """Report that another address uses a member's name, at most once in `CONFLICT_INTERVAL`."""
     is_detour = (message.addr, message.port) == (member.addr, detour_port(member.port))
     if is_detour and message.incarnation < member.incarnation:
-        return []  # the member corrects others that have a forged incarnation of it
+        # This is a step of `IncarnationReset`, in which the member briefly announces a neighboring port to
+        # get rid of a forged incarnation.
+        return []
     addr, port, at = member.conflict
     if (addr, port) == (message.addr, message.port) and now - at < CONFLICT_INTERVAL:
         return []

@@ -1,6 +1,10 @@
 """The formulas of SWIM and Lifeguard for timeouts and repetitions.
 
 They round like hashicorp/memberlist, so that both behave alike in a mixed cluster.
+
+`members` is the size of the cluster, and `mult` the configured multiplier.  A *suspect* is a silent member,
+which is declared dead unless it *refutes* that in time.  A *push/pull* is an exchange of whole member lists
+over TCP.
 """
 
 from __future__ import annotations

@@ -22,11 +22,15 @@ class UrgentBroadcast:
     def __init__(self) -> None:
         self._message = b""
         self._due_at: list[float] = []
+        """The remaining times to send.  While it is longer than `REPEAT_AFTER`, the first send is still to
+        come.
+        """
         self._started_at = LONG_AGO
 
     def start(self, message: bytes, now: float) -> None:
         """Send this message soon.  It replaces the current one."""
         self._message = message
+        # If the previous message has not left yet, the new one takes over its schedule.
         is_starting = len(self._due_at) > len(REPEAT_AFTER)
         if not is_starting:
             first = max(now, self._started_at + MIN_INTERVAL)

@@ -19,6 +19,8 @@ def incompatible(claims: Iterable[Claim]) -> str | None:
     """
     claims = list(claims)
     alive = [vsn for _, state, vsn in claims if state == State.ALIVE and len(vsn) >= 6]
+    # `vsn` has the lowest, highest and current version: from byte 0 for the protocol, from byte 3 for the
+    # application.
     for what, at in (("protocol", 0), ("delegate", 3)):
         low = max((vsn[at] for vsn in alive), default=0)
         high = min((vsn[at + 1] for vsn in alive), default=255)

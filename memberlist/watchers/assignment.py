@@ -54,6 +54,9 @@ class WatcherAssignment:
         self._higher_ranked: dict[str, _HigherRanked] = {}
         self._reachable: frozenset[str] = frozenset()
         self._rankings: dict[str, tuple[str, ...]] = {}
+        """For each member, all others by rank.  It is cleared when a member is added, which
+        `MemberTable.population` counts.
+        """
         self._population = -1
 
     def watchers(self, name: str, table: MemberTable) -> list[str]:
@@ -90,6 +93,8 @@ class WatcherAssignment:
         for name in names:
             higher = self._higher_ranked[name] = before.get(name) or _HigherRanked()
             higher.names -= removed
+            # After a complete search, only the new members need a check.  After one that ended early, search
+            # again only if too few of the higher ranked remain.
             if higher.complete:
                 higher.complete = self._add_higher_ranked(name, added, higher)
             elif len(higher.names) < self._count:
@@ -107,6 +112,7 @@ class WatcherAssignment:
         # and all would have to be repeated when one of these members disappears.
         own_rank = rank(name, self._name)
         start = int.from_bytes(own_rank, "big") % len(candidates) if candidates else 0
+        # Negative indexes wrap around, so this visits each candidate once, beginning at `start`.
         for place in range(start - len(candidates), start):
             other = candidates[place]
             if other != name and rank(name, other) > own_rank:

@@ -18,6 +18,9 @@ A watcher that receives no packets at all is *isolated*. It votes against nobody
 have failed, and counts all other members as *lost* until each replies again (`isolation.py`).
 
 README.md, "Watchers", has times and probabilities.
+
+The methods return *effects*, which are instructions for I/O.  The *delegate* has the hooks of the
+application.  A *stream* is a TCP connection.
 """
 
 from __future__ import annotations
@@ -194,6 +197,7 @@ class FailureDetector:
 
     def packet_received(self, now: float) -> list[Effect]:
         """Record that a packet has come in.  Call this before its messages are handled."""
+        # The rest applies only if this packet ends an isolation.
         if not self._isolation.packet_received(now):
             return []
         for watched in self._watched.values():
@@ -416,6 +420,7 @@ class FailureDetector:
         if not isinstance(check, IndirectCheck):
             return self._start_indirect_pings(watched, watched.begin_check(now), now)
         member = watched.member
+        # Vote only if a peer's ack shows that the local network works.  Otherwise, test again.
         if watched.has_missed_enough(check) and self._isolation.network_works(check.indirect_sent_at, member):
             return self._suspect(member, watched.suspect(check, now), now)
         effects = self._ping_indirectly(watched, check, now)
@@ -431,6 +436,7 @@ class FailureDetector:
         effects = self._vote_sender.send_to_all(suspect.member, state, now)
         if suspect.member.reachable:
             tested_at = max((at for _, at in self._pings.select(Purpose.NETWORK_TEST)), default=now)
+            # No packet has arrived since the last test of the network, which is long enough ago.
             if self._isolation.received_at < tested_at <= now - suspect.timing.isolated_after:
                 return effects + self._mark_isolated()
             effects += self._ping_indirectly(suspect, state, now)
@@ -477,6 +483,7 @@ class FailureDetector:
 
     def _ping_over_tcp(self, member: MemberEntry, check: IndirectCheck, now: float) -> list[Effect]:
         check.tcp_ping_is_due = False
+        # Protocol version 3 added TCP pings.
         if not self._config.tcp_pings or not member.speaks(3):
             return []
         ping = self._new_ping(member, Purpose.STREAM, now)
@@ -558,7 +565,9 @@ class FailureDetector:
         if not names and reachable:
             names = [max(reachable, key=lambda name: rank(self._config.name, name))]
         members = [self._table.members[name] for name in names]
-        if len(members) > MAX_WATCHED:  # SWIM finds those that return
+        # Prefer reachable members, and then those that are watched already.  SWIM finds the unreachable ones
+        # when they return.
+        if len(members) > MAX_WATCHED:
             members.sort(key=lambda member: (member.unreachable, member.name not in self._watched))
         return members[:MAX_WATCHED]
 

@@ -6,6 +6,8 @@ short time has probably failed, and the fast failure detector can decide sooner.
 
 Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*, in which the host
 has replied to all pings.
+
+A member is *watched* if the local member is one of the few that ping it often.
 """
 
 from __future__ import annotations
@@ -112,6 +114,7 @@ class _Host:
         self.retry_at = NEVER
         if self.trust is _Trust.RESPONSIVE or self.steady_since is None:
             return None
+        # This method gets no time, so the time of the next ping serves as the present.
         if self.trust is _Trust.ON_PROBATION and self.ping_at - self.steady_since < self.probation_time:
             return None
         self.trust = _Trust.RESPONSIVE
@@ -132,6 +135,9 @@ class _Host:
         return report
 
     def _start_probation(self, now: float) -> None:
+        """Distrust the host's silences.  If it was trusted until now, double its probation or, after a long
+        reliable time, reset it.
+        """
         if self.trust is _Trust.BRIEFLY_SILENT:
             assert self.steady_since is not None
             was_reliable = now - self.steady_since >= MAX_PROBATION_TIME

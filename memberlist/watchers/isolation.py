@@ -6,6 +6,9 @@ has voted against them.
 
 The packet that ends the isolation shows only that its sender is reachable.  Other peers may be behind a
 partition.  So each lost member is pinged until it replies.
+
+A *watched* member is one of the few that this member pings often, once in each *watch interval*.  A *vote* is
+this member's message to all that a watched member has failed.
 """
 
 from __future__ import annotations
@@ -75,6 +78,7 @@ class Isolation:
 
     def is_network_silent(self, since: float, now: float, timeout: float) -> bool:
         """Return whether no packet has come for `timeout` seconds, although this member has sent pings."""
+        # A test that was sent just now has had no time for a reply.
         has_sent_tests = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
         return has_sent_tests and now - max(since, self.received_at) >= timeout
 

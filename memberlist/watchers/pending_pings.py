@@ -1,4 +1,7 @@
-"""The pings of the fast failure detector that wait for an ack, by sequence number."""
+"""The pings of the fast failure detector that wait for an ack, by sequence number.
+
+In that detector, each member pings a few *watched* members often, to notice a crash within 0.2 s.
+"""
 
 from __future__ import annotations
 

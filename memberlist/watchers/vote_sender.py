@@ -6,6 +6,8 @@ of the watchers make the member unreachable.  Votes are sent directly, because g
 A new vote first goes to a few members only: to the other watchers or, if it is the deciding vote, to the
 members that must act on the failure.  The rest of the cluster gets it 10 ms later, so that those packets do
 not delay the failover.
+
+A *watch interval* is the time between two regular pings.  A member is `gone` if it is dead or has left.
 """
 
 from __future__ import annotations
@@ -56,6 +58,7 @@ class VoteSender:
     def start(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member.  Send the vote to those that need it first, and schedule `send_to_all`."""
         self._votes.add(self.vote(member), now)
+        # With a quorum, this vote is the deciding one.
         if self._votes.has_quorum(member.name, now):
             names = self._inform_first(member.name)
             first = [other for other in self._find_receivers(member) if other.name in names]
@@ -77,6 +80,7 @@ class VoteSender:
         if member.gone:
             return []
         self._votes.add(self.vote(member), now)
+        # Only the first round also carries the votes of the other watchers.
         return self._send(member, self._find_receivers(member), now, alone=number > 0)
 
     def _find_receivers(self, suspect: MemberEntry) -> list[MemberEntry]:

@@ -33,7 +33,9 @@ class WatcherVotes:
         self._votes: dict[str, dict[str, tuple[int, float]]] = {}
         """For each member and watcher, the suspected incarnation and the time of the vote."""
         self._changed = False
+        """True if `decide` must check all members with votes again."""
         self._undecided: dict[str, None] = {}
+        """The members that `decide` still has to check, as an ordered set."""
         self.decide_at = NEVER
         """Time at which `decide` must be called again."""
 
@@ -42,9 +44,12 @@ class WatcherVotes:
         member = self._table.members.get(message.node)
         if member is None or member.gone or message.node == self._name:
             return
+        # A member refutes votes by raising its incarnation, the version number of its state.  A vote with an
+        # older one does not count.
         if not is_current(message, member) or message.sender not in self._table.members:
             return
         votes = self._votes.setdefault(message.node, {})
+        # Remove it first, so that the oldest vote is always the first.
         votes.pop(message.sender, None)
         votes[message.sender] = (message.incarnation, now)
         if len(votes) > MAX_VOTES:

@@ -12,6 +12,9 @@ A silent member may only be busy.  So the watcher waits for a shorter time if th
 failure: the member's host is silent too, its port is closed, or its idle TCP connection has ended.  The
 watcher waits longer if the member has recovered from a *pause* before.  `memberlist/failover_time.py` derives
 the timeouts.
+
+The *watcher* is the local member.  In an *indirect ping*, it asks other members to ping for it.  A *watch
+interval* is the time between two regular pings.
 """
 
 from __future__ import annotations

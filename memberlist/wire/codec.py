@@ -1,6 +1,9 @@
 """Encodes and decodes the messages of `messages.py`.
 
 An encoded message is one byte for its type, and a map in MessagePack with its fields.
+
+A *push/pull* is an exchange of whole member lists over TCP.  The types of the fields, such as `U8` and
+`signed`, say how Go encodes them.
 """
 
 from __future__ import annotations
@@ -83,6 +86,7 @@ _PACKET_TYPES: Final[dict[type, tuple[bytes, StructCodec[Any]]]] = {
     Alive: (b"\x04", ALIVE),
     Dead: (b"\x05", DEAD),
 }
+"""For each message of UDP: its type byte (`MessageType`) and its codec.  A user message has no map."""
 _PACKET_LAYOUTS: Final = {kind[0]: layout for kind, layout in _PACKET_TYPES.values()}
 
 
@@ -92,6 +96,7 @@ def encode(message: PacketMessage) -> bytes:
     Raises ValueError if a field is invalid, for example metadata of more than 512 bytes.
     """
     if isinstance(message, User):
+        # `MessageType.USER`.
         return b"\x08" + message.payload
     kind, layout = _PACKET_TYPES[type(message)]
     return kind + layout.encode(message)

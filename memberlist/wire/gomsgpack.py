@@ -96,6 +96,9 @@ def measure(data: bytes | bytearray, start: int = 0) -> int | None:
 
     Raises DecodeError for invalid MessagePack and for more than `MAX_ELEMENTS` items.
     """
+    # `pending` counts the items that are still to be skipped.  The first byte of an item gives its type:
+    # below 0x80 and from 0xE0 a small integer, 0x8_ a short map, 0x9_ a short array, and 0xA0 to 0xBF a short
+    # text, each with its length in the low bits.
     at, pending, seen = start, 1, 0
     while pending:
         if at >= len(data):
@@ -173,6 +176,7 @@ def _write_signed(value: int) -> bytes:
     """Write numbers above 127 like go-msgpack v2, which MetalLB uses.  Version 0.5 writes unsigned ones."""
     if value <= 127:
         return pack(value)
+    # 0xd1 to 0xd3 are MessagePack's int16, int32 and int64.
     if value <= 0x7FFF:
         return b"\xd1" + value.to_bytes(2, "big")
     if value <= 0x7FFF_FFFF:
@@ -274,6 +278,7 @@ def _go_name(attribute: str) -> str:
 
 T = TypeVar("T")
 _MAP_HEADERS: Final = [bytes((0x80 | size,)) for size in range(16)]
+"""The first byte of a map, by its number of fields."""
 
 
 class StructCodec(Generic[T]):
@@ -296,6 +301,9 @@ class StructCodec(Generic[T]):
             )
             for field in self._sorted
         ]
+        """For each field in the order of sending: its encoded key (0xA0 marks a short text), its encoder, and
+        whether it is omitted when empty.
+        """
         self._values = attrgetter(*(field.attribute for field in self._sorted))
 
     def values(self, message: T) -> Sequence[Any]:
@@ -315,6 +323,7 @@ class StructCodec(Generic[T]):
                 fragments.append(encode(value))
             except (ValueError, TypeError) as problem:
                 raise ValueError(f"{type(message).__name__} {key[1:].decode()}: {problem}") from None
+        # Each field has added two fragments, its key and its value.
         fragments[0] = _MAP_HEADERS[len(fragments) >> 1]
         return b"".join(fragments)
 
@@ -336,6 +345,7 @@ class StructCodec(Generic[T]):
     def build(self, value: object) -> T:
         """Return the struct for an object that `unpack` has decoded.  Raises DecodeError if it is invalid."""
         given: list[object]
+        # `unpack` returns a map as a tuple of pairs.  An array has the fields in their order in Go.
         if type(value) is tuple:
             try:
                 fields = dict(value)

@@ -98,6 +98,7 @@ class _Cipher(NamedTuple):
     key: bytes
     aead: AESGCM
     is_earlier: bool = False
+    """True for the earlier key of a `SuccessorKey`, which must not decrypt format version 0."""
 
 
 class Keyring:
@@ -115,6 +116,7 @@ class Keyring:
             raise ConfigError("keyring: a single key instead of a list; write Keyring([key])")
         for key in keys:
             self.add(key)
+        # The default, (), is allowed.  Any other empty collection is probably a mistake.
         if not self._ciphers and given != ():
             raise ConfigError("keyring: no keys, so nothing would be encrypted; Keyring() is for later keys")
 
@@ -188,7 +190,10 @@ class Keyring:
         return {other: ciphers for other, ciphers in self._ciphers.items() if other != key}
 
     def version(self, wanted: int, form: int) -> int:
-        """Return the version of the format in which `encrypt` sends a form of the primary key."""
+        """Return the version of the format in which `encrypt` sends a form of the primary key.
+
+        It is `wanted`, except for the earlier key of a `SuccessorKey`, which is sent in version 0.
+        """
         return 0 if form and isinstance(self.primary, SuccessorKey) else wanted
 
     def encrypt(self, text: bytes, *, aad: bytes, nonce: bytes, version: int = 1, form: int = 0) -> bytes:
@@ -244,6 +249,7 @@ class Keyring:
         for cipher in chain.from_iterable(self._ciphers.values()):
             decryptor = Cipher(AES(cipher.key), CTR(nonce + _FIRST_BLOCK)).decryptor()
             kind, header, text = decryptor.update(ciphertext)
+            # In MessagePack, 0x8_ begins a short map, and 0xA0 to 0xBF a short text.
             if kind <= _LAST_TYPE and header & 0xF0 == 0x80 and text & 0xE0 == 0xA0:
                 return True
         return False

@@ -2,6 +2,10 @@
 
 It is the variant of LZW that GIF uses: least significant bit first, 8-bit literals, 9 to 12 bits for each
 code.
+
+A function that returns `Steps` is a generator that pauses during long work, so that other tasks can run;
+`finish` runs it to its end.  The codes 0 to 255 are single bytes, `_CLEAR` empties the table, `_END` ends the
+data, and each higher code is a sequence in the table.
 """
 
 from __future__ import annotations
@@ -45,6 +49,8 @@ def _codes(data: bytes) -> Steps[list[int]]:
     """Return the LZW codes of the data, the first clear code and the end code included."""
     codes = [_CLEAR]
     if data:
+        # The table maps a known sequence (its code) and one more byte to a code.  `code` is the longest match
+        # so far, and `highest` the last code that was assigned.
         table: dict[int, int] = {}
         find, emit = table.get, codes.append
         code, highest = data[0], _END
@@ -83,6 +89,7 @@ def _runs(count: int) -> Iterator[tuple[int, int, int]]:
     while stop < count:
         for width in range(_MIN_WIDTH, _MAX_WIDTH + 1):
             start = stop
+            # A width lasts for 2 ** (width - 1) codes, the first width for one code less.
             stop = min(start + (1 << width - 1) - (width == _MIN_WIDTH), count)
             yield start, stop, width
 
@@ -90,6 +97,7 @@ def _runs(count: int) -> Iterator[tuple[int, int, int]]:
 def _pack(codes: list[int]) -> Steps[bytes]:
     """Write the codes one after another into bytes, least significant bit first."""
     output = bytearray()
+    # The bits that do not fill a byte yet, and their number.
     pending = pending_bits = 0
     for start, stop, width in _runs(len(codes)):
         whole = stop - (stop - start) % 8
@@ -127,6 +135,8 @@ def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:  # noqa: C901 
     output: list[bytes] = []
     size = 0
     table: list[bytes] = [*_LITERALS, b"", b""]  # the empty entries are the clear code and the end code
+    # `highest` is the code that is defined next, and at `overflow` the width grows.  `last` is the previous
+    # code's sequence, or None if no entry must be added for it.
     width, highest, overflow = _MIN_WIDTH, _END, 1 << _MIN_WIDTH
     mask = overflow - 1
     last: bytes | None = None
@@ -152,6 +162,7 @@ def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:  # noqa: C901 
             if code < len(table):
                 entry = table[code]
             elif code == highest and last is not None:
+                # LZW's special case: the code is the one that is being defined just now.
                 entry = last + last[:1]
             else:
                 raise DecodeError(f"LZW code {code} is not defined yet")

@@ -5,6 +5,11 @@ bytes and the same one in 16 bytes for two different addresses.  Names may conta
 UTF-8; `surrogateescape` preserves them.
 
 The fields have the names and the order of those in Go, where `sender` is called `From`.
+
+An *incarnation* is a counter that only the member itself raises; the higher one wins, so the member *refutes*
+a suspicion by raising it.  A *push/pull* is an exchange of whole member lists over TCP.  The types of the
+fields, such as `U32` and `Text`, say how Go encodes them.  The `source_` fields of a ping name its sender,
+and where the ack must go.
 """
 
 from __future__ import annotations
@@ -30,6 +35,7 @@ from memberlist.wire.gomsgpack import (
 Address: TypeAlias = tuple[str, int]
 """An IP address as text, and a port."""
 MAX_LABEL: Final = 255
+"""Limit for the label, the cluster's name in front of each packet, in bytes."""
 
 
 class MessageType(IntEnum):

@@ -6,6 +6,10 @@ A packet can have these layers around its messages, all of them optional:
     [f4 length label] [encrypted:] [0c crc32] [09 compressed:] [07 compound:] message
 
 A compound message contains several messages.
+
+The *label* is the name of the cluster, in front of each packet.  A *form* is the number of a variant of the
+key: versions of MetalLB derive different keys from one secret.  A function that returns `Steps` is a
+generator that pauses during long work, so that other tasks can run; `finish` runs it to its end.
 """
 
 from __future__ import annotations
@@ -27,7 +31,10 @@ MAX_PACKET: Final = 65536
 """Limit for the size of a received datagram, in bytes."""
 
 MAX_PAYLOAD: Final = 65507 - 5 - 45 - 2 - 255 - 16
-"""Longest user message that fits into a datagram with all layers, in bytes."""
+"""Longest user message that fits into a datagram with all layers, in bytes.
+
+It is UDP's limit, minus the checksum (5), the encryption (45), the label (2 + 255), and a reserve.
+"""
 
 MAX_PARTS: Final = 127
 """Limit for the messages in a compound message that this member sends.  hashicorp/memberlist before 0.2.4
@@ -98,7 +105,10 @@ class Wire:
         return b"%c%c%b" % (MessageType.LABEL, len(octets), octets) if octets else b""
 
     def choose_forms(self, to: Address, now: float) -> Sequence[int]:
-        """Return the forms of the key in which to send a packet to this address.  See `PeerForms`."""
+        """Return the forms of the key in which to send a packet to this address.  See `PeerForms`.
+
+        `FIRST` is form 0 alone, and `ALL` sends the packet twice, in forms 0 and 1.
+        """
         if self.keyring is None or self.keyring.forms < 2 or not self.verify_outgoing:
             return FIRST
         if not self.peer_forms.knows(to) and isinstance(self.keyring.primary, SuccessorKey):
@@ -143,6 +153,7 @@ class Wire:
             label, data = split_label(data)
             self.check_label(label)
             opened.layers += ["label"] if label else []
+        # Without `verify_incoming`, a packet that cannot be decrypted is tried as plain text.
         undecipherable = ""
         if self.keyring:
             try:
@@ -185,7 +196,9 @@ class OpenedPacket:
         self.form = -1
         """The form of the key that has encrypted the datagram, -1 if it was not encrypted."""
         self._commands = 0
+        """Number of messages so far, layers included."""
         self._inflated = 0
+        """Number of decompressed bytes so far."""
 
     def readable(self) -> list[PacketMessage]:
         """Return the valid messages.  Raises DecodeError if there are only invalid ones."""
@@ -233,6 +246,7 @@ def _deeper(depth: int) -> int:
 
 
 def _check(data: bytes) -> bytes:
+    """Return the data after the checksum header.  Raises DecodeError if the checksum is wrong."""
     _, stated = _CHECKSUM.unpack_from(data)
     rest = data[_CHECKSUM.size :]
     if zlib.crc32(rest) != stated:
@@ -308,6 +322,7 @@ def deflate_in_steps(data: bytes) -> Steps[bytes]:
 
 
 def _framed(compressed: bytes) -> bytes:
+    """Wrap LZW data in a compressed message.  The algorithm 0 is LZW."""
     return b"\x09" + codec.COMPRESSED.encode(codec.Compressed(0, compressed))
 
 

@@ -71,7 +71,9 @@ class PeerForms:
         """Return the forms in which to send a packet to this address."""
         last = self._last.get(peer)
         if peer in self._multi_form_members:
+            # Such a member needs only one packet: in its own form, unless that is unknown or the weak one.
             return (last,) if last and last != SHORT else FIRST
+        # The form is unknown, or has just changed, so send each form that the peer may need.
         if last is None or now < self._all_forms_until.get(peer, now):
             return (*ALL, SHORT) if last == SHORT else ALL
         return (last,) if last else FIRST

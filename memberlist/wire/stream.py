@@ -12,6 +12,11 @@ form, the content of a compressed message the third one:
     type, header map, more maps or bytes     plain
 
 A plain message has no length field.  The reader finds its end while it decodes the message.
+
+The *label* is the name of the cluster, in front of each packet.  A *push/pull* is an exchange of whole member
+lists over TCP.  A *form* is the number of a variant of the key: versions of MetalLB derive different keys
+from one secret.  A function that returns `Steps` is a generator that pauses during long work, so that other
+tasks can run; `finish` runs it to its end.
 """
 
 from __future__ import annotations
@@ -79,6 +84,7 @@ def encode_in_steps(
         data = yield from deflate_in_steps(data)
     if wire.keyring and wire.verify_outgoing:
         version = wire.keyring.version(wire.encryption_version, form)
+        # Format version 0 adds 29 bytes (version, nonce and tag), and pads the text to a multiple of 16.
         size = len(data) + (wire.encryption_overhead if version else 29 + 16 - len(data) % 16)
         if size > MAX_ENCRYPTED:
             raise ValueError(f"{size} bytes encrypted; at most {MAX_ENCRYPTED} are read by peers")
@@ -98,6 +104,7 @@ def _encode_plain(message: StreamMessage) -> Steps[bytes]:
         case Ping() | Ack():
             return codec.encode(message)
         case Error():
+            # The first byte is the `MessageType`, here and below.
             return b"\x0d" + codec.ERROR.encode(message)
         case User(payload):
             return b"\x08" + codec.USER_HEADER.encode(codec.UserHeader(len(payload))) + payload
@@ -143,6 +150,7 @@ class Reader:
     def feed_in_steps(self, data: bytes) -> Steps[StreamMessage | None]:
         self._buffer.append(data)
         try:
+            # True: a pause in long work.  False: more bytes are needed.
             while next(self._steps):
                 yield True
         except StopIteration as done:
@@ -201,6 +209,7 @@ def _read_encrypted(source: _Buffer, wire: Wire) -> ReadSteps[bytes]:
             raise Refused("no installed keys could decrypt the message")
     payload = start + (yield from source.take(size - len(start)))
     try:
+        # The header and the label are authenticated, too.
         text, source.form = wire.keyring.open(payload, aad=b"\x0a" + length + wire.label_octets)
     except DecodeError as problem:
         raise Refused(str(problem)) from None
@@ -245,7 +254,9 @@ class _Buffer:
     def __init__(self, data: bytes, *, whole: bool) -> None:
         self._data = data if whole else bytearray(data)
         self._at = 0
+        """The position of the first byte that is not read yet."""
         self._used = 0
+        """Number of bytes that were read in all."""
         self._whole = whole
         """True if no more bytes will come.  Reading beyond the end is an error then."""
         self.form = -1
