@@ -6,6 +6,10 @@ speakers watch each other by gossip, in which each is a member.
 
 Data that cannot be read is listed in `read_errors`, and the rest is still returned.  So `crier` also helps
 when a part of the cluster is broken.
+
+To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
+cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
+what that leaves out.
 """
 
 from __future__ import annotations
@@ -172,6 +176,8 @@ class ClusterState:
         Such a router forwards the packets, so its reply for a VIP is no address conflict.
         """
         hosts = self.hosts
+        # These are the MAC addresses through which speakers have reached other nodes' gossip ports (`tcp` has
+        # no error).  One that is a router's, and no node's, shows proxy ARP.
         node_macs_seen = {
             each.mac for host in hosts.values() for each in host.gossip if each.name in hosts and not each.tcp
         }
@@ -179,7 +185,9 @@ class ClusterState:
 
     @property
     def gateway_subnets(self) -> set[str]:
-        """The subnets that `crier.dev/gateways` gives to interfaces of nodes, which need no address there."""
+        """The subnets of the routers in the pools' annotation `crier.dev/gateways`, as `ROUTER/PREFIX`.
+        Nodes send replies to these routers, and need no address of their own in these subnets.
+        """
         gateways = (each for document in self.documents.values() for each in document.gateways)
         return {each.gateway for each in gateways if each.interface}
 
@@ -205,14 +213,20 @@ class ClusterState:
 
         A speaker with a short view lists only unusual members, and says that it reaches the rest.
         """
+        # With `lacks_members`, a speaker's list is incomplete, so it says nothing about the members that it
+        # omits.
         documents = {node: each for node, each in self.documents.items() if not each.lacks_members}
         with_short_view = {node for node, each in documents.items() if each.reaches_others}
         found: dict[str, Counter[SpeakerMember]] = {}
+        # For each member, the number of short views that list it.  A speaker's view of itself is not counted
+        # in `found`.
         mentions = Counter[str]()
         for node, document in documents.items():
             for member in document.members:
                 found.setdefault(member.name, Counter()).update([member] if member.name != node else [])
                 mentions[member.name] += node in with_short_view
+        # Each short view that omits a member reaches that member.  Add these votes to an existing "reachable"
+        # entry.
         for name in {speaker.node for speaker in self.speakers} & found.keys():
             if other_count := len(with_short_view) - mentions[name]:
                 default_view = SpeakerMember(name, state="alive", reachable=True)
@@ -246,7 +260,9 @@ class ClusterState:
 
     @property
     def node_leases(self) -> tuple[NodeFacts, ...]:
-        """The facts that speakers publish about their nodes."""
+        """What speakers publish about their nodes, such as addresses and subnets.  Older speakers use their
+        ConfigurationState for that instead of a Lease, so both are combined.
+        """
         return combine(self.leases, self.states)
 
     @property
@@ -260,6 +276,7 @@ class ClusterState:
         """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):
+            # Without a speaker pod, the class is unknown, so all Services count.
             is_served = self.serves(service) or not self.speakers
             if service.is_load_balancer and is_served:
                 for ip in filter(None, service.ingress_ips):
@@ -494,6 +511,7 @@ class ClusterReader:
         responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
         with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
         full_reports = len(responding) - len(with_own_view)
+        # At least half of the usual number of full views is wanted.
         missing = max(0, FULL_VIEW_SPEAKERS // 2 - full_reports)
         async with trio.open_nursery() as nursery:
             for pod in with_own_view[:missing]:
@@ -509,6 +527,7 @@ class ClusterReader:
                 )
 
     async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
+        """Fetch one speaker's documents, or note why that has failed.  A deleted pod is left out."""
         try:
             document = await self._fetch_status(pod, options, view)
             why = await self._fetch_why(pod, options, view, document)
@@ -527,6 +546,7 @@ class ClusterReader:
     async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
         path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
         document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
+        # A short view is completed later, after all full views have arrived.
         return document if document.view == "own" else self._completer.complete(document)
 
     async def _fetch_why(

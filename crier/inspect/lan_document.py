@@ -3,6 +3,9 @@
 For this request, the speaker (Crier's pod on a node) acts as a client: it sends TCP SYNs for the Service's
 address over the LAN to the named nodes.  It also reports from conntrack whether its own node has replied to
 real clients.
+
+The named nodes are those that serve the Service.  `crier why` asks a few speakers, so that each of these
+nodes is tested from another node.
 """
 
 from __future__ import annotations

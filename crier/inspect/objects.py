@@ -208,7 +208,7 @@ class ProgramPod:
     """Time at which the pod became ready or unready, or of its creation (RFC 3339)."""
 
     def flag(self, name: str) -> str:
-        """Return the value of a flag; "" if it is not set."""
+        """Return the value of a flag, named without dashes; "" if it is not set."""
         return flag_of(self.arguments, name)
 
     @classmethod
@@ -256,6 +256,7 @@ def flag_of(arguments: Sequence[str], name: str) -> str:
             continue
         if separator:
             return value
+        # The end of the list counts like another flag: the flag has no value.
         following = arguments[index + 1] if index + 1 < len(arguments) else "-"
         return "true" if following.startswith("-") else following
     return ""

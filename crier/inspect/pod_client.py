@@ -38,6 +38,7 @@ TOKEN_SECONDS: Final = 600
 TOKEN_RETRY: Final = 5.0
 """Seconds until the next request for a token after one that failed."""
 DEFAULT_PORT: Final = 9120
+"""The pods' metrics port, unless their flag `--port` names another."""
 REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 """Largest number of requests in flight."""
@@ -92,6 +93,7 @@ class PodClient:
         self._pending: dict[object, tuple[str, float]] = {}
         """The name of the pod and the start time of each request in flight."""
         self._pool = urllib3.PoolManager(
+            # The number of pods to which connections are kept.
             4 * MAX_AT_ONCE,
             cert_reqs="CERT_NONE",
             assert_hostname=False,
@@ -183,6 +185,8 @@ class PodClient:
         """Return the token that all requests use.  Request a new one if it is old.  Raises Unreachable."""
         async with self._token_lock:
             if trio.current_time() >= self._token_until:
+                # Renew the token long before it expires.  A failure is cached, too, for `TOKEN_RETRY`
+                # seconds.
                 lifetime = TOKEN_SECONDS / 2
                 try:
                     self._token, self._token_error = await self._request_token(), ""

@@ -4,6 +4,11 @@ Every speaker (Crier's pod on a node) knows all VIPs (addresses of Services), th
 and all gossip members.  If each of 1,000 speakers sent all that, `crier` would read gigabytes.  So
 `ClusterReader` requests the view `all` from only a few speakers, and the view `own` from the rest, which has
 only the speaker's own part.  This module fills in what the view `own` leaves out.
+
+A VIP's candidates are the nodes that may own it, best first.  The view `all` does not list them for each VIP.
+It lists *groups* of nodes once, each divided into *tiers* of equal preference, and gives each VIP a *rule*
+that derives its candidates from a group.  With `--balance`, several nodes serve a VIP, and its *shares* say
+which part of the connections each gets.
 """
 
 from __future__ import annotations
@@ -37,7 +42,9 @@ class DocumentCompleter:
     def __init__(self) -> None:
         self._interned: dict[object, object] = {}
         self._full_reports: dict[str, SpeakerVip] = {}
+        """For each VIP, a report with its candidates, from a document with the view `all`."""
         self._reply_ages: dict[str, float] = {}
+        """For each VIP, the age in seconds of the newest ARP or NDP reply that `_expand` has yielded."""
         self._shares: dict[tuple[Tiers, tuple[str, ...]], dict[str, float]] = {}
         self._candidates_by_digest: dict[int, tuple[str, ...]] = {}
 
@@ -49,6 +56,8 @@ class DocumentCompleter:
         vips = []
         for vip in (*document.vips, *self._expand(document)):
             key, rule = vip.address, vip.rule
+            # The view `all` has a rule.  `unable` are the group's nodes that are not known to be able to
+            # serve.
             if rule is not None and 0 <= rule.group < len(groups):
                 group = groups[rule.group]
                 found = Candidates(group.tiers, rule.hashed, rule.placed_on, rule.only_on, rule.not_on)
@@ -57,10 +66,12 @@ class DocumentCompleter:
                 completed = self._full_reports[key] = replace(
                     vip, candidates=self._intern(tuple(vip.candidates))
                 )
+            # The view `own` has no candidates, so take them from a full view.
             elif known := self._full_reports.get(key):
                 completed = replace(vip, candidates=known.candidates, tiers=known.tiers, unable=known.unable)
             else:  # the VIP is newer than the documents with the view `all`
                 completed = replace(vip, candidates=(vip.owner,) if vip.owner else ())
+            # The VIP is balanced, with equal shares for all candidates except these.
             if vip.shares_without is not None:
                 completed = replace(
                     completed, shares=self._compute_shares(completed.candidates, vip.shares_without)
@@ -74,6 +85,8 @@ class DocumentCompleter:
         A reply is skipped if an earlier document had a newer one for the same VIP.
         """
         reported = {vip.address for vip in document.vips}
+        # Each speaker sends ARP requests or neighbor solicitations for other nodes' VIPs, and lists the
+        # replies here.
         for each in document.answers:
             known, age = self._full_reports.get(each.address), document.time - each.answered_at
             if known and each.address not in reported and age < self._reply_ages.get(each.address, math.inf):

@@ -8,6 +8,11 @@ solicitations for the VIP to see who replies (self-checks).  In a large cluster,
 
 The command `crier` and the status page read the documents, and so do users' scripts: field names never
 change. Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be read.
+
+A *network ID* identifies the set of interfaces on which some VIPs are announced, such as one VLAN.  With
+`--balance`, several nodes serve a VIP, each a *share* of its connections.  *Connection persistence*
+("keeping" in field names) keeps connections open when a VIP moves.  *Egress* is the SNAT of a Service's pods
+to its VIP.  An "older" pod runs an earlier release of Crier.
 """
 
 from __future__ import annotations
@@ -82,9 +87,13 @@ class CandidateRule(msgspec.Struct, frozen=True, gc=False, array_like=True):
     group: int
     """Index in `SpeakerDocument.groups`."""
     hashed: str
+    """The Service's first address.  Its hash with each node's name orders the nodes, as in MetalLB."""
     placed_on: str = ""
+    """The node that the controller has chosen, which comes first in its tier; "" if there is none."""
     only_on: tuple[str, ...] | None = None
+    """The only nodes that can serve the Service, as with externalTrafficPolicy Local; None for all."""
     not_on: tuple[str, ...] = ()
+    """The drained nodes."""
 
 
 class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
@@ -181,6 +190,7 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     """The longest stall of its event loop."""
     loop_late_p99: float = 0.0
     health: int = 0
+    """The local health score of SWIM's Lifeguard extension; 0 is healthy."""
     controlplane_starts: int = 0
     failure_timeouts: dict[str, float] = {}
     """For each node that this speaker watches, the seconds of silence after which it counts as failed."""
@@ -397,7 +407,9 @@ class CannotServe(msgspec.Struct, frozen=True):
 
 
 class DesiredStateStatus(msgspec.Struct, frozen=True):
-    """The version of the plan that the speaker's control plane has sent to its data plane."""
+    """The version of the desired state, such as the VIPs and their candidates, that the speaker's control
+    plane has sent to its data plane.
+    """
 
     generation: int = 0
 
@@ -429,10 +441,12 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     keeping: KeepingStatus = KeepingStatus()
     egress: EgressStatus = EgressStatus()
     gateways: tuple[GatewayStatus, ...] = ()
+    """For each router in a pool's `crier.dev/gateways`: whether this node sends replies to it."""
     desired_state: DesiredStateStatus = DesiredStateStatus()
     cannot_serve: tuple[CannotServe, ...] = ()
     """Why this node cannot serve some addresses, once for each network."""
     view: str = ""
+    """`all` or `own` for a short form; "" for the full document."""
     answers: tuple[LanAnswer, ...] = ()
     """In the view `own`: the newest results of self-checks for the VIPs of other nodes."""
     groups: tuple[CandidateGroup, ...] = ()
@@ -444,6 +458,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
 
     def find_unreached(self, nodes: Iterable[str]) -> set[str]:
         """Return those of `nodes` that the speaker does not reach by gossip, as far as the document shows."""
+        # A short or empty list says nothing against the nodes that it omits.  In a full list, an omitted node
+        # is not reached.
         if self.reaches_others or self.lacks_members or not self.members:
             return {each.name for each in self.members if not each.reachable}.intersection(nodes)
         return {*nodes} - {each.name for each in self.members if each.reachable} - {self.node}
@@ -588,6 +604,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     node: str
     interfaces: tuple[SpeakerInterface, ...] = ()
     sysctls: dict[str, dict[str, int]] = {}
+    """The values of net.ipv4.conf.INTERFACE.NAME, by interface and name."""
     exclude_l2: tuple[str, ...] = ()
     """The expressions in `excludel2.yaml`, in Go's syntax."""
     exclude_l2_problem: str = ""
@@ -595,6 +612,7 @@ class HostDocument(msgspec.Struct, frozen=True):
     kube_proxy: str = ""
     """The mode that the node's kube-proxy reports, such as `ipvs`; "" if none responds."""
     gossip: tuple[PortCheck, ...] = ()
+    """The speaker's tests of other speakers' gossip ports."""
     routes: tuple[KernelRoute, ...] = ()
     """Empty if the speaker is older, or the node has too many routes to report."""
     realtime_refused: bool = False

@@ -71,6 +71,9 @@ class Surroundings:
 
 
 NOT_READ: Final = Surroundings(unread=dict.fromkeys(("other namespaces", "networkpolicies"), NOT_NEEDED))
+"""The value for a subcommand that does not call `read_surroundings`.  It makes the checks of these inputs
+skip.
+"""
 
 
 async def read_surroundings(api: Api, namespace: str) -> Surroundings:

@@ -1,6 +1,9 @@
 """Sends requests to the Kubernetes API for async code.  `Api` has a method for each kind of request.
 
 The HTTP library blocks, so each request runs in a worker thread.  `transport.py` does the HTTP.
+
+`Resource` describes a kind of object and its URL.  Watches run in `watch.py`; this class only keeps their
+cancel scopes, so that `restart_watches` can end them.
 """
 
 from __future__ import annotations

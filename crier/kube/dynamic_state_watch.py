@@ -2,6 +2,10 @@
 
 A dynamic pool gets its addresses from the LAN (`model/dynamic_pools.py`).  The controller and the speakers
 run this watch only if such a pool exists.
+
+The controller allocates the Services' addresses, and the speakers, one pod on each node, announce them.
+`DynamicState` has the pools' present IPv6 prefixes and DHCP leases.  A `Mirror` is the local copy of the
+watched objects.
 """
 
 from __future__ import annotations

@@ -74,7 +74,9 @@ class StatusWire(msgspec.Struct, frozen=True):
 
 _STATUS: Final = msgspec.json.Decoder(StatusWire)
 _MAX_MESSAGE: Final = 4096
+"""Limit for the length of an error text."""
 _MAX_RETRY_AFTER: Final = 300.0
+"""Longest pause, in seconds, that a server can demand."""
 _KINDS: Final[Mapping[int, type[ApiError]]] = {
     401: Forbidden,
     403: Forbidden,
@@ -120,6 +122,7 @@ def status_error(body: StatusWire, status: int = 0, retry_after: str | None = No
 
 
 def _wait(header: str | None, body: StatusWire) -> float | None:
+    """Return the seconds that the header Retry-After or the body demands as a pause; None if neither does."""
     if header is not None and header.isascii() and header.isdigit() and len(header) < 6:
         return min(float(header), _MAX_RETRY_AFTER)
     if body.details is not None and body.details.retry_after_seconds:

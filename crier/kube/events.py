@@ -76,7 +76,8 @@ class Event:
     """Number of times that it has happened.  From the second time on, this only changes the first event."""
 
 
-_Same: TypeAlias = tuple[Reference, str, str, str]
+_RepetitionKey: TypeAlias = tuple[Reference, str, str, str]
+"""What makes an event a repetition of another: the same object, type, reason and message."""
 
 
 class Aggregator:
@@ -86,7 +87,8 @@ class Aggregator:
     """
 
     def __init__(self) -> None:
-        self._known: OrderedDict[_Same, Event] = OrderedDict()
+        self._known: OrderedDict[_RepetitionKey, Event] = OrderedDict()
+        """The last event of each kind, the least recently used first."""
         self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)
         self._serial = 0
 
@@ -177,6 +179,7 @@ class Recorder:
             if problem is None:
                 failures = 0
                 continue
+            # If some events were sent, the API has worked in between, so the backoff starts again.
             failures = 1 if done else failures + 1
             wait = problem.retry_after if isinstance(problem, TooManyRequests) else 0.0
             await trio.sleep(max(wait, backoff(failures)))
@@ -194,6 +197,7 @@ class Recorder:
         return len(events), None
 
     def _send(self, event: Event) -> None:
+        # A repetition only updates the count and the time of the first event.
         if event.count > 1:
             path, kind = EVENTS.path(event.about.event_namespace, event.name), PatchType.MERGE.value
             with suppress(NotFound):  # the API has deleted the event already: create it again

@@ -79,6 +79,7 @@ def from_kubeconfig(path: str | Path | None = None, context: str | None = None) 
         context: name of the context in the file. If None, its current context.
     """
     configuration = _new_configuration()
+    # `load` runs inside `_try`, which converts its errors, and leaves its result in this list.
     found: list[ClientAccess] = []
 
     def load() -> None:
@@ -97,6 +98,7 @@ def from_kubeconfig(path: str | Path | None = None, context: str | None = None) 
         user, directory = _find(files, "users", "user", chosen)
         if not cluster.get("proxy-url") and _is_loopback(configuration.host):
             configuration.proxy = None  # kubectl never uses the proxy of the environment for such an address
+        # The official client would read this file only once, so `TokenFile` reads it instead.
         token = user.get("tokenFile")
         found.append(
             ClientAccess(configuration, _impersonate(user), TokenFile(directory / token) if token else None)
@@ -120,6 +122,7 @@ def _new_configuration() -> Configuration:
 
 
 def _try(load: Callable[[], object]) -> None:
+    """Call `load`, and turn each error of a missing or invalid configuration into NoCluster."""
     try:
         load()
     except (ConfigException, yaml.YAMLError, OSError, ValueError, KeyError, TypeError) as problem:

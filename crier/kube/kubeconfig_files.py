@@ -1,4 +1,8 @@
-"""Reads kubeconfig files as kubectl does, in the forms in which editors and other programs write them."""
+"""Reads kubeconfig files as kubectl does, in the forms in which editors and other programs write them.
+
+`kubeconfig.py` passes the result to the official Kubernetes client.  That client's `ConfigNode` wraps a part
+of the configuration together with the path of its file, against which relative paths are resolved.
+"""
 
 from __future__ import annotations
 
@@ -46,6 +50,7 @@ class Files:
                 for entry in content.get(name) or ():
                     self.merged[name].setdefault(entry["name"], _ConfigNode(f"{path}/{name}", entry, path))
         self._saved = copy.deepcopy(self._contents)
+        """The contents as they are on disk.  The official client changes `_contents` in place."""
 
     @property
     def config(self) -> Any:

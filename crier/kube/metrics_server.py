@@ -59,6 +59,7 @@ async def serve(
 
     Raises BadTls if a TLS setting is invalid, and OSError if the port cannot be used.
     """
+    # The stamp has the modification times of the certificate's files.  It is None if they cannot be read.
     stamp = tls.stamp()
     context = tls.context()
     await tls.load(context)
@@ -91,6 +92,7 @@ async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings,
         if settings.plain_metrics_port:
             plain = {"/metrics": routes["/metrics"]}
             nursery.start_soon(http.serve_when_free, plain, "", settings.plain_metrics_port)
+        # The port never changes: this loop runs forever, or with port 0 not at all.
         while port:
             try:
                 await serve(routes, port, tls, api)
@@ -129,6 +131,9 @@ class Reviewer:
     def __init__(self, api: Api) -> None:
         self._api = api
         self._decisions: OrderedDict[bytes, tuple[Response | None, float]] = OrderedDict()
+        """For each hash of a path and a token: the refusal, or None for access, and the time at which it
+        expires.
+        """
         self._refusals = RateLimit(MAX_REFUSALS, REFUSAL_INTERVAL, MAX_CLIENTS)
 
     async def review(self, request: Request) -> Response | None:

@@ -16,7 +16,7 @@ MAX_PAGE: Final = 4 * 1024 * 1024
 """Limit for the size of a page with several objects, in bytes. 500 usual objects have 1 or 2 MiB, but users
 can create objects of 1.5 MiB."""
 _SHRINK: Final = 8
-"""If a page is too large, the next attempt asks for this fraction of the objects."""
+"""If a page is too large, the number of objects is divided by this for the next attempt."""
 
 
 class _ListMetaWire(msgspec.Struct, frozen=True, rename="camel"):
@@ -74,6 +74,7 @@ class Pager:
         """The query parameters that select the objects."""
         self._transport = transport
         self._timeout = timeout
+        # `_count` is the present page size, between 1 and `_limit`.
         self._limit = self._count = limit
 
     def fetch_version(self) -> str:
@@ -92,6 +93,7 @@ class Pager:
                     self.path,
                     query=query,
                     timeout=self._timeout,
+                    # A single object cannot be split, so it gets 0, which means the transport's larger limit.
                     max_size=MAX_PAGE * (self._count > 1),
                 )
             except TooLarge:
@@ -99,6 +101,7 @@ class Pager:
                     raise
                 self._count = max(1, self._count // _SHRINK)
                 continue
+            # The page was small, so twice as many objects will probably fit, too.
             if len(data) < MAX_PAGE // 4:
                 self._count = min(2 * self._count, self._limit)
             return decode_page(data)

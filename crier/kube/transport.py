@@ -1,4 +1,7 @@
-"""Sends HTTP requests to the Kubernetes API. The calls block, so only worker threads may use them."""
+"""Sends HTTP requests to the Kubernetes API. The calls block, so only worker threads may use them.
+
+`client.py` and `watch.py` use it.  An `Access` has the API's address and the credentials.
+"""
 
 from __future__ import annotations
 
@@ -107,6 +110,7 @@ class Transport:
         self._access = access
         self._pool = access.open_pool(dead_timeout)
         self._pool.pool_classes_by_scheme = {"http": urllib3.HTTPConnectionPool, "https": _ConnectionPool}
+        # A client that must notice a dead server early must not wait long for a connection either.
         self._connect_timeout = min(CONNECT_TIMEOUT, dead_timeout / 2)
 
     def with_dead_timeout(self, dead_timeout: float) -> Transport:

@@ -2,6 +2,10 @@
 
 While the API is unavailable, the copy stays as it is. If it became empty, Services would lose their
 addresses.
+
+`Mirror` is the copy, and `watch` the task that fills it.  Like client-go's informers, it lists the objects,
+then watches from the list's resourceVersion, and lists again if that version is too old.  The blocking
+requests run in worker threads.
 """
 
 from __future__ import annotations
@@ -64,7 +68,9 @@ class Mirror(Generic[T]):
         self.resource_version = ""
         """The version from which the next watch starts. If "", the objects must be listed again."""
         self.readings = 0
-        """Number of calls of `read_again`."""
+        """Number of calls of `read_again`.  A list or watch notes it at its start, to see later whether it is
+        outdated.
+        """
         self.is_complete = False
         """True if all objects were listed since the last call of `read_again`."""
         self.restores = 0
@@ -72,6 +78,7 @@ class Mirror(Generic[T]):
         self._objects: dict[str, T] = {}
         self._errors: dict[str, str] = {}
         self._changes: dict[str, float] | None = {} if keep_changes else None
+        """The time of each change that was not taken yet, by key; None without `keep_changes`."""
         self._versions: dict[str, int] = {}
         """The newest known version of each object, also of objects that were deleted recently."""
         self._deleted: deque[str] = deque()
@@ -127,6 +134,8 @@ class Mirror(Generic[T]):
         A watch can send old events, so an event with an old version is ignored. `listed` is True for a change
         from a new list. It always applies, because after a restore of the API's database the versions can be
         lower.
+
+        `received_at` is the time of the change's arrival, which `take_change_times` returns.
         """
         if change.version and not self._accept_version(change, listed=listed):
             return False
@@ -222,6 +231,7 @@ async def watch(
                         task_status.started()
                 with api.restartable():
                     await watcher.follow()
+            # A watch that `read_again` has cancelled is no failure.
             failures = 0 if watcher.worked or watching.cancelled_caught else failures + 1
         except ApiError as problem:
             mirror.problem = str(problem)
@@ -287,6 +297,8 @@ class _Watcher(Generic[T]):
 
         The API server accepts a watch from a version that it has not reached, and then sends nothing.
         """
+        # A watch has received something lately, which shows that the version is still valid.  So save the
+        # request.
         if monotonic() - self._confirmed_at < self._max_silence / 2:
             return False
         self.worked = False
@@ -320,6 +332,7 @@ class _Watcher(Generic[T]):
             different = True
         self._mirror.resource_version, self._newest = version, version_number(version)
         self.worked = self._mirror.synced = True
+        # Report the first complete list even if nothing differs, because callers wait for it.
         first, self._mirror.is_complete = not self._mirror.is_complete, True
         if different or first:
             self._changed()
@@ -334,6 +347,7 @@ class _Watcher(Generic[T]):
     async def follow(self) -> None:
         """Update the local copy with the events of one watch, until the watch ends. Raises ApiError."""
         self.worked = False
+        # Until the stream opens, the watch must not count as having been open for a while.
         self._opened_at = math.inf
         handle = _StreamHandle()
         try:

@@ -1,4 +1,8 @@
-"""Parses the entries of `spec.addresses` in IPAddressPools, and finds those that overlap."""
+"""Parses the entries of `spec.addresses` in IPAddressPools, and finds those that overlap.
+
+Two kinds of entries stand for addresses from the LAN: `::200-::250` for these last 64 bits (the *suffix*) in
+the LAN's IPv6 prefix, and `0.0.0.0/32` for DHCP leases.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +85,7 @@ def _parse_cidr(text: str) -> Network:
         network = ip_network(text, strict=False)
     except ValueError:
         raise ValueError(f"invalid CIDR {quote(text)}: {FORMS}") from None
+    # An IPv4-mapped network (in ::ffff:0:0/96) becomes the IPv4 network.
     if isinstance(network, IPv6Network) and network.prefixlen >= 96:
         mapped = network.network_address.ipv4_mapped
         return IPv4Network((mapped, network.prefixlen - 96)) if mapped is not None else network
@@ -99,6 +104,7 @@ def _guess(text: str) -> str:
     plain = _NOT_IN_ENTRIES.sub("", text.translate(_DASHES))
     first, dash, last = (_LEADING_ZEROS.sub("", part) for part in plain.partition("-"))
     start, end = first.partition("/")[0], last.partition("/")[0]
+    # Complete a short range such as 192.0.2.10-20.
     if dash and last.isdigit() and "." in start:
         end = f"{start.rpartition('.')[0]}.{last}"
     if not dash:
@@ -120,6 +126,7 @@ class ClaimedAddresses:
 
     def __init__(self) -> None:
         self._starts: dict[int, list[int]] = {4: [], 6: []}
+        """The first address of each claimed range as a number, sorted, by IP version."""
         self._ranges: dict[int, list[tuple[int, Network, str]]] = {4: [], 6: []}
         """For each start: the last address, and the network and the pool that have claimed the range."""
 
@@ -130,6 +137,7 @@ class ClaimedAddresses:
         """
         starts, ranges = self._starts[network.version], self._ranges[network.version]
         first, last = int(network.network_address), int(network.broadcast_address)
+        # Find the first claimed range that does not end before this network.
         at = max(bisect.bisect_right(starts, first) - 1, 0)
         if at < len(ranges) and ranges[at][0] < first:
             at += 1
@@ -142,6 +150,7 @@ class ClaimedAddresses:
             f'{pool}: spec.addresses: CIDR "{network}" in pool "{pool}" overlaps with already defined CIDR '
             f'"{other}" in pool "{owner}"'
         )
+        # Collect the gaps between the claimed ranges within this network, and claim only those.
         free: list[tuple[int, int]] = []
         while at < len(ranges) and starts[at] <= last:
             if first < starts[at]:

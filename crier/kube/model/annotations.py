@@ -3,6 +3,10 @@
 Users can write 256 KiB of annotations to each Service, and each of Crier's pods has a copy of all Services.
 So `pick` keeps only the declared annotations when a Service is decoded.  `is_misspelled` finds those that are
 meant for a load balancer but have no effect, so that users get a warning.
+
+Crier's controller allocates the Services' addresses.  MetalLB's three annotations exist under two prefixes,
+`PREFIX` and `OLD_PREFIX`.  A sharing key is the value of `allow-shared-ip`: Services with the same key may
+share an address.
 """
 
 from __future__ import annotations
@@ -73,7 +77,9 @@ BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "tru
 SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))
 """With "true" on each of them, Services share an address whatever their policies and selectors."""
 EGRESS_ANNOTATION: Final = _declare("crier.dev/egress")
-"""With "true", the Service's pods connect out from its addresses (SNAT).  `egress.py` checks all three."""
+"""With "true", the Service's pods connect out from its addresses (SNAT).  `egress.py` checks it, and the two
+annotations below.
+"""
 EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to")
 """Limits the SNAT to some destinations."""
 EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except")
@@ -163,7 +169,10 @@ def pick(annotations: Mapping[str, str] | None) -> dict[Name, str]:
 
 
 def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[Name, str]:
-    """Do the same as `pick`, but also return a few annotations without effect; see `is_misspelled`."""
+    """Do the same as `pick`, but also return a few annotations without effect; see `is_misspelled`.
+
+    Only the names of these are kept; their values become "".
+    """
     misspelled = heapq.nsmallest(MAX_MISSPELLED, filter(is_misspelled, annotations or ()))
     return pick(annotations) | dict.fromkeys(map(Name, misspelled), "")
 

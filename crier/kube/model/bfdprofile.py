@@ -1,4 +1,8 @@
-"""BFDProfile: the settings of the BFD sessions with BGP peers."""
+"""BFDProfile: the settings of the BFD sessions with BGP peers.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  `read_bfd_profiles`
+validates the values.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A BGPAdvertisement selects the pools that BGP announces, the nodes and peers for this, and the routes'
 attributes.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  A parser appends each
+error to `problems`, and goes on.  The speakers are Crier's pods on the nodes, which send the routes.
 """
 
 from __future__ import annotations
@@ -101,6 +104,7 @@ def attach_bgp_advertisements(
     attached: dict[str, tuple[BgpAdvertisement, ...]] = {}
     by_pool: dict[str | None, list[BgpAdvertisement]] = {}  # None: it can select any pool
     for ad in ads:
+        # Index an advertisement by its pools' names, so that each pool need not test all of them.
         for name in set(ad.pools) if ad.pools and not ad.pool_selectors else (None,):
             by_pool.setdefault(name, []).append(ad)
     for pool in pools:
@@ -157,6 +161,7 @@ def _parse(
 
 
 def _length(name: str, length: int | None, low: int, bits: int, path: str, problems: list[str]) -> int:
+    """Return an aggregation length in `low`..`bits`; `bits`, a host route, if it is missing or invalid."""
     if length is None:
         return bits
     if not low <= length <= bits:
@@ -193,6 +198,7 @@ def _fit_lengths(ad: BgpAdvertisement, pool: Pool, problems: list[str]) -> BgpAd
     that fit.
     """
     fitting = ad
+    # Each item has the networks of one entry of `spec.addresses`; a range consists of several.
     for networks in pool.items:
         shortest = min(network.prefixlen for network in networks)
         version = networks[0].version

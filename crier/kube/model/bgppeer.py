@@ -2,6 +2,10 @@
 
 The sessions are those of the speakers, Crier's pods on the nodes.  Error texts follow MetalLB's where it has
 one.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  An error in the spec
+(`problems`) makes the BGPPeer invalid.  A missing BFDProfile or Secret does not: it is noted in `waiting`,
+because that object may still be created.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ MAX_PASSWORD: Final = 80
 """Limit for a password, in bytes. The kernel accepts no longer TCP MD5 keys."""
 _LONG_PASSWORD: Final = f"a password has at most {MAX_PASSWORD} bytes"
 _PORT: Final = re.compile(r"([0-9.]+|\[[0-9A-Fa-f:.]+\]):[0-9]+")
+"""Matches an address with a port, which users write into `peerAddress` by mistake."""
 BASIC_AUTH: Final = "kubernetes.io/basic-auth"
 
 
@@ -176,7 +181,8 @@ class _Parser:
             )
             # A router can refuse sessions without BFD.
             bfd = BfdProfile(name=spec.bfd_profile)
-        without_password = len(waiting)
+        # If `_password` adds an entry to `waiting`, the password is missing, and the session is blocked.
+        count_before_password = len(waiting)
         password = self._password(secrets, waiting)
         return BgpPeer(
             name=self._source.name,
@@ -200,7 +206,7 @@ class _Parser:
             vrf=spec.vrf or "",
             dual_stack=spec.dual_stack_address_family is True,
             waiting=tuple(waiting),
-            blocked=len(waiting) > without_password,
+            blocked=len(waiting) > count_before_password,
             since=self._source.since,
         )
 
@@ -295,6 +301,8 @@ class _Parser:
         if keepalive is None or keepalive == 0:
             return (DEFAULT_HOLD_TIME if hold is None else hold), None
         if hold is None:
+            # Only the keepalive time is given.  The hold time is three times as long, and at least RFC 4271's
+            # 3 s.
             hold = max(3 * keepalive, 3)
         if keepalive < 0 or keepalive > hold or hold > 65535:
             shown = quote(spec.keepalive_time or "")
@@ -314,6 +322,10 @@ class _Parser:
         return seconds
 
     def _password(self, secrets: Mapping[str, Secret] | None, waiting: list[str]) -> bytes | None:
+        """Return the password from the spec or from its Secret; None if there is none.
+
+        If the Secret is missing or unusable, append the reason to `waiting`.
+        """
         spec = self._spec
         reference = spec.password_secret.name if spec.password_secret else ""
         if spec.password and reference:

@@ -36,6 +36,7 @@ def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
     node_addresses.sort()
 
     def has_node(network: Network) -> bool:
+        # Addresses are compared as (IP version, number), so one sorted list holds both families.
         first, last = (network.version, int(network[0])), (network.version, int(network[-1]))
         return bisect.bisect_left(node_addresses, first) < bisect.bisect_right(node_addresses, last)
 
@@ -45,8 +46,9 @@ def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
 def find_subnet_addresses(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) -> dict[Address, str]:
     """Return the addresses of the nodes' subnets that no single host can have, each with a description.
 
-    In IPv6, all routers of a subnet reply for its first address (RFC 4291 section 2.6.1).  `subnets` has only
-    those that overlap a pool already, so the /64 around each IPv6 address of a node counts, too.
+    In IPv6, all routers of a subnet reply for its first address (RFC 4291 section 2.6.1).  `subnets` are
+    those that the nodes have published.  A node publishes only subnets that overlap a pool already, so the
+    /64 around each IPv6 address of a node is assumed to be a subnet, too.
     """
     lans = {subnet.network for subnet in subnets}
     for address in valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):

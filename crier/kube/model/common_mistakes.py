@@ -2,6 +2,10 @@
 
 The controller reports the results as Events, and `crier doctor` and `crier check` print them.  `names` is the
 module that declares the valid annotations.
+
+In `names`, `DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of all kinds, and
+`OF_OTHERS` the annotations of other load balancers, each with Crier's equivalent.  `find_field` returns the
+field of the spec that replaces a cloud provider's annotation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Community: defines aliases for BGP communities."""
+"""Community: defines aliases for BGP communities.
+
+A BGPAdvertisement can name an alias instead of a community's value.  The `...Wire` structs mirror the API's
+JSON, with only the fields that are needed.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,9 @@ in annotations of Kubernetes Leases describe the addresses:
 
 Controller, speakers and the command `crier` all pass their pools through `DynamicState.resolve`, which turns
 a dynamic pool into one with ordinary addresses.  Unknown fields are ignored, so later versions may add some.
+
+A sharing key is the annotation with which several Services share one address, and so one DHCP lease.  "Lease"
+with a capital letter is the Kubernetes object.
 """
 
 from __future__ import annotations
@@ -67,6 +70,7 @@ class WantedLease(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel
 
     @property
     def chaddr(self) -> bytes:
+        """The MAC address as bytes, for the field `chaddr` of DHCP messages."""
         return bytes.fromhex(self.mac.replace(":", ""))
 
 
@@ -124,6 +128,8 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
         pools = tuple(pools)
         if not any(pool.is_dynamic for pool in pools):
             return pools
+        # Claim the explicit addresses first, so that a dynamic pool gets only what is left.  The errors about
+        # overlaps go to a list that is dropped.
         claimed = ClaimedAddresses()
         for pool in pools:
             for network in pool.networks:

@@ -3,6 +3,9 @@
 All nodes SNAT their pods to the same VIP, so each node *claims* blocks of 256 ports that no other node uses.
 The annotation has `ADDRESS=SERIAL/HELD/REQUESTED` for each VIP, separated by commas.  The last two are
 hexadecimal bitmasks.  Their bit n stands for the ports 256 n to 256 n + 255, and bit 256 for `CATCH_ALL`.
+
+A VIP is an address of a Service.  A node first lists a block as *requested*, and later as *held*, after which
+it uses the ports.  `speaker/features/egress/ports.py` has that protocol.
 """
 
 from __future__ import annotations
@@ -20,7 +23,9 @@ Blocks: TypeAlias = int
 PORTS_IN_BLOCK: Final = 256
 BLOCK_COUNT: Final = 256
 CATCH_ALL: Final[Blocks] = 1 << BLOCK_COUNT
-"""Stands for all blocks that no other node has."""
+"""The bit for all blocks that no other node has.  A node holds it while it alone sends from the VIP, so that
+SNAT can preserve the pods' source ports.
+"""
 MAX_ADDRESSES: Final = 256
 """Limit for the addresses of one node."""
 MAX_SERIAL: Final = 10**15 - 1
@@ -60,6 +65,7 @@ def list_blocks(blocks: Blocks) -> Iterator[int]:
     """Yield the numbers of the blocks, from the lowest on, without `CATCH_ALL`."""
     blocks &= CATCH_ALL - 1
     while blocks:
+        # This isolates the lowest bit that is set.
         lowest = blocks & -blocks
         yield lowest.bit_length() - 1
         blocks ^= lowest

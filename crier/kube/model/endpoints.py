@@ -2,6 +2,8 @@
 
 `EndpointSlice` has all that the command `crier` needs.  `EndpointNodes` is a much smaller form for the
 speakers, Crier's pods on the nodes, which only need to know on which nodes a Service has pods.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.
 """
 
 from __future__ import annotations
@@ -152,7 +154,8 @@ class EndpointNodes(Namespaced):
     ready: bytes = b""
     """For each endpoint that is ready, the hash of its node's name as a 64-bit number, sorted.
 
-    It is Python's hash, which differs between processes. That of "" is 0.
+    It is Python's hash, which differs between processes.  An endpoint without a node has the hash of "",
+    which is 0.
     """
     draining: bytes = b""
     """The same for each endpoint that is not ready, but still serves."""

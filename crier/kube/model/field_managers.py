@@ -3,6 +3,9 @@
 The annotation names the node of the Service's VIPs.  Both the controller and users write it, and the
 controller must not move a VIP that a user has *pinned*.  The API server records which client, or *field
 manager*, has written each field.  That also covers the annotations of earlier releases.
+
+A VIP is an address of a Service.  In `fieldsV1`, the key `f:NAME` says that the manager has written the field
+NAME.
 """
 
 from __future__ import annotations

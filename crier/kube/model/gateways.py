@@ -56,6 +56,7 @@ def _parse_gateway(text: str) -> Gateway:
     address, subnet = gateway.ip, gateway.network
     if "/" not in text or subnet.prefixlen == 0:
         raise InvalidGateways(f"{quote(text)} has no prefix length: {wanted}")
+    # The first and the last address of a subnet are no host's, except in a point-to-point subnet.
     is_subnet = subnet.num_addresses > 2 and address in (subnet[0], subnet[-1])
     is_special = address.is_multicast or address.is_loopback or address.is_unspecified
     if is_subnet or is_special or "%" in text:

@@ -41,6 +41,7 @@ class PreviousVersions(Generic[T]):
         chosen: list[T] = []
         in_use: dict[Hashable, T] = {}
         for source in newest:
+            # With the UID, an object that was deleted and created again has no previous version.
             identity = source.key, source.uid
             version = self._in_use.get(identity) if source.name in faulty else source
             if version is not None:
@@ -65,4 +66,6 @@ class LastValid(Generic[T, V]):
         newest = tuple(newest)
         value, problems = self._read(newest)
         chosen = self._versions.choose(newest, set(map(find_object, problems)))
+        # If a previous version was chosen, parse again with it.  The errors stay those of the newest
+        # versions.
         return (value if chosen == newest else self._read(chosen)[0]), problems

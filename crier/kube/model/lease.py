@@ -1,4 +1,9 @@
-"""Decodes the Lease with which the replicas of Crier's controller elect their leader."""
+"""Decodes the Lease with which the replicas of Crier's controller elect their leader.
+
+The controller allocates the Services' addresses.  The speakers, Crier's pods on the nodes, publish *facts*
+for it, such as their nodes' addresses and subnets.  "Records" in the annotation's name is an older word for
+the Leases with these facts.
+"""
 
 from __future__ import annotations
 

@@ -39,6 +39,7 @@ class _StatusWire(msgspec.Struct, frozen=True):
 
 _DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire)
 _NO_SANDBOX: Final = _ConditionWire("PodReadyToStartContainers", "False")
+"""The condition of a pod that has no network namespace.  Its status may still show its old addresses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +61,7 @@ class LocalPod(Namespaced):
     def decode(cls, data: bytes, labels: AbstractSet[str]) -> LocalPod:
         """Decode the JSON of a Pod, and of its labels only these.  Raises DecodeError if it is invalid."""
         meta, spec, status = _DECODER.decode(data)
+        # A pod has at most one address of each IP family.
         texts = [each.ip for each in (status.pod_ips or ())[:2]] or [status.pod_ip or ""]
         has_network = _NO_SANDBOX not in (status.conditions or ())
         return cls(

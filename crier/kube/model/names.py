@@ -20,11 +20,13 @@ def fit_label(node: str) -> str:
     """Return the label value for a node.  A shortened value has a `_`, so it never equals another node's
     name.
     """
+    # 46 characters, the `_` and the 16 digits of the hash make `MAX_LABEL`.
     return node if len(node) <= MAX_LABEL else f"{node[:46]}_{_hash(node)}"
 
 
 def fit_name(name: str) -> str:
     """Return a name that is short enough for an object."""
+    # 237 characters and the 16 digits of the hash make `MAX_NAME`.
     return name if len(name) <= MAX_NAME else name[:237] + _hash(name)
 
 
@@ -41,6 +43,9 @@ def name_annotation(node: str) -> dict[str, str]:
 def find_node(text: str, annotations: Mapping[str, str] | None, fit: Callable[[str], str]) -> str:
     """Return the whole name of the node from an object's annotations, if `fit` shortens it to `text`; else
     "".
+
+    `text` is the label value or the name of the object, and `fit` the function that has made it.  Comparing
+    them keeps an annotation from naming another node.
     """
     node = (annotations or {}).get(NODE_ANNOTATION, "")
     return node if MAX_LABEL < len(node) <= MAX_NAME and fit(node) == text else ""

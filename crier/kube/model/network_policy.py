@@ -2,6 +2,9 @@
 
 `crier doctor` and `crier why` use this to see whether a policy blocks a Service's clients.  Only `ipBlock`
 rules and rules without peers count, because pod and namespace selectors never match such a client.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  An `EndpointPort` is a
+port of the Service's pods.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A VIP is an address of a LoadBalancer Service.  `crier drain` lists the VIPs that a node must hand over in an
 annotation, and then sets the label that excludes the node.  A speaker is Crier's pod on a node.
+
+A node *owns* a VIP if it announces the VIP by ARP or NDP.  The `...Wire` structs mirror the API's JSON, with
+only the fields that are needed.
 """
 
 from __future__ import annotations
@@ -26,7 +29,9 @@ ALL_ADDRESSES: Final = "*"
 MAX_DRAINED: Final = 4096
 """Limit for the addresses in one annotation."""
 _CALICO_ADDRESSES: Final = ("projectcalico.org/IPv4Address", "projectcalico.org/IPv6Address")
+"""The annotations in which Calico notes a node's addresses, with their prefix lengths."""
 _MAX_ADDRESS_TEXT: Final = 45
+"""Length of the longest text of an IPv6 address."""
 
 
 PRESSURES: Final = ("DiskPressure", "MemoryPressure", "PIDPressure")

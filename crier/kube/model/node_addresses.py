@@ -6,8 +6,9 @@ The kubelet reports some of them in Node.status.addresses.  It does not report t
 an address that kube-vip or keepalived manages.  So each speaker (Crier's pod on a node) publishes the
 addresses of its interfaces that lie in a pool, in an annotation of its Lease.  Such an entry is a claim.
 
-A Service may have a claimed address already.  One claim alone does not stop its announcement, because a
-stolen token suffices to write the claim.  `find_confirmed_addresses` says when a claim counts.
+A Service may have a claimed address already.  One claim alone does not stop its announcement: an attacker
+with one speaker's service account token could write any claim, and so take any Service down.
+`find_confirmed_addresses` says when a claim counts.
 """
 
 from __future__ import annotations
@@ -70,6 +71,8 @@ def find_node_addresses(
     """Return the node and the interface of each address that a kubelet reports or a speaker claims.
 
     If both name an address, the speaker's claim counts, because it names the interface.
+
+    `claims` has what each speaker has published about its node.
     """
     owners: dict[Address, NodeAddress] = {}
     for claim in sorted(claims, key=lambda claim: claim.node):
@@ -92,6 +95,8 @@ def find_confirmed_addresses(
     claims = tuple(claims)
     found = _find_kubelet_addresses(nodes)
     for address, owner in find_node_addresses((), claims).items():
+        # A witness is a speaker that has found the address in use on the LAN.  It must be on another node
+        # than the claim.
         witnesses = (other.node for other in claims if address in other.confirmed)
         if address in found or any(witness != owner.node for witness in witnesses):
             found[address] = replace(owner, is_main=address in found)

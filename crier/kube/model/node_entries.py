@@ -8,6 +8,8 @@ the address, so there is no failover.
 kube-proxy takes a Service's ports away from the node's own programs.  So a Service may have no *protected*
 port, through which the node is managed.  Each speaker reports the facts for that decision that the API
 lacks, in an annotation of its Lease.  The controller and the command `crier` call `find_node_entries`.
+
+An address *floats* if a program such as keepalived or kube-vip moves it between nodes.
 """
 
 from __future__ import annotations
@@ -62,6 +64,7 @@ class SpeakerReport(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> SpeakerReport | None:
         """Return the report in an annotation; None if the annotation is empty or invalid."""
+        # Each word is `KEY=VALUE` or a bare key.  `[::2]` drops the `=`.
         values = dict(word.partition("=")[::2] for word in text[:MAX_REPORT_LENGTH].split(","))
         port = values.get("gossip", "")
         if not (port.isascii() and port.isdigit()):
@@ -112,6 +115,7 @@ def find_node_entries(
     `leases`: the speakers' Leases.  None predicts the result for a cluster in which Crier does not run yet,
     as if all speakers had reported the defaults.
     """
+    # The order is reversed, so that of two nodes with one address the first name wins.
     owners = {
         address: node
         for node in sorted(nodes, key=lambda node: node.name, reverse=True)
@@ -168,12 +172,18 @@ class _Cluster:
         )
 
     def _find_danger(self, address: Address, node: Node, host: OtherHost | None) -> str:
+        """Return why no Service may have a node's address, as the end of a sentence; "" if Services may.
+
+        `host` says that the address is also known as that of a gateway, a BGP peer or an API server.
+        """
         if any(address in report.default_gateways for report in self._reports.values()):
             return "and the default gateway of other nodes"
         if host is not None and host.role is Role.BGP_PEER:
             return f"and of {host}"
         if other_nodes := some(sorted(set(self._find_nodes_with(address)) - {node.name})):
             return f"but it floats: {other_nodes} has it, too, or had it a few minutes ago"
+        # A node's main address may well be that of an API server.  A further address with such a role is a
+        # floating one.
         if host is not None and not _is_first_address(address, node):
             return f"but it is a floating address of {host}"
         if self._ipvs_nodes and len(self._nodes) > 1:
@@ -187,10 +197,12 @@ class _Cluster:
         """Yield the nodes that have the address or have lost it lately, by their kubelets and speakers."""
         yield from (node.name for node in self._nodes if address in _list_addresses(node))
         for name, lease in self._leases.items():
+            # `former` has the addresses that the node has lost lately.
             if address in lease.former or address in parse_annotation(lease.node_addresses):
                 yield name
 
     def _find_missing_evidence(self, address: Address, node: Node) -> str:
+        """Return which report is missing before a new Service may get the address; "" if none is."""
         if node.name not in self._reports:
             return "whose speaker has not reported its ports yet; it may be down, or of an earlier version"
         # A cloud reports an ExternalIP that it translates (1:1 NAT), so no packet arrives with that address.

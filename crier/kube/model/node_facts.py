@@ -5,6 +5,11 @@ read them.  The Lease belongs to the Node, not to the pod, so the facts stay kno
 `node_report.py` uses other annotations of the same Lease.
 
 Older speakers write the facts to their ConfigurationState object instead.  `combine` reads both.
+
+`NodeFacts` inherits the node's addresses, its subnets, the state of its BGP sessions and `in_minority` (the
+speaker does not reach most other speakers) from `PublishedFacts`.  "Record" in `LABEL` and `record_document`
+is an older word for this Lease.  Egress is the SNAT of pods to their Service's address, and a dynamic pool
+gets its addresses from the LAN.
 """
 
 from __future__ import annotations
@@ -149,6 +154,7 @@ def record_document(
     }
     # Set unused annotations to "", because an apply does not remove one that another field manager has added.
     annotations = {name: value or "" for name, value in facts.items()}
+    # For the subnets, "" means that there are none, so unknown subnets need a value of their own.
     if facts.get(NODE_SUBNETS_ANNOTATION) is None:
         annotations[NODE_SUBNETS_ANNOTATION] = UNKNOWN
     return lease_document(node, uid, {LABEL: LABEL_VALUE}, annotations | lists)

@@ -44,6 +44,7 @@ def read_lease(data: bytes) -> MetaWire:
 
 def read_node(meta: MetaWire) -> str:
     """Return the name of the node to which a speaker's Lease belongs."""
+    # A very long node name is shortened in the Lease's name, and an annotation has the whole name.
     return find_node(meta.name, meta.annotations, speaker_name) or meta.name.removeprefix(PREFIX)
 
 

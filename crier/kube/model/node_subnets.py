@@ -3,6 +3,8 @@
 A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
 (Crier's pod on a node) publishes its subnets that overlap a pool, in an annotation of its Lease.  An empty
 text means that there is none.  MetalLB's speakers publish nothing.
+
+`PublishedFacts.node_subnets` is the text of that annotation, or None if the node's subnets are unknown.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 No Service may get one, because Crier's ARP replies would take the address from that host.  The BGPPeers name
 the peers.  Each speaker (Crier's pod on a node) publishes its gateways and API servers in an annotation of
 its Lease, for example `192.0.2.1=gateway,192.0.2.5=api:6443`.
+
+`NodeFacts` is a speaker's decoded Lease.  Its `other_hosts` is that annotation, and `confirmed` has the
+addresses that the speaker has found in use on the LAN.
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ MAX_HOSTS: Final = 32
 """Limit for the entries of one annotation."""
 MIN_REPORTERS: Final = 2
 """Number of speakers that must name a host before a Service with its address is no longer announced.  One is
-not enough, because a stolen token suffices to write one Lease.
+not enough: an attacker with one speaker's service account token could write that speaker's Lease, and so take
+any Service down.
 """
 
 
@@ -51,7 +55,9 @@ class OtherHost:
         return "the API server" if self.role is Role.API_SERVER else "a gateway of the nodes"
 
     def is_behind(self, tcp_ports: Iterable[int]) -> bool:
-        """Return whether this is an API server that gets its address from a Service with these ports."""
+        """Return whether this is an API server that listens on one of these ports, so that a Service with
+        them may be its load balancer.
+        """
         return not self.ports.isdisjoint(tcp_ports)
 
 
@@ -143,6 +149,8 @@ def without_own_api_servers(
 ) -> dict[Address, AddressUser]:
     """Leave out each API server whose address is on purpose that of a LoadBalancer Service with the same
     port.
+
+    Some clusters reach their API server through such a Service, which must then still be announced.
     """
     servers = {each: user for each, user in users.items() if isinstance(user, OtherHost) and user.ports}
     if not servers:

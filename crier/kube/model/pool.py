@@ -4,6 +4,10 @@
 the pool of an address.
 
 A *dynamic* pool gets addresses from the LAN.  `read_pools` omits them, and `dynamic_pools.py` adds them.
+
+Its entry `::200-::250` means these last 64 bits (*suffixes*) in the LAN's IPv6 prefix, and `0.0.0.0/32` means
+leases from the LAN's DHCP server.  Crier's controller allocates the addresses.  The `...Wire` structs mirror
+the API's JSON, with only the fields that are needed.  A parser appends each error to `problems`, and goes on.
 """
 
 from __future__ import annotations
@@ -118,6 +122,7 @@ class PoolObject(Namespaced):
             gateways=(meta.annotations or {}).get(GATEWAYS_ANNOTATION, ""),
             since=meta.since,
             spec=spec,
+            # All counters are unknown until the controller has written the status.
             counters=None if counters == Counters() else counters,
             document=data,
             max_leases=(meta.annotations or {}).get(MAX_LEASES_ANNOTATION, ""),
@@ -223,6 +228,8 @@ class PoolIndex:
 
     def __init__(self, pools: Iterable[Pool]) -> None:
         self.pools: Mapping[str, Pool] = {pool.name: pool for pool in pools}
+        # For each IP version, three parallel lists, sorted by start: each network's first address, last
+        # address and pool.
         self._starts: dict[int, list[int]] = {4: [], 6: []}
         self._ends: dict[int, list[int]] = {4: [], 6: []}
         self._pools: dict[int, list[Pool]] = {4: [], 6: []}
@@ -295,6 +302,7 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
             problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
             continue
         pool = _parse_pool(source, problems)
+        # `claimed.add` returns the parts of a network that no older pool has, and reports each overlap.
         networks, suffixes = (
             tuple(part for network in listed for part in claimed.add(network, pool.name, problems))
             for listed in (pool.networks, pool.suffixes)

@@ -1,6 +1,8 @@
 """Decides whether Kubernetes would run a pod of a DaemonSet on a node.
 
 The rules are those of the DaemonSet controller: the node selector, the required node affinity and the taints.
+
+Crier uses this to find the nodes on which its speaker, the pod of its DaemonSet, should run.
 """
 
 from __future__ import annotations
@@ -97,6 +99,7 @@ class Scheduling(msgspec.Struct, frozen=True, gc=False):
             return False
         required = self.affinity.node_affinity.required if self.affinity.node_affinity else None
         terms = (required.node_selector_terms or ()) if required else ()
+        # One term must match, and within that term all expressions.
         if terms and not any(
             all(each.matches(labels) for each in term.match_expressions or ()) for term in terms
         ):

@@ -1,4 +1,8 @@
-"""Checks label selectors, and compares them with the labels of an object."""
+"""Checks label selectors, and compares them with the labels of an object.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  A parser appends each
+error to `problems`, and goes on.
+"""
 
 from __future__ import annotations
 

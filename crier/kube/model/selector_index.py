@@ -1,6 +1,7 @@
 """An index that finds the Services whose selectors match a pod, without comparing the pod with every Service.
 
-Egress needs this for each pod of a node, and `crier check` for each workload.
+Egress (the SNAT of a Service's pods to its address) needs this for each pod of a node, and `crier check` for
+each workload.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class SelectorIndex(Generic[Value]):
 
     def find(self, namespace: str, labels: Mapping[str, str]) -> list[Value]:
         """Return the values whose selectors match these labels, in the order in which they were added."""
+        # A selector can only match if the pod has the label under which it is filed.
         similar = (each for label in labels.items() for each in self._by_label.get((namespace, label), ()))
         matching = [each for each in similar if each.selector.items() <= labels.items()]
         return [each.value for each in sorted(matching, key=lambda each: each.order)]

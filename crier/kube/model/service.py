@@ -3,6 +3,10 @@
 Users can write more than a MiB into one Service, and Crier's controller and its speaker on every node each
 have a copy of all Services.  So `decode_for_speaker` and `decode_for_controller` keep only what these
 programs use. `notes` is the module that declares the annotations.
+
+The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  The controller allocates
+the addresses, and the speakers announce them.  Egress is the SNAT of a Service's pods to its address; only
+for that does a speaker need the selector.
 """
 
 from __future__ import annotations
@@ -185,6 +189,7 @@ class Service(Namespaced):
     def untried_addresses(self) -> tuple[Address, ...]:
         """The new addresses that the controller still replaces if an ARP probe finds another host there."""
         text = self.annotations.get(notes.UNTRIED_ANNOTATION)
+        # A Service has at most one address of each IP family.
         return tuple(valid_addresses(text.split(",")[:2])) if text else ()
 
     def annotation(self, name: str) -> str:
@@ -218,6 +223,9 @@ class Service(Namespaced):
 
         A change of any other field, such as the resourceVersion, gives an equal result, and so causes no
         work.
+
+        `with_ports` also keeps the ports and the source ranges.  Speakers need them only for connection
+        persistence, which keeps connections open when an address moves.
         """
         meta, spec, status = _decode(data)
         if spec.type != "LoadBalancer":
@@ -228,7 +236,7 @@ class Service(Namespaced):
             cluster_ips=(),
             selector=_limit_selector(spec.selector or NO_LABELS) if has_egress else NO_LABELS,
             resource_version="",
-            ports=_share_ports(spec) if with_ports else (),
+            ports=_list_interned_ports(spec) if with_ports else (),
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
@@ -248,7 +256,8 @@ class Service(Namespaced):
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not found.is_load_balancer:
             return replace(found, external_ips=external_ips, annotations=annotations or NO_LABELS)
-        ports = _share_ports(spec)[: MAX_SHARED_PORTS + 1]
+        # One port more than the limit is kept, to show that the limit is exceeded.
+        ports = _list_interned_ports(spec)[: MAX_SHARED_PORTS + 1]
         may_share = bool(notes.read(annotations, notes.ALLOW_SHARED_IP))
         return replace(
             found,
@@ -294,6 +303,8 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         session_affinity=sys.intern(spec.session_affinity or "None"),
         health_check_node_port=spec.health_check_node_port or 0,
         prefers_same_node=spec.traffic_distribution == "PreferSameNode",
+        # A JSON list of texts is not empty if it has a quote near its start.  So a long list need not be
+        # decoded.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
         is_pinned=bool((meta.annotations or {}).get(notes.NODE_ANNOTATION))
@@ -312,7 +323,8 @@ def _limit_ranges(spec: _SpecWire) -> tuple[str, ...]:
     return tuple(each.strip()[:_MAX_RANGE] for each in ranges[:_MAX_RANGES])
 
 
-def _share_ports(spec: _SpecWire) -> tuple[ServicePort, ...]:
+def _list_interned_ports(spec: _SpecWire) -> tuple[ServicePort, ...]:
+    """Return the Service's ports with only protocol and number, interned to save memory."""
     return tuple(
         share_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ()
     )
@@ -330,7 +342,11 @@ def share_port(protocol: str, port: int) -> ServicePort:
 
 
 def _limit_selector(selector: Mapping[str, str]) -> Mapping[str, str]:
-    """Return a short selector.  If two long selectors are equal, the short ones are equal, too."""
+    """Return a short selector.  If two long selectors are equal, the short ones are equal, too.
+
+    A long selector becomes one entry with the key "", which no real label has.  It can be compared, but
+    matches no pod.
+    """
     if len(selector) <= _MAX_SELECTOR:
         return selector
     return {"": notes.shorten(",".join(f"{key}={selector[key]}" for key in sorted(selector)))}

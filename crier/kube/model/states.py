@@ -4,6 +4,10 @@ They are MetalLB's custom resources.  The controller and each speaker (Crier's p
 ConfigurationState whether the configuration is valid.  A speaker writes the other two for each Service that
 its node announces.  `PublishedFacts` is here because older speakers also publish facts about their node in
 their ConfigurationState; current ones use a Lease (`node_facts.py`).
+
+These facts are the node's addresses and subnets, the state of its BGP sessions, and whether its speaker
+reaches most other speakers.  A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON,
+with only the fields that are needed.
 """
 
 from __future__ import annotations
@@ -34,8 +38,8 @@ MINORITY_ANNOTATION: Final = "crier.dev/minority"
 that it announces may move back when the partition ends.
 """
 BGP_SESSIONS_ANNOTATION: Final = "crier.dev/bgp-sessions"
-"""The state of the node's BGP sessions, by which nodes take turns to restart them
-(`controlplane/bgp/turns.py`).
+"""The state of the node's BGP sessions, with which the nodes restart their sessions one after the other when
+a BGPPeer has changed (`controlplane/bgp/turns.py`).
 """
 UNKNOWN: Final = "unknown"
 """Value of `NODE_SUBNETS_ANNOTATION` if the node has too many subnets."""
@@ -47,7 +51,9 @@ SERVICE_NAMESPACE_LABEL: Final = "metallb.io/service-namespace"
 
 SAFE_HANDOVER_ANNOTATION: Final = "crier.dev/safe-handover-to"
 IDLE_AT_ANNOTATION: Final = "crier.dev/idle-at"
-"""These two annotations of a ServiceL2Status are its fields `safe_handover_to` and `idle_at`."""
+"""With these two annotations of a ServiceL2Status, a speaker tells the controller that a Service's VIPs can
+move to the node of its pods without harm.  See the fields `safe_handover_to` and `idle_at`.
+"""
 
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
@@ -153,6 +159,7 @@ class ConfigurationState(PublishedFacts, Namespaced):
     @property
     def problems(self) -> str:
         """All errors in the configuration.  `error_summary` may have only the first one."""
+        # The second result of `judge` has the messages of all failed conditions.
         return judge(self.conditions)[1] or self.error_summary
 
     @classmethod
@@ -278,6 +285,7 @@ class ServiceBgpStatus(ServiceStatus):
 
 
 def _read_node(meta: MetaWire, label: str) -> str:
+    """Return the node that a label names.  A long name is shortened there, and whole in an annotation."""
     value = (meta.labels or {}).get(label, "")
     return find_node(value, meta.annotations, fit_label) or value
 

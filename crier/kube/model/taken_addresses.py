@@ -4,7 +4,8 @@ A speaker (Crier's pod on a node) probes each new Service address (RFC 5227), an
 annotation of its Lease: `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
 Any host can forge the reply.  So the controller does not exclude a taken address, but allocates it last.
 
-A second annotation names the hosts that are nodes without a speaker: `02:00:00:00:00:14=gpu-1`.
+The host that replies may be a node of the cluster that runs no speaker.  A second annotation names such nodes
+by their MAC addresses: `02:00:00:00:00:14=gpu-1`.
 """
 
 from __future__ import annotations

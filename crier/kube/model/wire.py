@@ -121,8 +121,11 @@ def decode(decoder: msgspec.json.Decoder[T], data: bytes | bytearray | memoryvie
 
 
 _COMPLAINT: Final = re.compile(r"(.*) - at `(?:key in )?\$\.?([^`]*)`", re.DOTALL)
+"""Splits an error of msgspec, "REASON - at `$.PATH`", into its reason and its path."""
 _STEP: Final = re.compile(r"\[(\d+)\]|\[\.\.\.\]|([^.\[]+)")
+"""Matches one step of such a path: a list index, `_SOME_KEY`, or the name of a field."""
 _SOME_KEY: Final = "[...]"
+"""What msgspec writes in a path instead of the key of a mapping."""
 _MAX_SHOWN: Final = 60
 """Limit for the length of a value in an error text, in characters."""
 
@@ -246,6 +249,7 @@ class SpecObject(Namespaced, Generic[Spec]):
 
     _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Skipped]]
 
+    # A subclass names the struct of its spec as a keyword: `class X(SpecObject[S], spec=S)`.
     def __init_subclass__(cls, *, spec: type) -> None:
         cls._decoder = ObjectDecoder(ConfigMetaWire, spec, Skipped)
 
