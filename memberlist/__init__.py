@@ -1,7 +1,8 @@
 """A library that tells a program which hosts of its cluster are alive.
 
-It implements SWIM and Lifeguard, and exchanges messages with hashicorp/memberlist.  Members that watch each
-other closely notice a crash in 0.2 s, or in 0.1 s if they may also ping the hosts.
+It implements SWIM and Lifeguard, and exchanges messages with hashicorp/memberlist.  SWIM needs seconds to
+notice a crash.  With `watch=True`, a few members also ping each member many times a second, and notice a
+crash in 0.2 s.  With `ping_hosts=True`, they add ICMP pings, and notice a failed host in 0.1 s.
 
 config = Config.lan(name="a", bind=("10.0.0.1", 7946), watch=True)
 async with open_member(config) as member:

@@ -74,8 +74,9 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
     """
     causes_by_subject = _index_causes(findings)
     linked = list(findings)
-    # A cause can be an effect, too.  It comes last, so that it has collected its own effects before it passes
-    # their subjects on.
+    # Findings can form a chain: A causes B, and B causes C.  A must get the addresses and Services of both.
+    # So the findings that explain nothing (C) are linked first, and B passes their subjects on to A
+    # afterwards.
     for index, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
         # For each subject or suspect of the effect: the index of the finding that explains the symptom there.
         causes = {

@@ -1,8 +1,8 @@
 """Judges from the speakers' observations whether clients reach a VIP (a LoadBalancer Service's address).
 
-`judge` alone decides about the health of a VIP, for `crier status`, `why`, `doctor`, `verify` and the status
-page.  Only recent observations count, not what should happen.  This module judges whether packets reach a
-node; `serving_nodes.py` judges whether that node forwards them.
+`judge_health` alone decides about the health of a VIP, for `crier status`, `why`, `doctor`, `verify` and the
+status page.  Only recent observations count, not what should happen.  This module judges whether packets
+reach a node; `serving_nodes.py` judges whether that node forwards them.
 
 Speakers are Crier's pods on the nodes.  In layer 2, one of the VIP's candidate nodes is its owner, and gets
 the packets.  The responder sends the ARP and NDP replies: normally the owner's own speaker, but a stand-in on
@@ -35,7 +35,7 @@ from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_packet
 from crier.ops.text import format_age, some
 
 
-def judge(observed: Observations) -> Verdict:
+def judge_health(observed: Observations) -> Verdict:
     """Return the health of a VIP, with its evidence or its cause."""
     # If the VIP is a node's own address, no speaker announces it, and `node_entries.py` has judged the path.
     verdict = observed.serving_node_verdict or _judge_path(observed)

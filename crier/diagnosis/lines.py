@@ -166,7 +166,9 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
     # These speakers have reported whom they reach.  With `lacks_members`, a speaker's list is incomplete.
-    gossiping = {node for node, each in cluster.documents.items() if each.members and not each.lacks_members}
+    with_full_member_list = {
+        node for node, each in cluster.documents.items() if each.members and not each.lacks_members
+    }
     reports = {name: states for name, states in cluster.member_reports.items() if states}
     vip_counts = Counter(node for vip in vips for node in vip.answering)
     timeouts: dict[str, float] = {}
@@ -179,7 +181,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
             cluster.nodes.get(name),
             speakers.get(name),
             reports.get(name, Counter()),
-            asked=len(gossiping) - (name in gossiping),
+            asked=len(with_full_member_list) - (name in with_full_member_list),
             vips=vip_counts[name],
             failure_timeout=timeouts.get(name, 0.0),
         )
@@ -306,7 +308,7 @@ def _family_lines(pool: PoolObject, counters: Counters, state: DynamicState) -> 
 def count_versions(
     nodes: Iterable[NodeLine], controllers: Iterable[ControllerLine]
 ) -> tuple[VersionLine, ...]:
-    """Return a line for each version, the newest first, which shows how far an update is."""
+    """Return a line for each version, the newest first, which shows the progress of a rolling update."""
     speakers = Counter(node.version for node in nodes if node.speaker)
     controller_counts = Counter(controller.version for controller in controllers)
     versions = sorted(speakers.keys() | controller_counts.keys(), key=sort_key, reverse=True)

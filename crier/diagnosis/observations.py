@@ -26,6 +26,10 @@ MAX_REPLY_AGE: Final = 180.0
 """Seconds for which the result of a self-check counts.  Speakers check each VIP once a minute."""
 SELF_CHECKS_PER_SECOND: Final = 5.0
 """Number of VIPs that a speaker checks in a second.  With many VIPs, a round takes longer than a minute."""
+VALID_ROUNDS: Final = 3
+"""With so many VIPs that a round is slow, the number of rounds for which a result counts."""
+LEGACY_REPLY_AGE: Final = 60.0
+"""The assumed age in seconds if a speaker is too old to report the time of its self-check."""
 
 
 class RouteFault(NamedTuple):
@@ -135,16 +139,14 @@ class Observations:
         return mac in self.arp_proxies and self.address not in self.routers.values()
 
     def reply_age(self, report: SpeakerVip) -> float | None:
-        """Return the seconds since a speaker's last self-check; None if there was none, or if it is too old.
-
-        Older speakers do not report the time.  They check once a minute.
-        """
+        """Return the seconds since a speaker's last self-check; None if there is no recent one."""
         if report.answered_at is None:
-            return 60.0 if report.answered_by else None
-        # A time of 0 means that there was no self-check.  With many VIPs, a result counts for three rounds.
+            return LEGACY_REPLY_AGE if report.answered_by else None
+        # A time of 0 means that there was no self-check.
         age = max(0.0, self.now - report.answered_at)
         return (
             age
-            if report.answered_at and age <= max(MAX_REPLY_AGE, 3 * self.vip_count / SELF_CHECKS_PER_SECOND)
+            if report.answered_at
+            and age <= max(MAX_REPLY_AGE, VALID_ROUNDS * self.vip_count / SELF_CHECKS_PER_SECOND)
             else None
         )

@@ -56,6 +56,7 @@ class Fix(Enum):
         "set spec.dualStackAddressFamily of the BGPPeer, or create a BGPPeer with an address of this family"
     )
     ASK = "read the reason of each node"
+    """No speaker has named a cause, so the user must look at the details of `crier why`."""
 
 
 BGP_FIXES: Final = frozenset(

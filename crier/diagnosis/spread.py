@@ -59,47 +59,52 @@ def find_moves(
     """
     reports: dict[str, SpeakerVip] = {}
     # For each VIP, the nodes that have no working interface for it.
-    failed: dict[str, set[str]] = defaultdict(set)
+    without_interface: dict[str, set[str]] = defaultdict(set)
     for node, document in cluster.documents.items():
         for report in document.vips:
             reports[report.address] = report
             if not report.has_interface:
-                failed[report.address].add(node)
+                without_interface[report.address].add(node)
     movable: dict[AddressGroup, tuple[str, Mobility]] = {}
     # For each node, the number of VIPs that are not spread.  The loop below subtracts the movable ones.
-    fixed = Counter(owners.values())
+    fixed_counts = Counter(owners.values())
 
     @cache  # most groups have the same nodes
-    def find_common(options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
-        """Return the best usable nodes that all VIPs of a group have in common.  See `describe`."""
+    def find_common_nodes(options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
+        """Return the best usable nodes that all VIPs of a group have in common.  See `find_node_choices`."""
         return frozenset.intersection(*(_find_preferred(tiers, usable - unable) for tiers, unable in options))
 
-    def describe(address: str) -> tuple[Tiers, frozenset[str]]:
+    def find_node_choices(address: str) -> tuple[Tiers, frozenset[str]]:
         """Return the candidates for a VIP, and the nodes that cannot serve it now."""
         report = reports.get(address, SpeakerVip(address))
-        # This is the union of both sets.  If nothing is added, the existing set is reused.
-        unable = report.unable if failed[address] <= report.unable else report.unable | failed[address]
+        # `report.unable` has the nodes that are not known to be able to serve.  Add those without an
+        # interface.  Many VIPs have the same large set, so it is copied only if a node is added.
+        unable = (
+            report.unable
+            if without_interface[address] <= report.unable
+            else report.unable | without_interface[address]
+        )
         return _find_tiers(report), unable
 
     slices = group_by_service(cluster.slices)
     to_pods: list[Relocation] = []
     for group in address_groups(cluster):
         group_owners = {owners.get(address, "") for address in group.addresses}
-        candidates = find_common(frozenset(map(describe, group.addresses)))
+        candidates = find_common_nodes(frozenset(map(find_node_choices, group.addresses)))
         # Leave a group alone if it is split, has no healthy owner, or is not on one of its best nodes.
         if len(group_owners) != 1 or not group_owners <= candidates:
             continue
         (owner,), size = group_owners, len(group.addresses)
-        # This is the one node with all ready pods, or "".  A Service `is_pinned` if a user has chosen its
-        # node.
+        # `pod_node` is the one node with all ready pods, or "".  If it is a candidate, the group belongs
+        # there and is not spread.  It moves there unless a user has chosen the Service's node (`is_pinned`).
         pod_node = PodNodes.of(each for key in group.services for each in slices.get(key, ())).ready_node
         if pod_node not in candidates:
             movable[group] = owner, Mobility(size, candidates)
-            fixed[owner] -= size
+            fixed_counts[owner] -= size
         elif pod_node != owner and not any(cluster.services[key].is_pinned for key in group.services):
             to_pods.append(Relocation(group, owner, pod_node, is_to_pods=True))
-            fixed.update({owner: -size, pod_node: size})
-    targets = spread_evenly(movable, fixed)
+            fixed_counts.update({owner: -size, pod_node: size})
+    targets = spread_evenly(movable, fixed_counts)
     return tuple(to_pods) + tuple(
         Relocation(group, before, targets[group])
         for group, (before, _) in movable.items()
@@ -108,7 +113,10 @@ def find_moves(
 
 
 def _find_tiers(report: SpeakerVip) -> Tiers:
-    """Return a VIP's candidates in sets of equally preferred nodes; () if a hash alone elects the owner."""
+    """Return a VIP's candidates in sets of equally preferred nodes, the best set first.
+
+    The result is () if MetalLB's hash alone elects the owner.  Such a VIP cannot be moved.
+    """
     if report.tiers and isinstance(report.candidates, Candidates):
         return report.candidates.tiers
     # Otherwise the candidates are a flat list, and `tiers` has the size of each set.
@@ -122,13 +130,13 @@ def _find_preferred(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
 
 
 def spread_evenly(
-    vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed: Mapping[str, int]
+    vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed_counts: Mapping[str, int]
 ) -> dict[AddressGroup, str]:
     """Return a node for each group, so that no series of moves can make the numbers of VIPs more equal.
 
-    `vips`: the present node of each group.  `fixed`: the number of VIPs on each node that cannot move.
+    `vips`: the present node of each group.  `fixed_counts`: the number of VIPs on each node that cannot move.
     """
-    load = Counter(fixed)
+    load = Counter(fixed_counts)
     groups_on: dict[str, dict[Mobility, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
     for group, (node, mobility) in vips.items():
         load[node] += mobility.size
@@ -136,7 +144,7 @@ def spread_evenly(
     for mobility in {mobility for _, mobility in vips.values()}:
         load.update(dict.fromkeys(mobility.nodes, 0))
     sizes = sorted({mobility.size for _, mobility in vips.values()})
-    while path := _find_path(load, groups_on, sizes):
+    while path := _find_move_chain(load, groups_on, sizes):
         for source, mobility, target in path:
             groups_on[target][mobility].append(groups_on[source][mobility].pop())
             load[source] -= mobility.size
@@ -149,7 +157,7 @@ def spread_evenly(
     }
 
 
-def _find_path(
+def _find_move_chain(
     load: Mapping[str, int],
     groups_on: Mapping[str, Mapping[Mobility, list[AddressGroup]]],
     sizes: Sequence[int],
@@ -178,14 +186,14 @@ def _find_path(
                         reached[target] = node, mobility
                         queue.append(target)
                         if load[source] - load[target] > size:
-                            return _trace(reached, target)
+                            return _trace_move_chain(reached, target)
     return []
 
 
-def _trace(
+def _trace_move_chain(
     reached: Mapping[str, tuple[str, Mobility] | None], target: str
 ) -> list[tuple[str, Mobility, str]]:
-    """Return the moves by which the breadth-first search of `_find_path` has reached `target`."""
+    """Return the moves by which the breadth-first search of `_find_move_chain` has reached `target`."""
     path = []
     while step := reached[target]:
         path.append((step[0], step[1], target))

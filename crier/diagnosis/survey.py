@@ -39,6 +39,7 @@ class Survey:
         """For each VIP, its table row and the verdict about its health."""
         self.vips = tuple(line for line, _ in self.verdicts)
         self.nodes = node_lines(cluster, self.vips)
+        """A table row for each node, with what the speakers report.  `cluster.nodes` has the Node objects."""
         self.pools = pool_lines(cluster)
 
     def speaker_pod(self, node: str) -> str:

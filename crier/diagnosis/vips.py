@@ -1,9 +1,9 @@
 """Collects the observations of each VIP (an address of a LoadBalancer Service), and builds its table row.
 
 `ClusterState` has the reports sorted by speaker, Crier's pod on a node.  This module sorts them by VIP, lets
-`health.judge` decide, and returns a `VipLine` for `crier status`, `crier why` and the status page.  In layer
-2, a VIP's owner is the one of its candidate nodes that gets the packets.  A speaker checks a VIP by sending
-an ARP request or neighbor solicitation for it (a self-check).
+`health.judge_health` decide, and returns a `VipLine` for `crier status`, `crier why` and the status page.  In
+layer 2, a VIP's owner is the one of its candidate nodes that gets the packets.  A speaker checks a VIP by
+sending an ARP request or neighbor solicitation for it (a self-check).
 
 An *obstacle* is a reason in the configuration or the endpoints why no node may announce a Service.  A speaker
 reports it with a `Fix`, the kind of remedy.  `cluster.documents` has each speaker's `/status` (its own
@@ -23,7 +23,7 @@ import msgspec
 from crier.diagnosis.admission import Admission, Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peers
 from crier.diagnosis.finding import Finding, Symptom
-from crier.diagnosis.health import judge
+from crier.diagnosis.health import judge_health
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.legacy_messages import read_fix, read_remedy
 from crier.diagnosis.node_entries import judge_entry
@@ -128,7 +128,7 @@ def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, Verdict]]:
     announcing = _announcing_nodes(cluster.l2_statuses)
     for observed in observe_vips(cluster):
         layer2 = {node for service in observed.services for node in announcing.get(service, ())}
-        verdict = judge(observed)
+        verdict = judge_health(observed)
         yield _vip_line(observed, sorted(layer2), verdict), verdict
 
 
@@ -148,6 +148,7 @@ class _Observer:
         self._cluster = cluster
         self._index = pool_index(cluster)
         self._overwritten = find_overwritten(cluster, self._index)
+        """The Services whose status another load balancer overwrites."""
         self._node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
         """The node that has each address on one of its own interfaces."""
         self._reports = _read_reports(cluster)
@@ -157,6 +158,7 @@ class _Observer:
         self._has_kube_proxy = cluster.has_kube_proxy
         self._obstacles = _read_obstacles(cluster)
         self._refused = find_refused(cluster) if self._obstacles else []
+        """The configuration objects that Crier ignores because they are invalid."""
         self._slices = group_by_service(cluster.slices)
         self._hosts = cluster.hosts
         self._cut_off = {
@@ -255,9 +257,12 @@ def find_skip_reason(
 ) -> str:
     """Return why a node's failed test connection proves no fault; "" if it does, or if it has not failed.
 
-    A policy may block nodes, but admit clients.  And while kube-proxy treats a node's own connections like
-    those of clients, a plugin that replaces it may serve only packets that arrive at an interface, and may
-    keep the client's address on the way to a pod.
+    For `crier why`, speakers connect to a VIP and to its pods.  Such a test can fail although real clients
+    succeed, for two reasons:
+
+    - A policy may block the nodes, but admit clients.  `admissions` says whom each Service admits.
+    - kube-proxy treats a node's own connections like those of clients.  A plugin that replaces it may serve
+      only packets that arrive at an interface, and may keep the client's address on the way to a pod.
     """
     if not connection.error:
         return ""
@@ -306,7 +311,9 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
         # The reports in `/why` follow newer self-checks, so they overwrite those in `/status`.
         found = [*_correct_clock_skew(document.vips, document.time, cluster.at)]
         for report in (*found, *_correct_clock_skew(why.vips, why.time, cluster.at)):
-            # Without gossip, a speaker mistakes another node's MAC address for a conflicting host.
+            # `claimed_by` is the MAC address of a foreign host that also replies for the VIP.  Speakers learn
+            # the nodes' MAC addresses by gossip, so one without gossip takes another node for such a host.
+            # That false conflict is removed here.
             known = msgspec.structs.replace(report, claimed_by="") if report.claimed_by in macs else report
             reports.setdefault(report.address, {})[speaker.node] = known
     return reports
@@ -315,7 +322,9 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
 def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
     """Return for each Service without a layer 2 candidate why that is so, or why BGP does not announce it.
 
-    The reason is shown only if no node announces the Service by either protocol.
+    A `HinderedServices` is one reason with the Services that it affects.  A speaker lists those for layer 2
+    in `unannounced`, and those for BGP in `unrouted`.  The reason is shown only if no node announces the
+    Service by either protocol.
     """
     documents = cluster.documents
     # All speakers compute the same candidates for layer 2, so one speaker's list is enough.  For BGP, each
@@ -371,8 +380,9 @@ def explain_obstacle(
     fix, service = read_fix(group), cluster.services[key]
     if cause := find_refused_cause(cluster, refused, fix, pool):
         return replace(cause, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else cause
-    # The status page reads Services without annotations and selectors, so there an empty selector proves
-    # nothing.
+    # A Service without a selector and without EndpointSlices has nothing behind it.  But the status page
+    # drops the selectors to save memory, which it marks as unread "annotations".  Then an empty selector
+    # proves nothing.
     is_without_selector = not slices and "annotations" not in cluster.unread
     if fix is Fix.START_PODS and slices is not None and (service.selector or is_without_selector):
         return explain_endpoints(service, slices, cluster.nodes)

@@ -84,12 +84,13 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     candidates: tuple[str, ...] = ()
     """Names of the nodes that may respond for the Service, best first.  Empty if there is an objection."""
     tiers: tuple[int, ...] = ()
-    """Sizes of the groups of equally preferred candidates; see `Vip.tiers`.  Empty if the controller has not
-    placed the Service on a node."""
+    """The number of candidates in each tier, in the order of `candidates`: (2, 3) means that the first two
+    are preferred to the next three.  Empty if the controller has not placed the Service on a node.
+    """
     interfaces: tuple[str, ...] | None = None
     """Names and patterns of the interfaces on which this node would respond; None means all."""
     network_id: int = 0
-    """Hash of the rules that select the interfaces; see `Vip.network_id`."""
+    """The network ID of the Service's VIPs; see the module's docstring."""
     in_subnet: tuple[str, ...] = ()
     """The addresses that lie in the subnet of some node's interface."""
     objection: Obstacle | L2Objection | None = None
@@ -179,8 +180,9 @@ def select_nodes(
 ) -> NodeSelection:
     """Return the nodes that the L2Advertisements allow, by the rules that do not depend on the Service.
 
-    Only the interfaces in the result depend on `this_node`.  `subnets`: see `ClusterView`.
-    `lan_prefixes`: see `combine_reports`.
+    Only the interfaces in the result depend on `this_node`.  `subnets` has the subnets that each node has
+    reported, and omits nodes without a report.  `lan_prefixes` are the IPv6 prefixes that pools have taken
+    from the LAN's router advertisements.
     """
     scores: dict[int, set[str]] = {}
     excluded: dict[str, Exclusion] = {}
@@ -208,7 +210,7 @@ def _find_exclusion(node: Node, options: ServiceOptions, *, is_selected: bool) -
     if node.network_unavailable:
         return NodeExclusion.NETWORK_UNAVAILABLE
     if node.excluded and not options.ignore_exclude_lb:
-        # `crier drain` sets the label, too
+        # `crier drain` sets the exclusion label besides its annotation.  Then the drain is the real reason.
         return NodeExclusion.DRAINED if ALL_ADDRESSES in node.drained else NodeExclusion.EXCLUDED
     if not is_selected:
         return NodeExclusion.NOT_SELECTED
@@ -238,8 +240,8 @@ def elect(
 ) -> ServiceDecision:
     """Return the candidates for a Service in election order, and why the other nodes cannot serve it.
 
-    `placed_on`: the node on which the controller has placed the Service.  "", or a name that no node has, has
-    no effect.
+    `placed_on` is the node that the controller has chosen for the Service, in the annotation
+    `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, has no effect.
     """
     texts = canonical_texts(addresses)
     zones = selection.subnets.locate(addresses, placed_on)

@@ -82,7 +82,9 @@ class ClusterView:
     node_addresses: Mapping[Address, AddressUser] = field(default_factory=dict)
     """Addresses that lie in a pool although they belong to a node itself, or to another host."""
     metallb_election: bool = False
-    """True while speakers take part that elect owners as MetalLB does.  Then all must do so."""
+    """True while some speakers choose a VIP's node by MetalLB's hash alone, as during a migration from
+    MetalLB.  Then all speakers must do so, or two nodes would announce one VIP.
+    """
     subnets: Mapping[str, tuple[NodeSubnet, ...]] = field(default_factory=dict)
     """The subnets of each node that contain an address of a pool.  Omits nodes whose subnets are unknown."""
     changes: ChangeSet | None = field(default=None, compare=False)

@@ -62,19 +62,22 @@ class SubnetNodes:
     """For each subnet, the nodes that have no working interface there now.  They can still be in `nodes`,
     because gossip reports sooner whether an interface works."""
     zones: list[tuple[Network, ...]] = field(init=False, compare=False)
-    """The sets of subnets that contain an address, those with the most nodes first, then the smallest.  The
-    first set is empty."""
+    """The subnets of each zone, by the zone's number; zone 0 has none.  Within a zone, the subnets with the
+    most nodes come first, and among those the smallest.
+    """
     _bounds: Mapping[int, tuple[list[int], list[int]]] = field(init=False, compare=False)
-    """For each IP version, the sorted numbers of the addresses at which another zone begins, and the zones
-    between them."""
-    _weak: Mapping[int, str] = field(init=False, compare=False)
-    """The zones that only one node reports, and this node."""
+    """For each IP version, two lists: the sorted addresses (as integers) at which the zone changes, and the
+    zone of each interval.  The second list is one longer, because it begins with the interval below the first
+    bound.
+    """
+    _weak_zone_reporters: Mapping[int, str] = field(init=False, compare=False)
+    """For each zone that only one node reports, the name of that node."""
 
     def __post_init__(self) -> None:
         """Cut the address space at each subnet's first and last address, so that `locate` needs one binary
         search.
         """
-        numbers: dict[tuple[Network, ...], int] = {(): 0}
+        zone_indexes: dict[tuple[Network, ...], int] = {(): 0}
         bounds: dict[int, tuple[list[int], list[int]]] = {}
         for version in (4, 6):
             subnets = sorted(
@@ -88,52 +91,55 @@ class SubnetNodes:
             zones = [0]
             for start in starts:
                 containing = tuple(subnet for subnet, first, last in ranges if first <= start <= last)
-                zones.append(numbers.setdefault(containing, len(numbers)))
+                zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
             bounds[version] = starts, zones
-        members = ((zone, self.inside(subnets)) for subnets, zone in numbers.items() if zone)
-        object.__setattr__(self, "zones", list(numbers))
+        members = ((zone, self.inside(subnets)) for subnets, zone in zone_indexes.items() if zone)
+        object.__setattr__(self, "zones", list(zone_indexes))
         object.__setattr__(self, "_bounds", bounds)
         object.__setattr__(
-            self, "_weak", {zone: next(iter(nodes)) for zone, nodes in members if len(nodes) == 1}
+            self,
+            "_weak_zone_reporters",
+            {zone: next(iter(nodes)) for zone, nodes in members if len(nodes) == 1},
         )
 
     def locate(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
         """Return the zone of each address.
 
-        `placed_on`: the node that has the Service now, or "".  It keeps the Service if only one other node
-        reports a subnet.
+        `placed_on` is the node that has the Service now, or "".  A weak zone that another node reports must
+        not take the Service from it, so the address then counts as being in no zone.
         """
         found: list[int] = []
         for address in addresses:
             starts, zones = self._bounds[address.version]
             zone = zones[bisect_right(starts, int(address))]
-            # The zone is weak, and another node than its only reporter has the Service: ignore the zone.
-            if self._weak.get(zone, placed_on) != placed_on and self._can_keep(zone, placed_on):
+            # The first condition holds if the zone is weak, and its only reporter is not `placed_on`.
+            if self._weak_zone_reporters.get(zone, placed_on) != placed_on and self._may_keep_vips(
+                zone, placed_on
+            ):
                 zone = 0
             found.append(zone or (NO_ZONE6 if address.version == 6 and self.selected else 0))
         return tuple(found)
 
-    def _can_keep(self, zone: int, node: str) -> bool:
+    def _may_keep_vips(self, zone: int, node: str) -> bool:
         """Return False if the node may not announce VIPs, or has lost its own interface in this zone."""
         lost = (self.failed.get(subnet, frozenset()) for subnet in self.zones[zone])
         return node in self.selected and not any(node in nodes for nodes in lost)
 
     def find_sole(self, addresses: Iterable[Address]) -> tuple[Network, str] | None:
-        """Return a subnet that contains one of the addresses but that only one node reports, and this
-        node."""
-        zones = (zone for zone in self.locate(addresses) if zone in self._weak)
-        return next(((self.zones[zone][0], self._weak[zone]) for zone in zones), None)
+        """Return the subnet and the only reporter of the first address in a weak zone; else None."""
+        zones = (zone for zone in self.locate(addresses) if zone in self._weak_zone_reporters)
+        return next(((self.zones[zone][0], self._weak_zone_reporters[zone]) for zone in zones), None)
 
     def is_certain(self, zone: int) -> bool:
         """Return whether several nodes report subnets of this zone.  Then VIPs are only announced there."""
-        return zone > 0 and zone not in self._weak
+        return zone > 0 and zone not in self._weak_zone_reporters
 
     def locates_like(self, other: SubnetNodes) -> bool:
         """Return whether `locate` and `is_certain` have the same results for both."""
-        if (self.zones, self._weak) != (other.zones, other._weak):
+        if (self.zones, self._weak_zone_reporters) != (other.zones, other._weak_zone_reporters):
             return False
         evidence = (self.selected, self.failed), (other.selected, other.failed)
-        return self._bounds == other._bounds and (not self._weak or evidence[0] == evidence[1])
+        return self._bounds == other._bounds and (not self._weak_zone_reporters or evidence[0] == evidence[1])
 
     def inside(self, subnets: Iterable[Network]) -> frozenset[str]:
         """Return the nodes that have an interface in one of these subnets."""
@@ -182,7 +188,7 @@ def combine_reports(
     `lan_prefixes`: the IPv6 prefixes that pools follow.  A node without an address in such a prefix ignores
     router advertisements and has no route to the clients, so its other subnets on the LAN do not count.
     """
-    found = _Interfaces(reports)
+    found = _ReportsBySubnet(reports)
     parsed = {node: list(valid_addresses(texts)) for node, texts in addresses.items()}
     # Kubernetes also knows the addresses of nodes that report only other subnets.
     members = {
@@ -194,8 +200,8 @@ def combine_reports(
     overlapping = _find_overlapping(members.keys())
     for subnet, lan in found.lans.items():
         # A node may announce a subnet's VIPs if it is in another subnet of the same LAN, with any netmask.
-        beside = (other for other in lan if other != subnet and subnet not in lan_prefixes)
-        on_same_lan = (members[each] for other in beside for each in overlapping[other])
+        other_lan_subnets = (other for other in lan if other != subnet and subnet not in lan_prefixes)
+        on_same_lan = (members[each] for other in other_lan_subnets for each in overlapping[other])
         nodes[subnet] = frozenset(found.nodes[subnet].union(*on_same_lan))
         lans[subnet] = _sort_lan(subnet, lan, members)
     failed = {subnet: frozenset(names) for subnet, names in found.lost.items()}
@@ -221,7 +227,7 @@ def _sort_lan(
     return tuple(sorted(lan, key=lambda each: (-len(members[each]), each != subnet)))
 
 
-class _Interfaces:
+class _ReportsBySubnet:
     """The reports of the nodes about their interfaces, by subnet."""
 
     def __init__(self, reports: Mapping[str, Iterable[NodeSubnet]]) -> None:

@@ -117,7 +117,7 @@ class ClusterState:
     nodes: Mapping[str, Node] = field(default_factory=dict)
     pools: Mapping[str, PoolObject] = field(default_factory=dict)
     dynamic_pools: DynamicState = field(default_factory=DynamicState)
-    """The addresses that pools have from the LAN."""
+    """The DHCP leases and IPv6 prefixes of the pools that get their addresses from the LAN."""
     l2_advertisements: tuple[L2AdvertisementObject, ...] = ()
     bgp_advertisements: tuple[BgpAdvertisementObject, ...] = ()
     peers: tuple[BgpPeerObject, ...] = ()
@@ -136,7 +136,11 @@ class ClusterState:
     unknown_kinds: tuple[str, ...] = ()
     """The resources in `read_errors` whose CRD is not installed."""
     unread: Mapping[str, str] = field(default_factory=dict)
-    """The inputs that were skipped although nothing is wrong, each with the reason."""
+    """The inputs that were not read although nothing is wrong, each with the reason.
+
+    The keys are plural names of resources, or "other namespaces".  The key "annotations" says that the
+    Services were decoded without most annotations, labels and selectors (`ReadOptions.summary`).
+    """
     invalid_objects: Mapping[ObjectName, str] = field(default_factory=dict)
     """The objects that could not be decoded, each with the reason."""
     surroundings: Surroundings = field(default_factory=Surroundings)
@@ -161,7 +165,7 @@ class ClusterState:
 
     @property
     def nodes_without_speaker(self) -> dict[str, str]:
-        """The nodes without a speaker that have used a VIP, by MAC address."""
+        """The nodes that have no speaker but have replied to ARP or NDP for a VIP, by MAC address."""
         return {mac: node for lease in self.leases for mac, node in lease.node_macs.items()}
 
     @property
@@ -193,8 +197,10 @@ class ClusterState:
 
     @property
     def has_kube_proxy(self) -> bool:
-        """True if kube-proxy itself has told a speaker its mode.  Its replacements may use its health port,
-        too.
+        """True if kube-proxy itself has told a speaker its mode.
+
+        A reply on kube-proxy's health port is no proof, because plugins that replace kube-proxy may serve
+        that port, too.
         """
         return any(host.kube_proxy for host in self.hosts.values())
 
@@ -293,20 +299,22 @@ class ReadOptions:
     speakers: bool = True
     """Fetch `/status` from the pods of speakers and controllers."""
     why: bool = False
-    """Fetch `/why` from the speakers, too."""
+    """Also fetch each speaker's `/why`, which says for each Service which nodes may announce it."""
     why_only: str = ""
     """Limits `/why` to `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without a limit, `/why` is large, so it is
     fetched only from a few speakers, and only in a small cluster.
     """
     host: bool = False
-    """Fetch `/host` from the speakers, too, and read the `Surroundings`."""
+    """Also fetch each speaker's `/host` (interfaces, routes, sysctls and tests of gossip ports), and read
+    other programs' objects that can break Crier, such as NetworkPolicies.
+    """
     recheck_lan: bool = False
     """Let a few speakers send new ARP or NDP requests for the VIPs first.
 
     Every host on the LAN gets them.
     """
     summary: bool = False
-    """Read no more of Services and Events than `overview` needs."""
+    """For the status page: read only the Events of Services, and drop most annotations and labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -367,7 +375,7 @@ class ClusterReader:
                 if source.resource is resources.EVENTS:
                     nursery.start_soon(self._list_events, source, options)
                 elif source.resource is resources.SERVICES and options.summary:
-                    nursery.start_soon(self._list, replace(source, decode=_summarize))
+                    nursery.start_soon(self._list, replace(source, decode=_decode_service_summary))
                 else:
                     nursery.start_soon(self._list, source)
             if options.speakers:
@@ -395,7 +403,8 @@ class ClusterReader:
 
     def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
         """Put together all that was read."""
-        # The status page does not read the Services, but adds the controller's copy later.
+        # The Services never count as unread: the status page does not list them here, but adds the
+        # controller's copy later with `with_services`.
         left_out = {each.resource.plural for each in SOURCES} - {*self._objects, "services"}
         if options.summary:
             left_out.add("annotations")
@@ -516,7 +525,7 @@ class ClusterReader:
         async with trio.open_nursery() as nursery:
             for pod in with_own_view[:missing]:
                 nursery.start_soon(self._read_speaker, pod, options, "all")
-        await self._mark_replaced()
+        await self._mark_replaced_pods()
         for name, speaker in self._speakers.items():
             if speaker.document is not None:
                 document = speaker.document
@@ -532,13 +541,13 @@ class ClusterReader:
             document = await self._fetch_status(pod, options, view)
             why = await self._fetch_why(pod, options, view, document)
         except Unreachable as problem:
-            if (newest := await self._read_again(pod)) is not None:
+            if (newest := await self._reread_pod(pod)) is not None:
                 newest = replace(newest, terminating=newest.terminating or newest != pod)  # it was replaced
                 self._speakers[pod.name] = Speaker(newest, error=str(problem))
             return
         speaker = Speaker(pod, document, why=why)
         if options.host:
-            speaker = await self._add_host(
+            speaker = await self._add_host_document(
                 speaker, away={each.name for each in document.members if each.away}
             )
         self._speakers[pod.name] = speaker
@@ -560,7 +569,7 @@ class ClusterReader:
         query = urlencode({"view": view, "only": options.why_only})
         return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
 
-    async def _add_host(self, speaker: Speaker, away: set[str]) -> Speaker:
+    async def _add_host_document(self, speaker: Speaker, away: set[str]) -> Speaker:
         """Return the speaker with its `/host`.
 
         `away` has the nodes that work, but whose speakers are down.
@@ -569,21 +578,23 @@ class ClusterReader:
         try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
             host = await self._pods.fetch(speaker.pod, "/host", HostDocument)
         except Unreachable as problem:
-            newest = await self._read_again(speaker.pod)  # an update may just have ended it
+            newest = await self._reread_pod(speaker.pod)  # an update may just have ended it
             should_answer = newest is not None and newest.ready and not newest.terminating
             return replace(speaker, host_error=str(problem)) if should_answer else speaker
         skew = clock_skew(sent_at, host.time, time.time())
         return replace(speaker, host=await self._retest_ports(speaker.pod, host, away), skew=skew)
 
-    async def _mark_replaced(self) -> None:
-        """Mark as terminating the speakers whose gossip port is closed because an update has just
-        ended them.
+    async def _mark_replaced_pods(self) -> None:
+        """Mark as terminating the speakers that a rolling update has ended during this reading.
+
+        Such a speaker has still responded, but its peers have then found its gossip port closed.  Without the
+        mark, that would be reported as a fault.
         """
         ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
         closed = {port.name for port in ports if port.is_faulty}
         suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
         for speaker in suspects[:FULL_VIEW_SPEAKERS]:
-            if await self._read_again(speaker.pod) != speaker.pod:
+            if await self._reread_pod(speaker.pod) != speaker.pod:
                 self._speakers[speaker.pod.name] = replace(
                     speaker, pod=replace(speaker.pod, terminating=True)
                 )
@@ -601,7 +612,7 @@ class ClusterReader:
             )
         return host
 
-    async def _read_again(self, pod: ProgramPod) -> ProgramPod | None:
+    async def _reread_pod(self, pod: ProgramPod) -> ProgramPod | None:
         """Return the present state of a pod that did not respond; None if it was deleted after it was listed.
 
         Without this, a rolling update of the speakers would look like a fault.
@@ -626,7 +637,7 @@ class ClusterReader:
             self._controllers.append(Controller(pod, document))
 
 
-def _summarize(data: bytes) -> Service:
+def _decode_service_summary(data: bytes) -> Service:
     """Decode a Service without most of its annotations and labels, which saves memory."""
     return Service.decode_for_speaker(data, frozenset())
 

@@ -194,11 +194,14 @@ class MemberTable:
         return self._refute(message.incarnation)
 
     def _add(self, message: Alive, now: float) -> list[MembershipEffect]:
+        """Add a member that was unknown so far, unless it is not allowed or the table is full."""
         # hashicorp/memberlist stores a member with incarnation 0 as dead and never announces it.
         if message.incarnation == 0 or len(self.members) >= MAX_MEMBERS or not self._is_allowed(message.addr):
             return []
         if message.incarnation > MAX_ACCUSED_INCARNATION + MAX_STEP:
-            message = dataclasses.replace(message, incarnation=1)  # so that the member can correct it
+            # Such a high incarnation is forged, and the member could never exceed it.  Store a low one, which
+            # the member's next real message replaces.
+            message = dataclasses.replace(message, incarnation=1)
         member = _new_entry(message, now)
         self._insert(member)
         return [Broadcast(message.node, message), Joined(member.node())]

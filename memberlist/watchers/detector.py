@@ -20,7 +20,7 @@ have failed, and counts all other members as *lost* until each replies again (`i
 README.md, "Watchers", has times and probabilities.
 
 The methods return *effects*, which are instructions for I/O.  The *delegate* has the hooks of the
-application.  A *stream* is a TCP connection.
+application.  A *stream* is a TCP connection.  `member.to` is a member's IP address and port.
 """
 
 from __future__ import annotations
@@ -175,8 +175,9 @@ class FailureDetector:
 
     def delay(self, seconds: float, now: float) -> None:
         """Extend all deadlines by this time, in which this process did not run."""
-        # These times are compared with each other, so all of them must move.  Those from after the pause must
-        # not move into the future: a dead member would get the length of the pause once more.
+        # The times of pings, acks and checks are compared with each other, so all of them move.  None moves
+        # beyond `now`: a time that was recorded after the pause would otherwise lie in the future, and delay
+        # the detection of a dead member by the length of the pause.
         self._isolation.delay(seconds, now)
         self._pings.delay(seconds, now)
         for watched in self._watched.values():
@@ -455,7 +456,8 @@ class FailureDetector:
     ) -> list[Effect]:
         """Request indirect pings to a silent member.  Ping the helpers, too, to test the local network.
 
-        `is_tight`: use one helper, and leave TCP for later.  Each further packet would take a millisecond.
+        `is_tight` says that the failover time is so short that the CPU time for sending matters, about a
+        millisecond for each packet.  Then only one helper is used, and the ping over TCP follows the vote.
         """
         timeout = watched.indirect_timeout(check, now)
         check.until = now + timeout
@@ -491,7 +493,8 @@ class FailureDetector:
 
     def _suspect(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member, and start a SWIM suspicion."""
-        # A vote would make a healthy member refute it to the whole cluster when the isolation ends.
+        # During an isolation every member looks silent, although probably only the local network has failed.
+        # Each member that got a vote would later have to refute it to the whole cluster, so none is sent.
         if self.isolated:
             return []
         effects = self._vote_sender.start(member, state, now)
@@ -551,8 +554,9 @@ class FailureDetector:
     def _assigned_members(self) -> list[MemberEntry]:
         """Return the members that the local member must watch.
 
-        It always watches at least one reachable member.  Otherwise it could not notice that it is isolated.
-        It does not begin to watch lost members: it would suspect them, and each would refute that to all.
+        The local member always watches at least one reachable member.  Otherwise it could not notice that it
+        is isolated.  After an isolation, it does not begin to watch members that have not replied yet: it
+        would suspect these healthy members, and each would refute that to the whole cluster.
         """
         lost = self._isolation.lost - self._watched.keys()
         reachable = [member.name for member in self._table.others() if member.reachable]
@@ -598,7 +602,9 @@ class FailureDetector:
     def _keep_connections(self, members: list[MemberEntry]) -> list[Effect]:
         """Keep idle TCP connections to the reachable ones of these members.
 
-        So a member that returns gets a new connection.  The old one may still seem to be open.
+        After a host has crashed, its connection may still seem to be open, and would never report the end of
+        the next process.  So the connection to an unreachable member is dropped, and a new one is opened when
+        the member returns.
         """
         connections = tuple(sorted(member.to for member in members if member.reachable))
         if connections == self._connections:

@@ -44,7 +44,9 @@ class PauseHistory:
     def add(self, seconds: float, now: float, limit: float) -> None:
         """Record that the member has replied again after a silence of `seconds`."""
         if seconds > limit:
-            return  # Waiting would not bridge the next such pause, but would delay each failover.
+            # The timeout never grows beyond `limit`.  A longer pause would cause a suspicion again anyway, so
+            # remembering it would only delay the detection of real failures.
+            return
         if now - self.at > PAUSE_LIFETIME:
             self.longest = 0.0
         if seconds >= SIMILAR_PAUSE_RATIO * self.longest:
@@ -56,8 +58,11 @@ class PauseHistory:
 
 
 MIN_MISSED_PINGS: Final = 4
-"""Least number of missed pings before a member is suspected.  Until then, this member sends seven pings, or
-fewer if its process is late."""
+"""Least number of missed pings before a member is suspected.
+
+A watcher normally sends seven pings before the timeout.  If its own process is delayed, it sends fewer, and
+this minimum keeps it from suspecting a member after one or two lost packets.
+"""
 MIN_MISSED_WITH_EVIDENCE: Final = 2
 """Replaces `MIN_MISSED_PINGS` if the host does not reply either."""
 INTERVAL_WITH_HOST_PINGS: Final = 3.0

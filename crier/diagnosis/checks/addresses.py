@@ -2,8 +2,8 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
 controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
-reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as `health.judge` derives it from
-these reports.
+reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as `health.judge_health` derives
+it from these reports.
 
 `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
 which it is skipped (`needs`).  `survey.documents` has each speaker's `/status` report (its own state), and
@@ -89,9 +89,10 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
-        # `is_main`: the kubelet reports the address.  A pool entry of exactly that address is a feature.
+        # A pool may offer a node's own address to Services.  For that, the kubelet must report the address
+        # (`is_main`), and an entry of the pool must be exactly that address.
         if node_address.is_main and survey.pool_index.has_single_entry(address):
-            continue  # the pool offers the node's address on purpose
+            continue
         if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {node_address}"
             yield Finding(
@@ -119,7 +120,8 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """
     if not survey.hosts:
         return
-    # A speaker without gossip does not know the names of other nodes, and reports their MAC addresses.
+    # Speakers learn by gossip which MAC address belongs to which node.  A speaker without gossip reports
+    # another node's reply as a bare MAC address, so the nodes' own MAC addresses are skipped below.
     nodes, routers = survey.cluster.macs, survey.cluster.routers
     without_speaker = survey.cluster.nodes_without_speaker
     for vip, verdict in survey.verdicts:
@@ -214,7 +216,8 @@ def sharing(survey: Survey) -> Iterator[Finding]:
 
 def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
     """Find Services with externalTrafficPolicy Local whose shared VIP is on a node without their pods."""
-    # A VIP with `shares` is left out: with `--balance`, its connections are spread over several nodes.
+    # With `--balance`, several nodes serve a VIP, and `shares` has each node's fraction of its connections.
+    # Such a VIP does not depend on the pods of one node, so it is left out.
     shared = [vip for vip in survey.vips if len(vip.services) > 1 and not vip.shares]
     slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
     for each in survey.cluster.slices:
@@ -254,7 +257,8 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
 def uneven(survey: Survey) -> Iterator[Finding]:
     """Report that some nodes have many more VIPs than the rest."""
     if not survey.cluster.slices:
-        # A VIP belongs on the node that has all its pods, and only the EndpointSlices show that node.
+        # Crier puts a VIP on the node that has all its pods, even if the spread becomes uneven.  Without the
+        # EndpointSlices, such an intended placement would be reported as a fault.
         return
     # A move with `is_to_pods` only brings a VIP to its pods, and is no sign of an uneven spread.
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)

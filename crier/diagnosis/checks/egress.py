@@ -99,7 +99,9 @@ def egress(survey: Survey) -> Iterator[Finding]:
 def unready(survey: Survey) -> Iterator[Finding]:
     """Report egress Services without a ready pod.
 
-    Speakers announce such a Service for the sake of egress, so the general check of VIPs does not notice it.
+    Speakers normally stop announcing a Service without a ready pod, and the check `answers` reports that.  An
+    egress Service stays announced, because its unready pods need the replies to their own connections.  So
+    its VIP looks healthy, although no client is served.
     """
     cluster = survey.cluster
     has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
@@ -264,7 +266,7 @@ def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
         for each in document.egress.services:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
-    # A known cause comes before the missing replies that result from it.
+    # Missing replies are often the result of another problem, so `no_replies` comes last.
     for key, _, kind in sorted((key, kind == "no_replies", kind) for key, kind in reports):
         yield key, _explain_problem(survey, key, reports[key, kind])
 
@@ -303,8 +305,8 @@ def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) ->
         has_pods_with_snat = any(each.pods or each.waiting for each in reports)
         return "warning" if has_pods_with_snat else "error"
     if kind in _REPLY_PATH_PROBLEMS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
-        # With BGP, a speaker does not know to which nodes the routers send the replies.  They may never use
-        # the faulty node.
+        # With BGP, the routers choose the node that receives a reply, and no speaker knows their choice.
+        # They may never use the faulty node, so the problem is an error only if replies are really missing.
         return "error" if _loses_replies(survey, key, nodes) else "warning"
     return "error" if kind in _FATAL_PROBLEMS else "warning"
 
@@ -346,7 +348,9 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
             "pass invalid packets (Proxmox: nf_conntrack_allow_invalid: 1)"
         )
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
-    # All nodes SNAT to the same address, so each claims its own source ports in its Kubernetes Lease.
+    # All nodes SNAT to the same address, so a reply's destination port must show which node has the flow.
+    # Each speaker therefore reserves source ports in its Kubernetes Lease, and gets none if it cannot write
+    # the Lease.
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
         return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.speaker_pod(node)))

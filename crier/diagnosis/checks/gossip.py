@@ -33,7 +33,9 @@ from crier.ops.text import some
 Pair: TypeAlias = tuple[str, str]
 """The node that has run a test (the source), and the node that it has tested (the target)."""
 PortTests: TypeAlias = Mapping[Pair, PortCheck]
-"""The result of each test.  Its fields `tcp` and `udp` have the error, or "" if the port has replied."""
+"""The result of each test.  In a `PortCheck`, `name` is the target node, and `address` and `port` are what
+the source has tried.  `tcp` and `udp` have the error, or "" if the port has replied.
+"""
 PROTOCOLS: Final = ("tcp", "udp")
 BIND_GRACE_PERIOD: Final = 3.0
 """Seconds that a new speaker gets to open its gossip port."""
@@ -47,17 +49,17 @@ def members(survey: Survey) -> Iterator[Finding]:
     they miss.
     """
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
-    closed, running = [], set()
+    without_gossip, running = [], set()
     for node, document in survey.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
         # An uptime of 0 means that the speaker does not report one.
         is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
         if why and not is_opening_port:
             text, explains = f"its gossip does not run: {why}", Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY
-            closed.append((node, Finding("error", text, remedy, grade="seen", explains=explains)))
+            without_gossip.append((node, Finding("error", text, remedy, grade="seen", explains=explains)))
         elif not is_joining:
             running.add(node)
-    yield from merge_findings("Node", closed)
+    yield from merge_findings("Node", without_gossip)
     for node, peers in sorted(_find_unreached(survey, running).items()):
         yield _explain_unreached(survey, node, sorted(peers))
 
@@ -92,7 +94,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
         suspects=named("Node", *peers),
         explains=Symptom.SPLIT_BRAIN,
     )
-    # Without port tests, or with failed ones, nothing is ruled out.  `ports` explains the failed ones.
+    # Only port tests that have all succeeded rule out causes.  The check `ports` explains failed tests.
     if not tests or any(port.is_faulty for port in tests):
         return finding
     next_step = Remedy("read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
@@ -110,11 +112,12 @@ def ports(survey: Survey) -> Iterator[Finding]:
         return
     key_mismatches = {pair for pair, port in port_tests.items() if port.other_key}
     yield from _check_keys(survey, port_tests, key_mismatches)
-    # A pair is silent if the target replies on no TCP port at all, and cut if that holds in both directions.
+    # A pair is `silent` if the target replies on no TCP port at all, and `disconnected` if that holds in both
+    # directions.
     silent = {pair for pair, port in port_tests.items() if port.tcp and port.node_answers is False}
-    cut = {(source, target) for source, target in silent if (target, source) in silent}
-    yield from _check_paths(port_tests, cut)
-    yield from _check_protocols(survey, port_tests, key_mismatches | cut)
+    disconnected = {(source, target) for source, target in silent if (target, source) in silent}
+    yield from _check_paths(port_tests, disconnected)
+    yield from _check_protocols(survey, port_tests, key_mismatches | disconnected)
     yield from _check_mtu(survey, port_tests)
 
 
@@ -131,15 +134,16 @@ def _select_tests(survey: Survey) -> PortTests:
 
 def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collection[Pair]) -> Iterator[Finding]:
     """Report gossip ports that do not reply over TCP or UDP.  The `explained` pairs have another fault."""
-    # This is the gossip port that most speakers use.
     usual_port = Counter(port.port for port in port_tests.values()).most_common(1)[0][0]
-    rest = {
+    unexplained_tests = {
         pair: port
         for pair, port in port_tests.items()
-        # A speaker with an unusual port tries that port on peers that gossip does not know, and is refused.
+        # A speaker learns each peer's port by gossip.  For a peer that is missing from its member list, it
+        # tries its own port number.  If that number is the misconfigured one, healthy peers refuse the
+        # connection.  These tests are left out, so that the peers are not blamed.
         if pair not in explained and (port.port == usual_port or not port.is_refused)
     }
-    tcp, udp = (_select_failed(rest, protocol) for protocol in PROTOCOLS)
+    tcp, udp = (_select_failed(unexplained_tests, protocol) for protocol in PROTOCOLS)
     # If the same pairs fail on both protocols, the UDP finding is marked as an effect of the TCP finding.
     both_fail_alike = tcp.keys() == udp.keys()
     for protocol, failed in zip(PROTOCOLS, (tcp, udp), strict=True):
@@ -188,15 +192,13 @@ def _group_by_key(port_tests: PortTests) -> dict[str, set[str]]:
     return groups
 
 
-def _check_paths(port_tests: PortTests, cut: Collection[Pair]) -> Iterator[Finding]:
-    """Report the direction in which packets get lost between the `cut` pairs, which get no reply on
-    any port.
-    """
-    # `cut` has each pair in both orders.  `source < target` keeps one of them.
-    senders = {pair: _find_lost_sender(*pair, port_tests) for pair in cut}
+def _check_paths(port_tests: PortTests, disconnected: Collection[Pair]) -> Iterator[Finding]:
+    """Report the direction in which packets get lost between the `disconnected` pairs of nodes."""
+    # `disconnected` has each pair in both orders.  `source < target` keeps one of them.
+    senders = {pair: _find_lost_sender(*pair, port_tests) for pair in disconnected}
     one_way = [(source, target) for (source, target), sender in senders.items() if sender == source]
     both_ways = [
-        (source, target) for source, target in cut if not senders[source, target] and source < target
+        (source, target) for source, target in disconnected if not senders[source, target] and source < target
     ]
     for first, second in _group_pairs(one_way):
         text = f"packets from {some(first)} do not reach {some(second)}, but the return path works"
@@ -220,7 +222,9 @@ def _explain_path(port_tests: PortTests, text: str, senders: list[str], receiver
 def _find_lost_sender(here: str, there: str, port_tests: PortTests) -> str:
     """Return the one of two nodes whose packets get lost; "" if that is unknown, or if those of both do.
 
-    A node hears its peer if the peer's SYNs arrive, or else if ARP has resolved the peer's MAC address.
+    A TCP connection fails whichever direction loses packets, so each speaker also looks into its kernel.
+    `is_heard` says that the peer's SYNs arrive, and `is_neighbour` that ARP has resolved the peer's MAC
+    address.  If only one node has such a sign of its peer, that node's own packets are the lost ones.
     """
     for field_name in ("is_heard", "is_neighbour"):
         hears_there, hears_here = (
@@ -240,7 +244,7 @@ def _explain_port(
     `port` is the result of one of the failed tests.
     """
     does = "do" if targets[1:] else "does"
-    # Blame the side with fewer nodes.
+    # One faulty node is more likely than many, so the finding names the side with fewer nodes.
     is_at_targets = len(targets) <= len(sources)
     text = f"{some(targets)} {does} not answer {some(sources)} on {protocols} port {port.port}"
     if port.node_answers:
@@ -260,22 +264,23 @@ def _find_port_cause(
     gossip.
     """
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
-    target_itself = next(
+    target_member = next(
         (each for each in survey.documents[port.name].members if each.name == port.name), None
     )
-    if target_itself and target_itself.port != port.port:
+    if target_member and target_member.port != port.port:
         where = some(targets) if len(targets) <= len(sources) else "all nodes"
         words = f"let the speaker on {where} use gossip port {port.port} (METALLB_ML_BIND_PORT)"
-        return "seen", f"its speaker uses port {target_itself.port}", Remedy(words)
-    if target_itself and target_itself.address != port.address:
+        return "seen", f"its speaker uses port {target_member.port}", Remedy(words)
+    if target_member and target_member.address != port.address:
         words = "wait a minute; then compare --ml-bindaddr of the speakers with the addresses of their nodes"
         return (
             "seen",
-            f"they try {port.address}, but its speaker has the address {target_itself.address}",
+            f"they try {port.address}, but its speaker has the address {target_member.address}",
             Remedy(words),
         )
-    # The node is reachable on another TCP port, or only UDP fails.
-    if target_itself and (port.node_answers or not port.tcp):
+    # The target's speaker listens on the tested address and port.  If its node replies on another TCP port,
+    # or only UDP fails, the network works, and a firewall is the remaining cause.
+    if target_member and (port.node_answers or not port.tcp):
         words = _advise_firewall(f"{protocols} port {port.port}", sources, targets)
         return (
             "seen",
@@ -331,14 +336,14 @@ def _group_pairs(pairs: Iterable[Pair]) -> list[tuple[list[str], list[str]]]:
     that can neither send nor receive is in two groups, and no healthy node has a group of its own.
     """
     in_order = sorted(pairs)
-    as_first = Counter(first for first, _ in in_order)
-    as_second = Counter(second for _, second in in_order)
-    firsts: dict[str, list[str]] = {}
-    seconds: dict[str, list[str]] = {}
-    for first, second in in_order:
-        if as_first[first] > as_second[second]:
-            seconds.setdefault(first, []).append(second)
+    source_counts = Counter(source for source, _ in in_order)
+    target_counts = Counter(target for _, target in in_order)
+    sources_by_target: dict[str, list[str]] = {}
+    targets_by_source: dict[str, list[str]] = {}
+    for source, target in in_order:
+        if source_counts[source] > target_counts[target]:
+            targets_by_source.setdefault(source, []).append(target)
         else:
-            firsts.setdefault(second, []).append(first)
-    groups = [(nodes, [second]) for second, nodes in sorted(firsts.items())]
-    return groups + [([first], nodes) for first, nodes in seconds.items()]
+            sources_by_target.setdefault(target, []).append(source)
+    groups = [(nodes, [target]) for target, nodes in sorted(sources_by_target.items())]
+    return groups + [([source], nodes) for source, nodes in targets_by_source.items()]

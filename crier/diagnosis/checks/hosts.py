@@ -128,40 +128,42 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     packet.
     """
     dropping: dict[str, str] = {}
-    uncounted: dict[str, str] = {}
-    # These nodes use symmetric routing.
-    with_gateway = {
+    without_counter: dict[str, str] = {}
+    with_symmetric_routing = {
         node
         for node, document in survey.documents.items()
         if any(each.state == "active" for each in document.gateways)
     }
     for node, host in survey.hosts.items():
-        # The counter is None if the speaker is too old to report it.  Such a node is `uncounted`.
+        # `rp_filter_drops` is None if the speaker is too old to report the kernel's counter.
         if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
-            (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
+            (dropping if host.rp_filter_drops else without_counter)[node] = f"{node} ({', '.join(names)})"
     what = "packets with an asymmetric return path"
     if dropping:
-        # The counter still has the drops from before `crier.dev/gateways` made the return path symmetric.
-        may_be_history = dropping.keys() <= with_gateway
+        # The kernel's counter is never reset.  On a node with symmetric routing, the drops may date from
+        # before `crier.dev/gateways` was set, so they only give a hint.
+        may_be_old_drops = dropping.keys() <= with_symmetric_routing
         words = (
             "if this is client traffic, use loose mode (an interface without an address needs "
             f"rp_filter=0); on {some(dropping)}"
         )
         yield Finding(
-            "hint" if may_be_history else "warning",
-            f"the kernel {'has dropped' if may_be_history else 'drops'} {what}: {some(dropping.values())}",
+            "hint" if may_be_old_drops else "warning",
+            f"the kernel {'has dropped' if may_be_old_drops else 'drops'} {what}: {some(dropping.values())}",
             Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
             named("Node", *dropping),
             grade="seen",
             evidence=f"{sum(survey.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
-            explains=Symptom.NONE if may_be_history else Symptom.CLIENTS_FAIL,
+            explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
         )
-    if uncounted:
+    if without_counter:
         yield Finding(
             "warning",
-            f"rp_filter would drop {what}: {some(uncounted.values())}",
-            Remedy(f"see whether it does; on {some(uncounted)}", shell("nstat", "-asz", RP_FILTER_COUNTER)),
-            named("Node", *uncounted),
+            f"rp_filter would drop {what}: {some(without_counter.values())}",
+            Remedy(
+                f"see whether it does; on {some(without_counter)}", shell("nstat", "-asz", RP_FILTER_COUNTER)
+            ),
+            named("Node", *without_counter),
             grade="possible",
             explains=Symptom.CLIENTS_FAIL,
         )

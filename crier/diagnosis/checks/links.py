@@ -37,22 +37,22 @@ def loss(survey: Survey) -> Iterator[Finding]:
     """Report packet loss.  Blame one node if all its links lose packets; otherwise name the nodes of the
     lossy links.
     """
-    worst = _find_worst_tests(survey)
-    links_of: dict[str, set[Link]] = {}
-    for link in worst:
+    worst_tests = _find_worst_tests(survey)
+    links_by_node: dict[str, set[Link]] = {}
+    for link in worst_tests:
         for name in link:
-            links_of.setdefault(name, set()).add(link)
-    lossy = {link for link, port in worst.items() if port.lost_pings >= MIN_LOST_PINGS}
+            links_by_node.setdefault(name, set()).add(link)
+    lossy = {link for link, port in worst_tests.items() if port.lost_pings >= MIN_LOST_PINGS}
     unexplained = set(lossy)
-    for node in _find_lossy_nodes(worst, links_of):
-        if lossy & links_of[node]:
+    for node in _find_lossy_nodes(worst_tests, links_by_node):
+        if lossy & links_by_node[node]:
             yield _report_loss(
-                f"{node} and the other nodes", [worst[link] for link in links_of[node]], [node]
+                f"{node} and the other nodes", [worst_tests[link] for link in links_by_node[node]], [node]
             )
-            unexplained -= links_of[node]
+            unexplained -= links_by_node[node]
     if nodes := sorted(set[str]().union(*unexplained)):
         between = " and ".join(nodes) if len(nodes) == 2 else f"the nodes {some(nodes)}"
-        yield _report_loss(between, [worst[link] for link in unexplained], nodes)
+        yield _report_loss(between, [worst_tests[link] for link in unexplained], nodes)
 
 
 def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
@@ -60,20 +60,28 @@ def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
     loss in the opposite direction.
     """
     same_mac_nodes = find_nodes_with_same_mac(survey)
-    worst: dict[Link, PortCheck] = {}
+    worst_tests: dict[Link, PortCheck] = {}
     for pair, port in survey.gossip_tests.items():
         link = frozenset(pair)
         if port.pings > 0 and same_mac_nodes.isdisjoint(link):
-            worst[link] = max(worst.get(link, port), port, key=attrgetter("lost_pings"))
-    return worst
+            worst_tests[link] = max(worst_tests.get(link, port), port, key=attrgetter("lost_pings"))
+    return worst_tests
 
 
-def _find_lossy_nodes(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Link]]) -> list[str]:
-    """Return the nodes that lose packets on all their links, at least two of which lead to healthy nodes."""
-    losing = {node for node, links in links_of.items() if all(worst[link].lost_pings for link in links)}
+def _find_lossy_nodes(
+    worst_tests: Mapping[Link, PortCheck], links_by_node: Mapping[str, set[Link]]
+) -> list[str]:
+    """Return the nodes that are themselves to blame for lost packets.
+
+    Such a node loses packets on all its links.  At least two of these must lead to healthy nodes, because a
+    single lossy link does not show which end is faulty.
+    """
+    losing = {
+        node for node, links in links_by_node.items() if all(worst_tests[link].lost_pings for link in links)
+    }
 
     def count_healthy_peers(node: str) -> int:
-        return sum(not link.issubset(losing) for link in links_of[node])
+        return sum(not link.issubset(losing) for link in links_by_node[node])
 
     return sorted(node for node in losing if count_healthy_peers(node) > 1)
 
@@ -125,17 +133,19 @@ def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
     Such nodes are reachable only now and then, so their own reports may be missing.  That is why the neighbor
     tables of the other nodes count, too.
     """
-    owners, neighbors = _find_mac_owners(survey), _find_neighbors(survey)
-    for mac in sorted(owners.keys() | neighbors.keys()):
-        reported_by, seen_at = owners.get(mac, {}), neighbors.get(mac, set())
-        if len(reported_by.keys() | seen_at) < 2:
+    owners, resolved_nodes = _find_mac_owners(survey), _find_nodes_by_resolved_mac(survey)
+    for mac in sorted(owners.keys() | resolved_nodes.keys()):
+        reported_by, resolved_to_mac = owners.get(mac, {}), resolved_nodes.get(mac, set())
+        if len(reported_by.keys() | resolved_to_mac) < 2:
             continue
-        # Other interfaces, such as those of pods, may have the same address on all nodes.
+        # Only interfaces on the LAN count.  Virtual ones, such as those of pods, may have the same MAC
+        # address on all nodes without harm.
         nodes = {node: name for node, name in reported_by.items() if _is_on_lan(survey, node, name)}
-        # The neighbor tables count only if each node in them that reports its interfaces has this MAC
-        # address.  Otherwise the MAC address is that of a router which does proxy ARP for these nodes.
-        if all(node in reported_by for node in seen_at if node in survey.hosts):
-            nodes = dict.fromkeys(seen_at, "") | nodes
+        # Several nodes also resolve to one MAC address if a router does proxy ARP for them.  That shows if
+        # one of these nodes reports its interfaces without this MAC address.  Then the neighbor tables are
+        # ignored.
+        if all(node in reported_by for node in resolved_to_mac if node in survey.hosts):
+            nodes = dict.fromkeys(resolved_to_mac, "") | nodes
         if len(nodes) > 1:
             yield mac, dict(sorted(nodes.items()))
 
@@ -151,19 +161,19 @@ def _find_mac_owners(survey: Survey) -> dict[str, dict[str, str]]:
     return owners
 
 
-def _find_neighbors(survey: Survey) -> dict[str, set[str]]:
+def _find_nodes_by_resolved_mac(survey: Survey) -> dict[str, set[str]]:
     """Return for each MAC address the nodes whose IP addresses resolve to it in other nodes'
     neighbor tables.
     """
-    names: dict[tuple[str, str], str] = {}
+    node_by_addresses: dict[tuple[str, str], str] = {}
     for port in survey.gossip_tests.values():
         # Two names with one IP address are one machine that was renamed.  Its speaker has the new name.
-        if port.mac and (port.name in survey.documents or (port.mac, port.address) not in names):
-            names[port.mac, port.address] = port.name
-    neighbors: dict[str, set[str]] = {}
-    for (mac, _), name in names.items():
-        neighbors.setdefault(mac, set()).add(name)
-    return neighbors
+        if port.mac and (port.name in survey.documents or (port.mac, port.address) not in node_by_addresses):
+            node_by_addresses[port.mac, port.address] = port.name
+    resolved_nodes: dict[str, set[str]] = {}
+    for (mac, _), name in node_by_addresses.items():
+        resolved_nodes.setdefault(mac, set()).add(name)
+    return resolved_nodes
 
 
 def _is_on_lan(survey: Survey, node: str, interface: str) -> bool:

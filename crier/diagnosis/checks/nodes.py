@@ -4,6 +4,10 @@ With the option `--pod-failover`, the speakers (Crier's pods on the nodes) repor
 controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
 doctor`, and yields a finding for each fault.
 
+`survey.cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
+nodes in `crier status`, which add what the speakers report.  `survey.documents` has the `/status` report of
+each speaker that has responded to `crier`, by node.
+
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
 finding that `explains` this symptom at the same node, address or Service.
@@ -76,7 +80,9 @@ def down(survey: Survey) -> Iterator[Finding]:
             about=name,
             symptom=Symptom.NODE_SILENT,
         )
-        if name in survey.documents:  # its speaker runs, so only the network between the nodes has failed
+        # The speakers consider the node dead, but its own speaker has responded to `crier`.  So the node
+        # runs, and only the network between the nodes has failed.
+        if name in survey.documents:
             finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR_COMMAND))
         yield finding
 
@@ -84,13 +90,14 @@ def down(survey: Survey) -> Iterator[Finding]:
 def without_pod_failover(cluster: ClusterState) -> Iterator[Finding]:
     """Say that `--pod-failover` is off or inactive.
 
-    This is no `@check`.  Only `crier doctor` calls it, so that `crier status` does not repeat a user's own
-    choice.
+    This function has no `@check`, because `crier status` runs all checks, and should not remind users each
+    time of an option that they have left off.  Only `crier doctor` calls it.
     """
     documents = [each.document for each in cluster.controllers if each.document]
-    # An older controller reports None, so this holds only if all controllers say that the option is off.
+    # A controller that is too old for the option reports None, which is neither on nor off.
     is_off = {document.pod_failover_enabled for document in documents} == {False}
-    # Take any controller's reason; the text is "" unless the cluster is too small or too old.
+    # If the option is on but the cluster is too small or too old for it, a controller reports that reason,
+    # and otherwise "".  `max` picks a text that is not empty.
     if why := max((document.pod_failover_inactive for document in documents), default=""):
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
     elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:

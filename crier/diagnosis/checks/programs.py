@@ -128,8 +128,9 @@ def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
     tests: dict[str, list[PortCheck]] = {}
     for port in survey.gossip_tests.values():
         tests.setdefault(port.name, []).append(port)
-    # If no test has used a pod's IP address, gossip has a network of its own, and its addresses always
-    # differ.
+    # A peer that tries another address than the pod's suggests that the node's address has changed.  But
+    # gossip may run on a network of its own, where the addresses always differ.  So they are compared only if
+    # some test has used a pod's IP address.
     uses_pod_ips = any(port.address == pod.ip for pod in pods.values() for port in tests.get(pod.node, ()))
     for node in survey.nodes:
         pod, ports = pods.get(node.speaker), tests.get(node.name, [])
@@ -307,7 +308,9 @@ def _check_feature(
         if why := state.problem if state.enabled else texts["off"]:
             # `silent` lists the peers that do not return this node's test frames.
             grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
-            # A refusal by the kernel is always a warning, because unlike a flag it is not the user's choice.
+            # A feature that a flag has turned off is the user's choice, and gets the caller's `severity`.  If
+            # the kernel has refused the BPF program, the user does not expect that, so it is always a
+            # warning.
             fault = Finding(
                 "warning" if KERNEL_REFUSAL in why else severity,
                 f"{texts['fault']}: {why}",

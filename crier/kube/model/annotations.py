@@ -116,7 +116,7 @@ BY_LOWER_CASE: Final = {
     if each.set_by_users and not name.startswith(OLD_PREFIX)
 }
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
-OF_OTHERS: Final = {
+CRIER_EQUIVALENTS: Final = {
     "kube-vip.io/loadbalancerIPs": LOAD_BALANCER_IPS,
     "io.cilium/lb-ipam-ips": LOAD_BALANCER_IPS,
     "lbipam.cilium.io/ips": LOAD_BALANCER_IPS,
@@ -155,8 +155,8 @@ _MEANT_FOR_CRIER: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
 )
 """Matches the start of an annotation in lower case that is meant for Crier or MetalLB."""
-MAX_MISSPELLED: Final = 5
-"""Limit for the misspelled annotations of one Service that are kept, to warn of them."""
+MAX_INEFFECTIVE: Final = 5
+"""Limit for the ineffective annotations of one Service that are kept, to warn of them."""
 MAX_TEXT: Final = 512
 """Longest text that is kept whole, in characters. A valid value has at most 253, except a sharing key."""
 
@@ -173,8 +173,8 @@ def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[Name, str]
 
     Only the names of these are kept; their values become "".
     """
-    misspelled = heapq.nsmallest(MAX_MISSPELLED, filter(is_misspelled, annotations or ()))
-    return pick(annotations) | dict.fromkeys(map(Name, misspelled), "")
+    ineffective = heapq.nsmallest(MAX_INEFFECTIVE, filter(is_misspelled, annotations or ()))
+    return pick(annotations) | dict.fromkeys(map(Name, ineffective), "")
 
 
 def is_misspelled(name: str) -> bool:

@@ -116,7 +116,9 @@ class BgpPeer:
     blocked: bool = False
     """True if the session must not start, because its password is missing."""
     since: str = field(default="", compare=False)
-    """Time of the last change of its spec (RFC 3339).  In a conflict, the older object wins."""
+    """Time of the last change of its spec (RFC 3339).  If two BGPPeers would give a node the same session,
+    the one that has been unchanged for longer is used.
+    """
 
     @property
     def asn(self) -> int:
@@ -168,10 +170,10 @@ class _Parser:
         waiting: list[str] = []
         my_asn, peer_asn = self._asns()
         if spec.ebgp_multi_hop and peer_asn in (my_asn, "internal"):
-            self._fault("ebgpMultiHop", "invalid ebgp-multihop parameter set for an ibgp peer")
+            self._add_problem("ebgpMultiHop", "invalid ebgp-multihop parameter set for an ibgp peer")
         port = 179 if spec.peer_port is None else spec.peer_port
         if not 1 <= port <= 65535:
-            self._fault("peerPort", f"{port} is not in 1..65535")
+            self._add_problem("peerPort", f"{port} is not in 1..65535")
         hold, keepalive = self._timers()
         bfd = profiles.get(spec.bfd_profile) if spec.bfd_profile else None
         if spec.bfd_profile and bfd is None:
@@ -197,7 +199,9 @@ class _Parser:
             keepalive_time=keepalive,
             connect_time=self._connect_time(),
             router_id=self._router_id(),
-            node_selectors=parse_selectors(spec.node_selectors, self._path("nodeSelectors"), self._problems),
+            node_selectors=parse_selectors(
+                spec.node_selectors, self._field_path("nodeSelectors"), self._problems
+            ),
             password=password,
             password_secret=spec.password_secret.name if spec.password_secret else "",
             bfd=bfd,
@@ -210,28 +214,28 @@ class _Parser:
             since=self._source.since,
         )
 
-    def _path(self, name: str) -> str:
+    def _field_path(self, name: str) -> str:
         return f"{self._source.name}: spec.{name}"
 
-    def _text(self, name: str, why: str) -> str:
-        return f"{self._path(name)}: {why}"
+    def _format_problem(self, name: str, why: str) -> str:
+        return f"{self._field_path(name)}: {why}"
 
-    def _fault(self, name: str, why: str) -> None:
-        self._problems.append(self._text(name, why))
+    def _add_problem(self, name: str, why: str) -> None:
+        self._problems.append(self._format_problem(name, why))
 
     def _asns(self) -> tuple[int, PeerAsn]:
         spec = self._spec
         my_asn, peer_asn = spec.my_asn or 0, spec.peer_asn or 0
         if not my_asn:
-            self._fault("myASN", "missing local ASN")
+            self._add_problem("myASN", "missing local ASN")
         elif not 1 <= my_asn <= MAX_ASN:
-            self._fault("myASN", f"{my_asn} is not in 1..{MAX_ASN}")
+            self._add_problem("myASN", f"{my_asn} is not in 1..{MAX_ASN}")
         if peer_asn and spec.dynamic_asn:
-            self._fault("peerASN", "both peer ASN and dynamicASN specified")
+            self._add_problem("peerASN", "both peer ASN and dynamicASN specified")
         elif not peer_asn and not spec.dynamic_asn:
-            self._fault("peerASN", "missing peer ASN and dynamicASN")
+            self._add_problem("peerASN", "missing peer ASN and dynamicASN")
         if peer_asn and not 1 <= peer_asn <= MAX_ASN:
-            self._fault("peerASN", f"{peer_asn} is not in 1..{MAX_ASN}")
+            self._add_problem("peerASN", f"{peer_asn} is not in 1..{MAX_ASN}")
         match spec.dynamic_asn:
             case "internal":
                 return my_asn, "internal"
@@ -240,13 +244,15 @@ class _Parser:
             case None | "":
                 return my_asn, peer_asn
             case other:
-                self._fault("dynamicASN", f"invalid dynamicASN {quote(other)}: must be internal or external")
+                self._add_problem(
+                    "dynamicASN", f"invalid dynamicASN {quote(other)}: must be internal or external"
+                )
                 return my_asn, peer_asn
 
     def _local_asn(self) -> int | None:
         asn = self._spec.local_asn
         if asn is not None and not 1 <= asn <= MAX_ASN:
-            self._fault("localASN", f"{asn} is not in 1..{MAX_ASN}")
+            self._add_problem("localASN", f"{asn} is not in 1..{MAX_ASN}")
         return asn
 
     def _address(self, name: str, text: str | None, why: str) -> Address | None:
@@ -256,15 +262,15 @@ class _Parser:
             return parse_address(text)
         except ValueError:
             port = "; write the port into peerPort" if name == "peerAddress" and _PORT.fullmatch(text) else ""
-            self._fault(name, f"{why} {quote(text)}: must be an IP address{port}")
+            self._add_problem(name, f"{why} {quote(text)}: must be an IP address{port}")
             return None
 
     def _peer_address(self) -> Address | None:
         spec = self._spec
         if spec.peer_address and spec.interface:
-            self._fault("peerAddress", "peer has both Address and Interface specified")
+            self._add_problem("peerAddress", "peer has both Address and Interface specified")
         elif not spec.peer_address and not spec.interface:
-            self._fault("peerAddress", "peer has no Address or Interface specified")
+            self._add_problem("peerAddress", "peer has no Address or Interface specified")
         return self._address("peerAddress", spec.peer_address, "invalid BGPPeer address")
 
     def _router_id(self) -> IPv4Address | None:
@@ -272,7 +278,7 @@ class _Parser:
         address = self._address("routerID", text, "invalid router ID")
         if address is None or (isinstance(address, IPv4Address) and int(address)):
             return address
-        self._fault(
+        self._add_problem(
             "routerID", f"invalid router ID {quote(text or '')}: must be an IPv4 address, not 0.0.0.0"
         )
         return None
@@ -284,7 +290,7 @@ class _Parser:
         try:
             return int(parse_duration(text))
         except ValueError as problem:
-            self._fault(name, f"invalid duration {quote(text)}: {problem}")
+            self._add_problem(name, f"invalid duration {quote(text)}: {problem}")
             return None
 
     def _timers(self) -> tuple[int, int | None]:
@@ -296,7 +302,7 @@ class _Parser:
         )
         if hold is not None and not (hold == 0 or 3 <= hold <= 65535):
             shown = quote(spec.hold_time or "")
-            self._fault("holdTime", f"invalid hold time {shown}: must be 0 or >=3s, at most 65535s")
+            self._add_problem("holdTime", f"invalid hold time {shown}: must be 0 or >=3s, at most 65535s")
             return DEFAULT_HOLD_TIME, None
         if keepalive is None or keepalive == 0:
             return (DEFAULT_HOLD_TIME if hold is None else hold), None
@@ -306,7 +312,7 @@ class _Parser:
             hold = max(3 * keepalive, 3)
         if keepalive < 0 or keepalive > hold or hold > 65535:
             shown = quote(spec.keepalive_time or "")
-            self._fault(
+            self._add_problem(
                 "keepaliveTime", f"invalid keepaliveTime {shown}, must be lower than holdTime {hold}s"
             )
         return hold, keepalive
@@ -316,9 +322,11 @@ class _Parser:
         seconds = self._seconds("connectTime", text)
         if seconds is not None and text is not None:
             if not 1 <= seconds <= 65535:
-                self._fault("connectTime", f"invalid connectTime {quote(text)}: must be 1..65535 seconds")
+                self._add_problem(
+                    "connectTime", f"invalid connectTime {quote(text)}: must be 1..65535 seconds"
+                )
             elif parse_duration(text) != seconds:
-                self._fault("connectTime", f"invalid connectTime {quote(text)}: must be whole seconds")
+                self._add_problem("connectTime", f"invalid connectTime {quote(text)}: must be whole seconds")
         return seconds
 
     def _password(self, secrets: Mapping[str, Secret] | None, waiting: list[str]) -> bytes | None:
@@ -329,12 +337,12 @@ class _Parser:
         spec = self._spec
         reference = spec.password_secret.name if spec.password_secret else ""
         if spec.password and reference:
-            self._fault("passwordSecret", "can not have both password and secret ref set")
+            self._add_problem("passwordSecret", "can not have both password and secret ref set")
             return None
         if spec.password:
             password = _without_line_break(spec.password.encode())
             if len(password) > MAX_PASSWORD:
-                self._fault("password", _LONG_PASSWORD)
+                self._add_problem("password", _LONG_PASSWORD)
             return password or None
         if not reference or secrets is None:
             return None
@@ -343,10 +351,10 @@ class _Parser:
             found = secret.data.get("password")
             if found is not None and len(found := _without_line_break(found)) <= MAX_PASSWORD:
                 return found or None  # an empty one means no password, as in MetalLB
-        waiting.append(self._secret_fault(reference, secret))
+        waiting.append(self._describe_secret_problem(reference, secret))
         return None
 
-    def _secret_fault(self, reference: str, secret: Secret | None) -> str:
+    def _describe_secret_problem(self, reference: str, secret: Secret | None) -> str:
         """Return the reason why the Secret with the password cannot be used.
 
         Tools may search for MetalLB's error texts, so the same texts are used if MetalLB has one.
@@ -357,11 +365,11 @@ class _Parser:
             why = f'secret ref not found for peer config "{namespace}"/"{peer}"{end}'
             return f"parsing peer {peer} {why}: there is no Secret {quote(reference)}"
         if secret.problem:
-            return self._text("passwordSecret", f"Secret {quote(reference)}: {secret.problem}")
+            return self._format_problem("passwordSecret", f"Secret {quote(reference)}: {secret.problem}")
         if secret.type != BASIC_AUTH:
             why = f'secret type mismatch on "{namespace}"/"{reference}", type "{BASIC_AUTH}" is expected '
         elif "password" not in secret.data:
             why = f'password not specified in the secret "{namespace}"/"{reference}"'
         else:
-            return self._text("passwordSecret", f"secret {quote(reference)}: {_LONG_PASSWORD}")
+            return self._format_problem("passwordSecret", f"secret {quote(reference)}: {_LONG_PASSWORD}")
         return f"parsing peer {peer} {why}{end}"

@@ -1,11 +1,10 @@
 """Finds configuration that is valid but probably a mistake, such as a misspelled annotation.
 
-The controller reports the results as Events, and `crier doctor` and `crier check` print them.  `names` is the
-module that declares the valid annotations.
+The controller reports the results as Events, and `crier doctor` and `crier check` print them.
 
-In `names`, `DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of all kinds, and
-`OF_OTHERS` the annotations of other load balancers, each with Crier's equivalent.  `find_field` returns the
-field of the spec that replaces a cloud provider's annotation.
+In the module `known_annotations`, `DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of
+all kinds, and `CRIER_EQUIVALENTS` maps the annotations of other load balancers to Crier's.  `find_field`
+returns the field of the spec that replaces a cloud provider's annotation.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_interface
 from typing import Final
 
-from crier.kube.model import annotations as names
+from crier.kube.model import annotations as known_annotations
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -64,70 +63,98 @@ def useless_annotations(service: Service) -> tuple[str, ...]:
     }
     annotations = service.annotations
     return unknown_annotations(
-        {key: annotations[key] for key in annotations if not is_set.get(names.find_field(key))}
+        {key: annotations[key] for key in annotations if not is_set.get(known_annotations.find_field(key))}
     )
 
 
-def unknown_annotations(annotations: names.Annotations) -> tuple[str, ...]:
-    """Return a warning for each annotation that is meant for a load balancer, but has no effect."""
-    unknown = [key for key in annotations if names.is_misspelled(key) and not _is_repeated(key, annotations)]
+def unknown_annotations(annotations: known_annotations.Annotations) -> tuple[str, ...]:
+    """Return a warning for each annotation that is meant for a load balancer, but has no effect.
+
+    `is_misspelled` finds both kinds of them: wrong spellings of Crier's or MetalLB's annotations, and the
+    correct annotations of other load balancers and of clouds.
+    """
+    unknown = [
+        key
+        for key in annotations
+        if known_annotations.is_misspelled(key) and not _has_crier_equivalent(key, annotations)
+    ]
     explanations = [_explain_unknown(key) for key in heapq.nsmallest(MAX_UNKNOWN, unknown)]
     if len(unknown) > MAX_UNKNOWN:
         explanations.append(f"{len(unknown) - MAX_UNKNOWN} more annotations are unknown and have no effect")
     return (*explanations, *_explain_values(annotations))
 
 
-def _is_repeated(key: str, annotations: names.Annotations) -> bool:
-    """Return whether another load balancer's annotation has Crier's equivalent beside it, as in portable
-    charts.
+def _has_crier_equivalent(key: str, annotations: known_annotations.Annotations) -> bool:
+    """Return whether `key` is another load balancer's annotation, and Crier's equivalent is set, too.
+
+    Charts that support several load balancers set both, so that is no mistake.
     """
-    return key in names.OF_OTHERS and bool(names.read(annotations, names.OF_OTHERS[key]))
+    return key in known_annotations.CRIER_EQUIVALENTS and bool(
+        known_annotations.read(annotations, known_annotations.CRIER_EQUIVALENTS[key])
+    )
 
 
 def _explain_unknown(key: str) -> str:
-    if equivalent := names.OF_OTHERS.get(key):
-        return f'annotation "{key}" is for another load balancer: write "{names.PREFIX}{equivalent}"'
-    if field := names.find_field(key):
+    if equivalent := known_annotations.CRIER_EQUIVALENTS.get(key):
+        return (
+            f'annotation "{key}" is for another load balancer: write "{known_annotations.PREFIX}{equivalent}"'
+        )
+    if field := known_annotations.find_field(key):
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
-    if key in names.ON_ANY_KIND:
-        return f'annotation "{key}" has no effect on a Service: move it to the {names.ON_ANY_KIND[key].kind}'
+    if key in known_annotations.ON_ANY_KIND:
+        kind = known_annotations.ON_ANY_KIND[key].kind
+        return f'annotation "{key}" has no effect on a Service: move it to the {kind}'
     name = re.split("[/.]", key)[-1].lower()
-    if names.is_for_other_load_balancer(key):
-        hint = f'; Crier has "{names.BY_LOWER_CASE[name]}"' if name in names.BY_LOWER_CASE else ""
+    if known_annotations.is_for_other_load_balancer(key):
+        hint = (
+            f'; Crier has "{known_annotations.BY_LOWER_CASE[name]}"'
+            if name in known_annotations.BY_LOWER_CASE
+            else ""
+        )
         return f'annotation "{key}" is for another load balancer and has no effect{hint}'
     meant = find_meant(key)
-    place = "" if not meant or meant in names.DECLARED else f" on the {names.ON_ANY_KIND[meant].kind}"
+    place = (
+        ""
+        if not meant or meant in known_annotations.DECLARED
+        else f" on the {known_annotations.ON_ANY_KIND[meant].kind}"
+    )
     hint = f': did you mean "{meant}"{place}?' if meant else ""
     return f'annotation "{key}" is unknown and has no effect{hint}'
 
 
 def find_meant(key: str, similarity: float = 0.6) -> str:
-    """Return the declared annotation whose name without the prefix is nearest to that of `key`, or ""."""
+    """Return the valid annotation that the user probably meant by `key`, or "".  Prefixes are ignored."""
     name = re.split("[/.]", key)[-1].lower()
     import difflib  # only a mistake needs its memory
 
-    similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1, cutoff=similarity)
-    return names.BY_LOWER_CASE[similar[0]] if similar else ""
+    similar = difflib.get_close_matches(name, known_annotations.BY_LOWER_CASE, n=1, cutoff=similarity)
+    return known_annotations.BY_LOWER_CASE[similar[0]] if similar else ""
 
 
-def _explain_values(annotations: names.Annotations) -> Iterator[str]:
+def _explain_values(annotations: known_annotations.Annotations) -> Iterator[str]:
     """Yield a warning for each known annotation whose value is silently ignored."""
-    for prefix in (names.PREFIX, names.OLD_PREFIX):
-        key = names.Name(prefix + names.ALLOW_SHARED_IP)
+    for prefix in (known_annotations.PREFIX, known_annotations.OLD_PREFIX):
+        key = known_annotations.Name(prefix + known_annotations.ALLOW_SHARED_IP)
         if variable := find_variable(annotations.get(key, "")):
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
-    for key in sorted(names.DECLARED.keys() & annotations.keys()):
-        if (choices := names.DECLARED[key].choices) and not names.read_choice(annotations, key):
+    for key in sorted(known_annotations.DECLARED.keys() & annotations.keys()):
+        if (choices := known_annotations.DECLARED[key].choices) and not known_annotations.read_choice(
+            annotations, key
+        ):
             yield f'annotation "{key}" has no effect with this value: write "{choices[0]}"'
-    if names.SHARE_LOCAL_ANNOTATION in annotations and not names.read(annotations, names.ALLOW_SHARED_IP):
-        needed = names.PREFIX + names.ALLOW_SHARED_IP
-        yield f'annotation "{names.SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
+    # `crier.dev/share-local` lets Services share an address although their traffic policies or selectors
+    # differ.  It only relaxes the rules for a sharing key, so it needs one.
+    if known_annotations.SHARE_LOCAL_ANNOTATION in annotations and not known_annotations.read(
+        annotations, known_annotations.ALLOW_SHARED_IP
+    ):
+        needed = known_annotations.PREFIX + known_annotations.ALLOW_SHARED_IP
+        yield f'annotation "{known_annotations.SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
 
 
 def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:
     """Return the labels of a Service that are meant as annotations, unless a pool selects by them."""
-    found = (names.SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
+    found = (known_annotations.SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
     if not found:
         return []
     selectors = (each for pool in pools if pool.allocation for each in pool.allocation.service_selectors)

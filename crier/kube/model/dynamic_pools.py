@@ -128,8 +128,10 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
         pools = tuple(pools)
         if not any(pool.is_dynamic for pool in pools):
             return pools
-        # Claim the explicit addresses first, so that a dynamic pool gets only what is left.  The errors about
-        # overlaps go to a list that is dropped.
+        # An address from the LAN may also be listed in another pool, and pools must not overlap.  So
+        # `claimed` first collects all listed addresses; its `add` then returns only the parts of a network
+        # that are still free.  Such an overlap is no mistake of the user, so the errors go to a list that is
+        # dropped.
         claimed = ClaimedAddresses()
         for pool in pools:
             for network in pool.networks:

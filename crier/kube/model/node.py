@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import annotations as names
+from crier.kube.model import annotations as known_annotations
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
@@ -23,7 +23,7 @@ from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
 EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 """A node with this label never owns a VIP. The label's value has no meaning."""
 
-DRAIN_ANNOTATION: Final = names.DRAIN_ANNOTATION
+DRAIN_ANNOTATION: Final = known_annotations.DRAIN_ANNOTATION
 ALL_ADDRESSES: Final = "*"
 """In the drain annotation, stands for all VIPs."""
 MAX_DRAINED: Final = 4096

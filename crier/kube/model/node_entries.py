@@ -124,8 +124,8 @@ def find_node_entries(
     }
     if not owners:
         return {}
-    cluster = _Cluster(nodes, leases, peers)
-    return {address: cluster.judge(address, node) for address, node in owners.items()}
+    cluster = _EntryRules(nodes, leases, peers)
+    return {address: cluster.make_entry(address, node) for address, node in owners.items()}
 
 
 def keep_lost_entries(
@@ -145,8 +145,8 @@ def keep_lost_entries(
     return lost | dict(present)
 
 
-class _Cluster:
-    """The facts about all nodes by which each node entry is judged."""
+class _EntryRules:
+    """Decides the limits of each node entry, from what the API and the speakers report about all nodes."""
 
     def __init__(
         self, nodes: Collection[Node], leases: Collection[NodeFacts] | None, peers: Iterable[BgpPeerObject]
@@ -159,7 +159,7 @@ class _Cluster:
         self._reports = {node: report for node, report in reports.items() if report is not None}
         self._ipvs_nodes = sorted(node for node, report in self._reports.items() if report.has_ipvs)
 
-    def judge(self, address: Address, node: Node) -> NodeEntry:
+    def make_entry(self, address: Address, node: Node) -> NodeEntry:
         """Return the entry for an address that the kubelet of `node` reports."""
         host = self._other_hosts.get(address)
         report = self._reports.get(node.name, SpeakerReport())
@@ -182,8 +182,9 @@ class _Cluster:
             return f"and of {host}"
         if other_nodes := some(sorted(set(self._find_nodes_with(address)) - {node.name})):
             return f"but it floats: {other_nodes} has it, too, or had it a few minutes ago"
-        # A node's main address may well be that of an API server.  A further address with such a role is a
-        # floating one.
+        # An API server on a control-plane node normally listens on the node's first address, which is
+        # harmless.  If it is reached at a further address of the node, that is a virtual IP, as of kube-vip
+        # or keepalived.
         if host is not None and not _is_first_address(address, node):
             return f"but it is a floating address of {host}"
         if self._ipvs_nodes and len(self._nodes) > 1:

@@ -53,7 +53,7 @@ OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 NODE_ENTRY_REPORT_ANNOTATION: Final = "crier.dev/node-entry-report"
 """While a pool offers a node's own address: the speaker's report for that; see `node_entries.py`."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
-"""Annotation with the node's source ports; see `egress_ports.py`.  It needs `--egress`."""
+"""With `--egress`: the source ports that the node has reserved for SNAT; see `egress_ports.py`."""
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
 """With `--egress`: the addresses that other nodes may use as next hop to this one, separated by commas."""
 LAN_REPORT_ANNOTATION: Final = "crier.dev/lan-report"
@@ -87,7 +87,9 @@ class NodeFacts(PublishedFacts, Namespaced):
     lan_report: str = ""
     """Value of `LAN_REPORT_ANNOTATION`."""
     from_annotations: bool = False
-    """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
+    """True if the facts come from an older speaker's ConfigurationState, not from a Lease.  They are lost
+    during an update then, because Kubernetes deletes that object together with the Pod.
+    """
 
     @classmethod
     def decode(cls, data: bytes) -> NodeFacts:

@@ -156,11 +156,11 @@ def without_own_api_servers(
     if not servers:
         return users
     ports = frozenset[int]().union(*(server.ports for server in servers.values()))
-    own = {
+    behind_services = {
         address
         for service in services
         if not ports.isdisjoint(service.tcp_ports)
         for address in valid_addresses(service.ingress_ips)
         if address in servers and servers[address].is_behind(service.tcp_ports)
     }
-    return {address: user for address, user in users.items() if address not in own}
+    return {address: user for address, user in users.items() if address not in behind_services}

@@ -302,7 +302,8 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
             problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
             continue
         pool = _parse_pool(source, problems)
-        # `claimed.add` returns the parts of a network that no older pool has, and reports each overlap.
+        # Pools must not overlap.  `claimed` has the addresses of the older pools, and its `add` returns the
+        # parts of a network that are still free, and reports each overlap in `problems`.
         networks, suffixes = (
             tuple(part for network in listed for part in claimed.add(network, pool.name, problems))
             for listed in (pool.networks, pool.suffixes)
@@ -334,21 +335,21 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
             problems.append(f"{name}: spec.addresses: more than {MAX_NETWORKS} networks")
             break
         items.append(networks)
-    share = source.share_across_namespaces.strip().lower()
-    if share not in ("", "true", "false"):
+    share_annotation = source.share_across_namespaces.strip().lower()
+    if share_annotation not in ("", "true", "false"):
         path = f"metadata.annotations[{SHARE_ACROSS_NAMESPACES}]"
         problems.append(f'{name}: {path}: {quote(source.share_across_namespaces)} must be "true" or "false"')
-    fixed: list[Network] = []
+    explicit_networks: list[Network] = []
     suffixes: list[Network] = []
     for networks in items:
-        (suffixes if is_suffix(networks[-1].broadcast_address) else fixed).extend(networks)
+        (suffixes if is_suffix(networks[-1].broadcast_address) else explicit_networks).extend(networks)
     uses_dhcp = source.uses_dhcp
-    if uses_dhcp and any(network.version == 4 for network in fixed):
+    if uses_dhcp and any(network.version == 4 for network in explicit_networks):
         problems.append(f"{name}: spec.addresses: {DHCP_ENTRY} (DHCP) must be the pool's only IPv4 entry")
         uses_dhcp = False
     return Pool(
         name=name,
-        networks=tuple(fixed),
+        networks=tuple(explicit_networks),
         suffixes=tuple(suffixes),
         uses_dhcp=uses_dhcp,
         max_leases=_parse_limit(name, MAX_LEASES_ANNOTATION, source.max_leases, problems),
@@ -358,7 +359,7 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
         auto_assign=spec.auto_assign is not False,
         avoid_buggy_ips=spec.avoid_buggy_ips is True,
         allocation=_parse_allocation(name, spec.service_allocation, problems),
-        shares_across_namespaces=share != "false",
+        shares_across_namespaces=share_annotation != "false",
         labels=source.labels,
         items=tuple(items),
         since=source.since,

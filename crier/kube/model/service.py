@@ -2,7 +2,7 @@
 
 Users can write more than a MiB into one Service, and Crier's controller and its speaker on every node each
 have a copy of all Services.  So `decode_for_speaker` and `decode_for_controller` keep only what these
-programs use. `notes` is the module that declares the annotations.
+programs use.
 
 The `...Wire` structs mirror the API's JSON, with only the fields that are needed.  The controller allocates
 the addresses, and the speakers announce them.  Egress is the SNAT of a Service's pods to its address; only
@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from crier.kube.model import annotations as notes
+from crier.kube.model import annotations as known_annotations
 from crier.kube.model import wire
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.errors import DecodeError
@@ -153,7 +153,7 @@ class Service(Namespaced):
     tcp_ports: tuple[int, ...] = ()
     """The numbers of its first TCP ports.  They show whether it is meant for the API server."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
-    annotations: notes.Annotations = field(default=NO_LABELS)
+    annotations: known_annotations.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
     is_pinned: bool = False
@@ -176,25 +176,30 @@ class Service(Namespaced):
     @property
     def refuses_balance(self) -> bool:
         """True if the Service opts out of `--balance`, which spreads its connections over all nodes."""
-        return notes.read_choice(self.annotations, notes.BALANCE_ANNOTATION) == "false"
+        return (
+            known_annotations.read_choice(self.annotations, known_annotations.BALANCE_ANNOTATION) == "false"
+        )
 
     @property
     def shares_local(self) -> bool:
         """True if the Service may share its address although policies or selectors differ
         (`crier.dev/share-local`).
         """
-        return notes.read_choice(self.annotations, notes.SHARE_LOCAL_ANNOTATION) == "true"
+        return (
+            known_annotations.read_choice(self.annotations, known_annotations.SHARE_LOCAL_ANNOTATION)
+            == "true"
+        )
 
     @property
     def untried_addresses(self) -> tuple[Address, ...]:
         """The new addresses that the controller still replaces if an ARP probe finds another host there."""
-        text = self.annotations.get(notes.UNTRIED_ANNOTATION)
+        text = self.annotations.get(known_annotations.UNTRIED_ANNOTATION)
         # A Service has at most one address of each IP family.
         return tuple(valid_addresses(text.split(",")[:2])) if text else ()
 
     def annotation(self, name: str) -> str:
         """Return the value of one of MetalLB's annotations, or "" if it is not set. `name` has no prefix."""
-        return notes.read(self.annotations, name)
+        return known_annotations.read(self.annotations, name)
 
     @classmethod
     def decode(cls, data: bytes) -> Service:
@@ -212,7 +217,7 @@ class Service(Namespaced):
             ),
             tcp_ports=_list_tcp_ports(spec),
             labels=wire.decode(_LABELS, meta.labels) or NO_LABELS,
-            annotations=notes.pick_with_mistakes(meta.annotations) or NO_LABELS,
+            annotations=known_annotations.pick_with_mistakes(meta.annotations) or NO_LABELS,
         )
 
     @classmethod
@@ -230,7 +235,7 @@ class Service(Namespaced):
         meta, spec, status = _decode(data)
         if spec.type != "LoadBalancer":
             return cls(namespace=meta.namespace, name=meta.name, type=sys.intern(spec.type or "ClusterIP"))
-        has_egress = notes.EGRESS_ANNOTATION in (meta.annotations or ())
+        has_egress = known_annotations.EGRESS_ANNOTATION in (meta.annotations or ())
         return replace(
             _decode_bounded_fields(meta, spec, status),
             cluster_ips=(),
@@ -240,7 +245,7 @@ class Service(Namespaced):
             source_ranges=_limit_ranges(spec) if with_ports else (),
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
-            annotations=notes.pick(meta.annotations) or NO_LABELS,
+            annotations=known_annotations.pick(meta.annotations) or NO_LABELS,
         )
 
     @classmethod
@@ -252,16 +257,16 @@ class Service(Namespaced):
         """
         meta, spec, status = _decode(data)
         found = _decode_bounded_fields(meta, spec, status)
-        annotations = notes.pick_with_mistakes(meta.annotations)
+        annotations = known_annotations.pick_with_mistakes(meta.annotations)
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not found.is_load_balancer:
             return replace(found, external_ips=external_ips, annotations=annotations or NO_LABELS)
         # One port more than the limit is kept, to show that the limit is exceeded.
         ports = _list_interned_ports(spec)[: MAX_SHARED_PORTS + 1]
-        may_share = bool(notes.read(annotations, notes.ALLOW_SHARED_IP))
+        may_share = bool(known_annotations.read(annotations, known_annotations.ALLOW_SHARED_IP))
         return replace(
             found,
-            load_balancer_ip=notes.shorten(spec.load_balancer_ip or ""),
+            load_balancer_ip=known_annotations.shorten(spec.load_balancer_ip or ""),
             external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
             # Only Services that share an address may not have the same ports.
@@ -307,7 +312,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         # decoded.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
-        is_pinned=bool((meta.annotations or {}).get(notes.NODE_ANNOTATION))
+        is_pinned=bool((meta.annotations or {}).get(known_annotations.NODE_ANNOTATION))
         and is_pinned(meta.managed_fields),
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
@@ -349,4 +354,4 @@ def _limit_selector(selector: Mapping[str, str]) -> Mapping[str, str]:
     """
     if len(selector) <= _MAX_SELECTOR:
         return selector
-    return {"": notes.shorten(",".join(f"{key}={selector[key]}" for key in sorted(selector)))}
+    return {"": known_annotations.shorten(",".join(f"{key}={selector[key]}" for key in sorted(selector)))}

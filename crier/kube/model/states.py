@@ -250,7 +250,7 @@ class ServiceL2Status(ServiceStatus):
     safe_handover_to: str = ""
     """The other node that has all ready pods, if moving the Service's VIPs there resets no connection."""
     idle_at: str = ""
-    """If that is true only because the VIPs have no connections: when the speaker has checked this."""
+    """Set if that move is harmless only because the VIPs had no connections: the time of that check."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.health import judge
+from crier.diagnosis.health import judge_health
 from crier.diagnosis.kube_proxy import MAX_STATUS_AGE
 from crier.diagnosis.observations import MAX_REPLY_AGE, Observations, RouteFault
 from crier.diagnosis.verdict import Verdict
@@ -45,7 +45,7 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Ver
         "has_kube_proxy": True,
         "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", NOW - 1)),
     }
-    return judge(Observations(address=VIP, services=("default/web",), now=NOW, **{**usual, **fields}))
+    return judge_health(Observations(address=VIP, services=("default/web",), now=NOW, **{**usual, **fields}))
 
 
 def test_ok_needs_an_answer_that_another_node_got() -> None:
@@ -89,7 +89,7 @@ def test_an_older_speaker_does_not_say_when_it_asked() -> None:
 
 
 def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
-    alone = judge(
+    alone = judge_health(
         Observations(
             address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"}
         )
@@ -123,7 +123,7 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
     """Many switches forward no multicast without MLD queries."""
     silent = {"anomaly": "unanswered", "answered_by": ()}
     reports = {node: report(node, **(silent if node != "n1" else {})) for node in NODES}
-    verdict = judge(
+    verdict = judge_health(
         Observations(address="fd00::200", now=NOW, reports=reports, reporting_nodes=frozenset(NODES))
     )
     assert verdict.cause
@@ -157,7 +157,9 @@ def test_an_interface_that_no_node_has() -> None:
 def test_why_no_node_may_announce_it() -> None:
     cause = Finding("error", "no L2Advertisement selects its pool")
     assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
-    verdict = judge(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), obstacle=cause))
+    verdict = judge_health(
+        Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), obstacle=cause)
+    )
     assert (verdict.health, verdict.cause) == ("unanswered", cause)
 
 
@@ -165,11 +167,13 @@ def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
     others = {node: report(node) for node in NODES[1:]}
     verdict = seen(reports=None, reporting_nodes=frozenset(NODES[1:]))
     assert verdict.health == "ok"
-    verdict = judge(Observations(address=VIP, now=NOW, reports=others, reporting_nodes=frozenset(NODES[1:])))
+    verdict = judge_health(
+        Observations(address=VIP, now=NOW, reports=others, reporting_nodes=frozenset(NODES[1:]))
+    )
     assert verdict.note == "n1 answers, although its speaker did not respond"
     old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
     assert (
-        judge(Observations(address=VIP, now=NOW, reports=old, reporting_nodes=frozenset(old))).health
+        judge_health(Observations(address=VIP, now=NOW, reports=old, reporting_nodes=frozenset(old))).health
         == "unknown"
     )
 
@@ -257,7 +261,7 @@ def test_several_nodes_and_other_hosts() -> None:
 
 def test_a_routed_address() -> None:
     def routed(**fields: Any) -> Verdict:
-        return judge(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), **fields))
+        return judge_health(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), **fields))
 
     assert routed(announced_by=("n1",)).health == "ok"
     why = "the session with tor is Active"

@@ -86,5 +86,5 @@ async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewal
     api: Any = SimpleNamespace(list_pages=list_pages)
     reader = ClusterReader(api, "n", api)
     reader._speakers = {each.pod.name: each for each in state.speakers}
-    await reader._mark_replaced()
+    await reader._mark_replaced_pods()
     assert overview(replace(state, speakers=tuple(reader._speakers.values()))).problems == ()

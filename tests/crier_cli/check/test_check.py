@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from crier.kube.model.annotations import OF_OTHERS, ON_ANY_KIND
+from crier.kube.model.annotations import CRIER_EQUIVALENTS, ON_ANY_KIND
 from crier_cli.check.command import Checker, Finding
 from crier_cli.main import main
 
@@ -212,7 +212,7 @@ def test_input_without_effect_gets_a_warning(text: str, line: int, words: str) -
         ("load-balancer.hetzner.cloud/location", True),
         ("loadbalancer.example.org/anything", True),
         ("kubernetes.io/elb.class", True),
-        *((key, True) for key in OF_OTHERS),
+        *((key, True) for key in CRIER_EQUIVALENTS),
         ("service.kubernetes.io/topology-mode", False),
         ("service.cilium.io/global", False),
         ("external-dns.alpha.kubernetes.io/hostname", False),
