@@ -9,10 +9,8 @@ A long pass runs in batches (`allocator/steps.py`), so other tasks run in the mi
 - Only a pass changes the allocator.  Other tasks leave their input for the next pass.
 - The allocation table is incomplete during a pass.  Other tasks read it only with `table_lock`.
 
-A `Mirror` is the local copy of all objects of one kind.  A *node Lease* has what a speaker publishes about
-its node.  A *trial* is the time in which a new address waits for its ARP probe.  *Former* addresses are those
-that a Service has lost, and that stay reserved for it.  *Dynamic* pools get their addresses from the LAN, by
-DHCP or from its IPv6 prefix.
+A `Mirror` is the local copy of all objects of one kind.  A *trial* is the time in which a new address waits
+for the ARP probe of a speaker, Crier's pod on a node.
 """
 
 from __future__ import annotations
@@ -124,7 +122,7 @@ class Controller:
         self.states: Mirror[ConfigurationState] = Mirror(ConfigurationState.decode)
         """All ConfigurationStates.  Each running speaker has one."""
         self.node_leases: Mirror[NodeFacts] = Mirror(NodeFacts.decode)
-        """The facts that speakers publish about their nodes, such as their addresses."""
+        """The Leases in which the speakers describe their nodes, for example their addresses and subnets."""
         self.peers: Mirror[BgpPeerObject] = Mirror(BgpPeerObject.decode)
         self.l2_advertisements: Mirror[L2AdvertisementObject] = Mirror(L2AdvertisementObject.decode)
         self.l2_statuses: Mirror[ServiceL2Status] = Mirror(ServiceL2Status.decode, keep_changes=True)
@@ -146,6 +144,7 @@ class Controller:
         self.recorder = recorder
         self._namespace = namespace
         self._epoch = unix_time() - monotonic()
+        """The Unix time at which `monotonic()` was 0."""
         self._wakeup = Wakeup()
         self._queue = WriteQueue(
             api,
@@ -158,12 +157,14 @@ class Controller:
         """The Services as they were when the current or last pass began."""
         self._confirmed_writes: list[str] = []
         """The Services whose written status has released an address since the last pass began."""
-        self._paused: dict[str, float] = {}
+        self._paused_until: dict[str, float] = {}
         """Services whose writes another client undoes, and the time at which to reconcile them again."""
-        self._former_lease = FormerAddressesLease(api, namespace)
+        self._reservation_lease = FormerAddressesLease(api, namespace)
+        """Stores for the next controller which lost addresses stay reserved for their Services."""
         self._dynamic_pools = DynamicPools(api, namespace, self._wakeup.set)
-        self._former_changed = Wakeup()
-        self._former_seen: object = None
+        """Supplies the pools that get their addresses from the LAN, by DHCP or from its IPv6 prefix."""
+        self._reservations_changed = Wakeup()
+        self._reservations_seen: object = None
         self._pools_seen: tuple[object, ...] | None = None
         """Each field that ends in `_seen` holds an input as it was last read, to detect a change."""
         self._valid_pools = LastValid(read_pools)
@@ -171,14 +172,15 @@ class Controller:
         self._namespaces_seen: dict[str, Namespace] | None = None
         self._nodes_changed = False
         self._node_addresses = ReservedNodeAddresses()
-        self._taken_until = inf
+        self._next_conflict_expiry = inf
         """Unix time at which the first report of an address that another host has expires."""
         self._had_peers = False
         """True if the cluster had a BGPPeer in the last pass."""
-        self._knows_slices = False
+        self._has_listed_slices = False
         """True once the EndpointSlices have been listed."""
         self._placement = Placement(options)
         self._egress = EgressWarnings(options.lb_class)
+        """Warns about Services with `crier.dev/egress`, whose pods connect out from the Service's address."""
         self._advertisements_seen: list[L2AdvertisementObject] = []
         self._advertisements: Sequence[L2Advertisement] = ()
 
@@ -219,11 +221,13 @@ class Controller:
                 nursery.start_soon(in_namespace, SERVICE_L2_STATUSES, self.l2_statuses, changed)
                 nursery.start_soon(everywhere, ENDPOINT_SLICES, self.slices, self._on_slice_change)
                 first_lists.start_soon(self._wait_for_optional_lists)
-                first_lists.start_soon(self._restore_former)
+                first_lists.start_soon(self._restore_reservations)
             nursery.start_soon(self._dynamic_pools.run)
             await self._dynamic_pools.restore(self.pools.objects.values())
             nursery.start_soon(self._queue.run)
-            nursery.start_soon(self._former_lease.run, self._former_changed, self._find_former)
+            nursery.start_soon(
+                self._reservation_lease.run, self._reservations_changed, self._list_reservations_to_store
+            )
             await nursery.start(self._reconcile_changes)
             nursery.start_soon(self._repeat_warnings)
             task_status.started()
@@ -236,24 +240,25 @@ class Controller:
         """Start a pass only if the pods of a Service with a VIP have changed, or the first list is in."""
         if (
             self._placement.read_slices(self.slices.take_changes(), self.slices.objects)
-            or not self._knows_slices
+            or not self._has_listed_slices
         ):
-            self._knows_slices = True
+            self._has_listed_slices = True
             self._wakeup.set()
 
     async def _wait_for_optional_lists(self) -> None:
         deadline = trio.current_time() + OPTIONAL_LISTS_TIMEOUT
         needed = (self.nodes, self.states, self.node_leases, self.peers, self.l2_advertisements)
         while trio.current_time() < deadline:
-            # MetalLB's roles do not allow reading EndpointSlices.
+            # After a migration, the controller may still have MetalLB's RBAC roles, which do not allow
+            # reading EndpointSlices.  So do not wait for them after an error.
             if all(mirror.synced for mirror in needed) and (self.slices.synced or self.slices.problem):
                 return
             await self._wakeup.wait(deadline)
 
-    async def _restore_former(self) -> None:
-        self.allocator.restore(await self._former_lease.read(), self._now())
+    async def _restore_reservations(self) -> None:
+        self.allocator.restore(await self._reservation_lease.read(), self._now())
 
-    async def _find_former(self) -> list[Reservation]:
+    async def _list_reservations_to_store(self) -> list[Reservation]:
         """Return the reservations to store in the Lease, because no Service's annotation or status has them.
 
         They include the addresses that another load balancer keeps removing from a status.
@@ -261,7 +266,7 @@ class Controller:
         table = self.allocator.table
         async with self.table_lock:
             reservations = [each for each in table.reservations.values() if not each.exclusive]
-            for key, paused_until in self._paused.items():
+            for key, paused_until in self._paused_until.items():
                 if (assignment := table.get(key)) is not None:
                     until = paused_until + RESERVATION_DURATION
                     reservations.append(Reservation(key, assignment.addresses, until, exclusive=False))
@@ -275,12 +280,18 @@ class Controller:
                 await run_in_batches(self._reconcile())
             if self.reconciliations == 1:
                 task_status.started()
-            timed = self.allocator, self.allocator.trials, self._placement, self._node_addresses, self._egress
+            with_timers = (
+                self.allocator,
+                self.allocator.trials,
+                self._placement,
+                self._node_addresses,
+                self._egress,
+            )
             next_at = min(
-                *(each.next_at for each in timed),
+                *(each.next_at for each in with_timers),
                 self._dynamic_pools.next_at,
-                self._taken_until,
-                *self._paused.values(),
+                self._next_conflict_expiry,
+                *self._paused_until.values(),
             )
             await self._wakeup.wait(trio.current_time() + max(0.0, next_at - self._now()))
 
@@ -290,19 +301,21 @@ class Controller:
             async with self.table_lock:
                 for event in (*self.allocator.reported.warnings, *self._egress.reported.warnings):
                     self._report(event)
-                # Try again without the other load balancer's addresses: it may have stopped writing.
-                self._paused |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
+                # If another load balancer has kept overwriting a status, the controller has left that one's
+                # addresses in it.  It may have stopped by now, so try a status without them.  A pause that
+                # has already ended (0.0) puts these Services into the next pass.
+                self._paused_until |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
             self._wakeup.set()
 
     def _reconcile(self) -> Steps[None]:
         """Run one pass: collect the changes, allocate addresses, report events, and queue the writes."""
         now = self._now()
         changes = self._collect_changes(now)
-        knows_pods = self._knows_slices and self.l2_statuses.synced
-        observed = (changes.services | changes.moved) - changes.busy
+        knows_pods = self._has_listed_slices and self.l2_statuses.synced
+        to_observe = (changes.services | changes.moved) - changes.busy
         if (yield from self._read_configuration(now)):
             changes.services.update(self._pass_services, self.allocator.table.assignments)
-        for key in observed:
+        for key in to_observe:
             self._placement.observe(key, self._pass_services.get(key), now)
             yield
         plan = yield from self._allocate(changes, now)
@@ -343,7 +356,7 @@ class Controller:
         advertisements = self._read_advertisements()
         has_new_pools = yield from self._read_pools(now)
         self._nodes_changed |= has_new_pools  # a new pool may offer the address of a node
-        if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
+        if self._nodes_changed or min(self._node_addresses.next_at, self._next_conflict_expiry) <= now:
             self._read_nodes(now)
         if has_new_pools or advertisements != self._advertisements:
             self._advertisements = advertisements
@@ -368,7 +381,7 @@ class Controller:
             # `place` adds the node for the VIP to the write.
             self._send(placement.place(write, services[write.service]), changes.received_at, now)
             yield
-        blocked = changes.busy | {*self._paused, *(write.service for write in plan.writes)}
+        blocked = changes.busy | {*self._paused_until, *(write.service for write in plan.writes)}
         yield from placement.plan_moves(services, blocked, now, knows_pods=knows_pods)
         for write in placement.take_writes(services, blocked, self._background_capacity, self._now()):
             self._send(write, {}, now)
@@ -380,10 +393,10 @@ class Controller:
 
     def _signal_changed_reservations(self) -> None:
         """Wake the task that stores the reserved addresses and the paused writes, if these have changed."""
-        former = self.allocator.table.reservation_changes, frozenset(self._paused.items())
-        if former != self._former_seen:
-            self._former_seen = former
-            self._former_changed.set()
+        former = self.allocator.table.reservation_changes, frozenset(self._paused_until.items())
+        if former != self._reservations_seen:
+            self._reservations_seen = former
+            self._reservations_changed.set()
 
     def _read_nodes(self, now: float) -> None:
         """Use the newest nodes, and what their speakers publish."""
@@ -399,9 +412,9 @@ class Controller:
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         # The addresses at which another host has replied to a speaker's ARP probe.
         taken = find_taken((lease.taken for lease in node_leases), now)
-        self._taken_until = min((each.until for each in taken.values()), default=inf)
+        self._next_conflict_expiry = min((each.until for each in taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
-        self.allocator.set_suspects(find_pod_ranges(nodes.values()), subnet_addresses, taken)
+        self.allocator.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, node_leases)
         self._dynamic_pools.set_reports(nodes, node_leases)
         if self.node_leases.synced:
@@ -439,7 +452,7 @@ class Controller:
         key, overwrites = write.service, self.overwrites
         service = self._pass_services[key]
         # `is_shared`: another load balancer also writes this status, and the write must keep its addresses.
-        shared = replace(write, others=self._find_others(write, service))
+        shared = replace(write, others=self._find_foreign_addresses(write, service))
         if overwrites.is_shared(key) and is_in_place(shared, service):
             return
         if pause := overwrites.check(key, write.content, now):
@@ -447,7 +460,7 @@ class Controller:
             return
         self._queue.put(shared if overwrites.is_shared(key) else write, received_at.get(key, monotonic()))
 
-    def _find_others(self, write: StatusWrite, service: Service) -> frozenset[str]:
+    def _find_foreign_addresses(self, write: StatusWrite, service: Service) -> frozenset[str]:
         """Return the addresses in the Service's status that another load balancer gave it."""
         own = find_own_addresses(service, self.allocator.table.pools)
         return frozenset(service.ingress_ips).difference(own, write.addresses)
@@ -468,7 +481,8 @@ class Controller:
             for pool in objects
         )
         seen = (errors, self._dynamic_pools.addresses, *relevant)
-        # The watches keep only the labels that selectors use.  `need` is False until they have read these.
+        # To save memory, the watches keep only the labels that selectors use.  If a pool selects by a new
+        # label, `need` is False until the watches have read it, and the new pools must wait.
         if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
             return False
         self._pools_seen = seen
@@ -535,14 +549,14 @@ class Controller:
     # ------------------------------------------------- another client undoes writes
 
     def _pause(self, service: str, pause: Pause) -> None:
-        self._paused[service] = pause.until
+        self._paused_until[service] = pause.until
         if pause.is_new:
             self._nursery.start_soon(self._report_overwriting, service, pause)
 
     def _end_pauses(self, now: float) -> set[str]:
-        ended = {key for key, until in self._paused.items() if until <= now}
+        ended = {key for key, until in self._paused_until.items() if until <= now}
         for key in ended:
-            del self._paused[key]
+            del self._paused_until[key]
         return ended
 
     async def _report_overwriting(self, service: str, pause: Pause) -> None:

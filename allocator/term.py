@@ -70,8 +70,8 @@ class Term:
             options=ServiceOptions(settings.lb_class, settings.ignore_exclude_lb),
         )
         self._failover = failover
-        more = failover.metrics() if failover else ()
-        self._metrics = registry(self.controller, self.is_leading, more)
+        failover_metrics = failover.metrics() if failover else ()
+        self._metrics = registry(self.controller, self.is_leading, failover_metrics)
         self._allocation = trio.CancelScope()
         """Cancels the allocation, while the election goes on until the Lease is released."""
         self._has_begun = False
@@ -168,11 +168,13 @@ class Terms:
         # All terms have the same identity.  So if no other controller has taken the Lease, the next term can
         # take it at once.
         identity = f"{settings.pod_name}_{uuid.uuid4().hex[:12]}"
-        self._begin: Callable[[], Term] = lambda: Term(api, settings, identity, now=now, failover=failover)
+        self._make_term: Callable[[], Term] = lambda: Term(
+            api, settings, identity, now=now, failover=failover
+        )
         self._rivals = RivalWatch(api, settings)
         self._stopping = False
         self._pod_name = settings.pod_name
-        self.current = self._begin()
+        self.current = self._make_term()
 
     async def run(self) -> None:
         """Run until cancelled.  After `stop` no new term begins."""
@@ -181,7 +183,7 @@ class Terms:
             await self._rivals.wait_until_alone()
             while not self._stopping:
                 await self._run_term()
-                self.current = self._begin()
+                self.current = self._make_term()
                 await self._rivals.wait_until_alone()
             nursery.cancel_scope.cancel()
 

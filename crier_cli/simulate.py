@@ -90,9 +90,9 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     """Compare the election of VIP owners now and after the node was drained or failed.  Does no I/O."""
     before = elect(cluster)
     after = elect_after_failure(before, node) if action == "fail" else elect_after_drain(before, node)
-    announcing = planned_peers(cluster.bgp_statuses)
+    planned_bgp_peers = planned_peers(cluster.bgp_statuses)
     shifts = tuple(
-        _shift(decision, before, after, node, tuple(sorted(announcing.get(key, ()))))
+        _shift(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ()))))
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
@@ -113,26 +113,26 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
 
 
 def _shift(
-    decision: ServiceDecision, before: Election, after: Election, node: str, bgp: tuple[str, ...]
+    decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
 ) -> Shift:
-    """Compare one Service in both elections.  `bgp`: the nodes that announce it to BGP peers now."""
+    """Compare one Service in both elections.  `bgp_nodes`: the nodes that announce it to BGP peers now."""
     new_decision = after.plan.decisions[decision.service]
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
-    bgp_after = tuple(name for name in bgp if name != node)
+    bgp_after = tuple(name for name in bgp_nodes if name != node)
     outcome: Outcome = "none"
     # Only a drain changes the Node object, so this is "" for a failure.
     to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
     # A Service that only BGP announces needs no owner.
-    why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp else ""
+    why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp_nodes else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
         # A move to a node that cannot serve the VIP, for example without a working kube-proxy, is a loss,
         # too.
         if outcome == "moves" and _stops_serving(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.list_obstacles(new_decision)
-    elif bgp:
-        outcome = _compare(bgp, bgp_after)
-        if outcome == "moves" and _stops_serving(before, bgp, bgp_after, None):
+    elif bgp_nodes:
+        outcome = _compare(bgp_nodes, bgp_after)
+        if outcome == "moves" and _stops_serving(before, bgp_nodes, bgp_after, None):
             reasons = (f"{name}: {after.speakers.judge(name).value}" for name in bgp_after)
             outcome, why = "lost", "; ".join(reasons)
     return Shift(
@@ -142,7 +142,7 @@ def _shift(
         after=new_owner,
         outcome=outcome,
         why=why,
-        bgp_before=bgp,
+        bgp_before=bgp_nodes,
         bgp_after=bgp_after,
     )
 
@@ -175,9 +175,9 @@ def _stops_serving(
     `network_id` is None for BGP, where the node's LAN interfaces do not matter.
     """
     # The `verdict` is True if a node can serve, False if it cannot, and None if that is not known yet.
-    judge = election.speakers.judge
-    may_work = any(judge(name, network_id).verdict is not False for name in before)
-    return may_work and not any(judge(name, network_id).verdict for name in after)
+    get_state = election.speakers.judge
+    may_work = any(get_state(name, network_id).verdict is not False for name in before)
+    return may_work and not any(get_state(name, network_id).verdict for name in after)
 
 
 def render(command: Command, simulation: Simulation) -> None:

@@ -108,7 +108,7 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
         if `crier drain` has set it, or with --force.
         """
         removable = mark.label == steps.OUR_LABEL_VALUE or command.options.force
-        drained = vips if mark.is_complete else mark.drained & vips
+        drained = vips if mark.drains_all else mark.drained & vips
         return DrainMark(drained, None if removable else mark.label)
 
     mark = await steps.change_mark(command, node, expand_wildcard)
@@ -176,7 +176,7 @@ async def _restore(
         before, after = ", ".join(owners_before.responders.get(group.addresses[0], ())) or "no node", node
         text = f"{before} -> {node}"
     else:
-        others = routes_before.others(group, node)
+        others = routes_before.list_other_nodes(group, node)
         before, after = ", ".join(others) or "no node", ", ".join(sorted({node, *others}))
         text = f"{node} announces it to {peers} again,"
     move = Moved(group.addresses, group.services, before, after, round(seconds, 2), fault)

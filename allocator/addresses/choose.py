@@ -194,19 +194,21 @@ def choose_in_pool(
         if leased is None or isinstance(leased, LeaseKey):
             return None
         return leased if table.avoided.find(leased).risk < request.refused_risk else None
-    of_nodes = [
+    usable_node_entries = [
         address
         for address in _list_node_entries(pool, table)
         if address.version == version and isinstance(_check_new((address,), request, table), Pool)
     ]
     reservation = table.reservation(request.service)
-    for address in of_nodes:
+    for address in usable_node_entries:
         if reservation is not None and address in reservation.addresses:
             return address
     free = table.lowest(
         pool, version, request.service, request.ports, request.key, below=request.refused_risk
     )
-    return free or next(iter(of_nodes), None)  # a node's own address is last, because it has no failover
+    return free or next(
+        iter(usable_node_entries), None
+    )  # a node's own address is last, because it has no failover
 
 
 def _list_node_entries(pool: str, table: AllocationTable) -> list[Address]:
@@ -335,9 +337,9 @@ def _choose_requested(request: AddressRequest, table: AllocationTable) -> Choice
             f"does not match the ipFamily of the service, which is {request.family.value}",
         )
     # A requested address that is still a bare suffix belongs to a pool whose prefix is not known yet.
-    for of_suffix in map(table.pools.find_suffix, filter(is_suffix, request.addresses)):
-        if of_suffix is not None and of_suffix.prefix is None:
-            return refuse_exhausted(of_suffix, Family.IPV6)
+    for suffix_pool in map(table.pools.find_suffix, filter(is_suffix, request.addresses)):
+        if suffix_pool is not None and suffix_pool.prefix is None:
+            return refuse_exhausted(suffix_pool, Family.IPV6)
     pool = _check_new(request.addresses, request, table)
     if isinstance(pool, Refusal):
         return pool
@@ -368,17 +370,17 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
     if waiting := await_lease(pool, request, table):
         return waiting
     refusal = replace(refuse_exhausted(pool, request.family), hint=_advise_on_full_pool(pool, request))
-    if of_node := _refuse_node_entries([pool], request, table):
-        hint, faulty = _advise_on_node_entry(of_node)
-        refusal = replace(refusal, hint=hint, faulty_pool=faulty)
+    if node_entry_refusal := _refuse_node_entries([pool], request, table):
+        hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
+        refusal = replace(refusal, hint=hint, faulty_pool=faulty_pool)
     obstacle = _explain_blocked_pool(pool, request, table)
     return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
 
 
 def _explain_blocked_pool(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
     """Return why a pool's addresses are not free although no Service has them, or ""."""
-    if of_node := _refuse_node_entries([pool], request, table):
-        return of_node.text
+    if node_entry_refusal := _refuse_node_entries([pool], request, table):
+        return node_entry_refusal.text
     is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
     if is_one_address and (
         obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
@@ -408,31 +410,33 @@ def _advise_on_node_entry(refusal: Refusal) -> tuple[str, str]:
 def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
     """Try pools with a matching serviceAllocation by priority, then pools without serviceAllocation."""
     pools = [table.pools.pools[name] for name in sorted(table.pools.pools)]
-    considered: list[tuple[str, str]] = []
+    skipped_pools: list[tuple[str, str]] = []
     matching: list[tuple[tuple[bool, int], Pool]] = []
     unrestricted: list[Pool] = []
     for pool in pools:
         if exclusion := find_exclusion(pool, request):
-            considered.append((pool.name, exclusion))
+            skipped_pools.append((pool.name, exclusion))
         elif not pool.auto_assign:
-            considered.append((pool.name, "autoAssign is false"))
+            skipped_pools.append((pool.name, "autoAssign is false"))
         elif pool.allocation is None:
             unrestricted.append(pool)
         else:
             # Priority 0 means that none is set: such pools come last.
             matching.append(((pool.allocation.priority == 0, pool.allocation.priority), pool))
     matching.sort(key=lambda pair: pair[0])  # stable: pools of one priority stay in the order of their names
-    for stage in ([pool for _, pool in matching], unrestricted):
-        if outcome := _choose_or_await_lease(stage, request, table):
+    for pool_group in ([pool for _, pool in matching], unrestricted):
+        if outcome := _choose_or_await_lease(pool_group, request, table):
             return outcome
-        for pool in stage:
+        for pool in pool_group:
             shortage = _explain_blocked_pool(pool, request, table) or _explain_shortage(pool, request.family)
-            considered.append((pool.name, shortage))
+            skipped_pools.append((pool.name, shortage))
     usable = [*(pool for _, pool in matching), *unrestricted]
-    hint, faulty = _find_remedy(pools, usable, request)
-    if of_node := _refuse_node_entries(usable, request, table):
-        hint, faulty = _advise_on_node_entry(of_node)
-    return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
+    hint, faulty_pool = _find_remedy(pools, usable, request)
+    if node_entry_refusal := _refuse_node_entries(usable, request, table):
+        hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
+    return Refusal(
+        RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(skipped_pools)), hint, faulty_pool
+    )
 
 
 def _choose_or_await_lease(
@@ -505,9 +509,9 @@ def versions_of(family: Family) -> Iterable[int]:
 def refuse_exhausted(pool: Pool, family: Family) -> Refusal:
     """Return the refusal for a Service that can only use this pool, which has no free address."""
     text, shortage = _describe_exhaustion(pool, family), _explain_shortage(pool, family)
-    considered = ((pool.name, shortage),) if shortage != text else ()
+    skipped_pools = ((pool.name, shortage),) if shortage != text else ()
     hint = PROVIDE_PREFIX if _lacks_prefix(pool, family) else ""
-    return Refusal(RefusalReason.EXHAUSTED, text, considered, hint, pool.name)
+    return Refusal(RefusalReason.EXHAUSTED, text, skipped_pools, hint, pool.name)
 
 
 def _lacks_prefix(pool: Pool, family: Family) -> bool:

@@ -82,25 +82,30 @@ class FormerAddresses:
             heapq.heappush(self._timers, (self._keep_until[key], key))
             self._reserve(key, addresses, POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION, exclusive=True)
 
-    def keeps_without_pool(self, service: Service, recorded: tuple[Address, ...]) -> bool:
+    def keeps_without_pool(self, service: Service, present_addresses: tuple[Address, ...]) -> bool:
         """Return whether the Service keeps its addresses for now, although no pool contains them.
 
-        `recorded`: the addresses that the Service has.  This may also start or end its grace period.
+        `present_addresses`: the addresses that the Service has.  This may also start or end its grace period.
         """
-        if not self._lacks_pool(recorded):
+        if not self._lacks_pool(present_addresses):
             self._keep_until.pop(service.key, None)
             return False
         pool = service.annotations.get(ALLOCATED_FROM, "")
         # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
         if pool in self.faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
             return True
-        dynamic = self._table.pools.pools.get(pool)
+        assigned_pool = self._table.pools.pools.get(pool)
         # A pool of IPv6 suffixes, such as `::200-::250`, has no addresses while the LAN's prefix is unknown.
-        if dynamic is not None and dynamic.prefix is None and any(map(dynamic.has_suffix_of, recorded)):
+        if (
+            assigned_pool is not None
+            and assigned_pool.prefix is None
+            and any(map(assigned_pool.has_suffix_of, present_addresses))
+        ):
             return True  # the Service gets its suffix again as soon as a node reports the LAN's prefix
         is_new = service.key not in self._keep_until
-        if is_new and pool and pool not in self._table.pools.pools and is_assignable(recorded):
-            self.handle_pool_removal(service.key, recorded)  # the pool went before this controller's start
+        if is_new and pool and pool not in self._table.pools.pools and is_assignable(present_addresses):
+            # the pool was removed before this controller started
+            self.handle_pool_removal(service.key, present_addresses)
         return self.now < self._keep_until.get(service.key, 0.0)
 
     def reserve_released(self, key: str, addresses: tuple[Address, ...]) -> None:
@@ -124,7 +129,8 @@ class FormerAddresses:
             addresses, until = parse_former(text)
         except ValueError:
             return  # a user has edited the annotation
-        # A user who writes a later time could keep addresses from others after each restart.
+        # Users can edit the annotation.  With a time far in the future, the reservation would begin anew
+        # after each restart of the controller.  So ignore a time that no controller can have written.
         if 0 < until - self.now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
             seconds = min(until - self.now, RESERVATION_DURATION)
             self._reserve(service.key, addresses, seconds, exclusive=True)

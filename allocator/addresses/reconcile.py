@@ -152,7 +152,7 @@ class Allocator:
             self._to_recheck.update(self.table.holders(address))
             self._state.has_new_capacity = True
 
-    def set_suspects(
+    def set_suspect_addresses(
         self,
         pod_ranges: Mapping[Network, str],
         subnet_addresses: Mapping[Address, str],

@@ -109,8 +109,9 @@ class HolderIndex:
         if other is None:
             return ""
         scoped_key, own = self.scope_key(address, service, key), holders.get(service)
-        # `_keys` lacks an address whose only holder does not share.  The Service's own old key is no
-        # conflict.
+        # Compare the Service's key with each key of the holders.  If the only holder does not share, `_keys`
+        # has no entry, so use that holder's key.  Skip a key that only the Service itself has, because the
+        # new key replaces it.
         for holder_key, count in self._keys.get(address, {other.key: 1}).items():
             is_only_own = own is not None and own.key == holder_key and count == 1
             if not is_only_own and not scoped_key.matches(holder_key):

@@ -35,7 +35,10 @@ from crier.kube.model.taken_addresses import Taken
 MAX_RESERVATIONS: Final = 10_000
 """Largest number of reservations.  This limits the memory for Services that were deleted recently."""
 MAX_REUSE_RISK: Final = Risk.EXTERNAL_IP
-"""The highest risk at which a Service still gets its former address back, or shares an assigned one."""
+"""The highest risk at which a Service still gets its former address back, or shares an assigned one.
+
+A `Risk` says how likely it is that something outside this table uses the address.
+"""
 
 
 class AssignmentError(ValueError):
@@ -57,6 +60,7 @@ class AllocationTable:
         self._assignments: dict[str, Assignment] = {}
         """All assignments, by Service.  Only `assign` and `release` change them and the indexes below."""
         self._holders = HolderIndex(PoolIndex(()))
+        """The Services that have each address (its *holders*), with their ports and sharing keys."""
         self._ranges: dict[str, list[AddressRange]] = {}
         """The address ranges of each pool, by its name."""
         self._ordered_ranges: dict[int, list[AddressRange]] = {4: [], 6: []}
@@ -70,6 +74,7 @@ class AllocationTable:
         have one."""
         self.avoided = AvoidedAddresses()
         self._pod_ranges: Mapping[Network, str] = {}
+        """The podCIDRs of all nodes, each with its node."""
         self._releasing_services: dict[Address, set[str]] = {}
         """For each address that is pending release, the Services in whose status it still is."""
         self._pending_release: dict[str, frozenset[Address]] = {}
@@ -200,7 +205,7 @@ class AllocationTable:
                     return address_range.address(best)
             if last_resort := find_available(itertools.chain(self._reserved, self._releasing_services), risk):
                 return last_resort
-        return find_available(_list_suspects(ranges, below), below)
+        return find_available(_list_avoided(ranges, below), below)
 
     def _is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
@@ -237,7 +242,7 @@ class AllocationTable:
         self._assignments[service] = assignment
         for address in assignment.addresses:
             if self._holders.add(address, assignment):
-                self._update_range(address, used=1)
+                self._update_range(address, in_use_change=1)
 
     def release(self, service: str) -> Assignment | None:
         """Remove and return the Service's assignment; None if it has none."""
@@ -245,7 +250,7 @@ class AllocationTable:
         if assignment is not None:
             for address in assignment.addresses:
                 if self._holders.remove(address, assignment):
-                    self._update_range(address, used=-1)
+                    self._update_range(address, in_use_change=-1)
         return assignment
 
     def configure(self, pools: Iterable[Pool]) -> tuple[Assignment, ...]:
@@ -326,7 +331,10 @@ class AllocationTable:
         return not before.items() <= node_addresses.items()
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> set[Address]:
-        """Replace the nodes' addresses that pools offer.  Return the addresses whose entry has changed."""
+        """Replace the *node entries*: the nodes' own addresses that a pool offers to Services on purpose.
+
+        Return the addresses whose entry has changed.
+        """
         before, self.avoided.node_entries = self.avoided.node_entries, entries
         return self._update_changed(before, entries)
 
@@ -393,17 +401,17 @@ class AllocationTable:
             self._update_range(address)
         return changed
 
-    def _update_range(self, address: Address, used: int = 0) -> None:
+    def _update_range(self, address: Address, in_use_change: int = 0) -> None:
         """Mark the address as taken or free in the pool's range that contains it, if there is one.
 
-        `used`: the number to add to the range's `in_use`.
+        `in_use_change`: the number to add to the range's `in_use`.
         """
         ranges, number = self._ordered_ranges[address.version], int(address)
         index = bisect.bisect_right(ranges, number, key=lambda item: item.start) - 1
         if index < 0 or number > ranges[index].end:
             return
         address_range, reason = ranges[index], self.avoided.find(address)
-        address_range.in_use += used
+        address_range.in_use += in_use_change
         is_avoided = reason.risk > address_range.risk
         if is_avoided:
             address_range.avoided[number] = reason
@@ -416,12 +424,12 @@ class AllocationTable:
             address_range.free(number)
 
 
-def _list_suspects(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:
+def _list_avoided(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:
     """Return the avoided addresses in the ranges whose risk is below `below`, the lowest risk first."""
-    suspects = sorted(
+    avoided = sorted(
         (reason.risk, reason.since, number, address_range)
         for address_range in ranges
         for number, reason in address_range.avoided.items()
         if reason.risk < below
     )
-    return (address_range.address(number) for *_, number, address_range in suspects)
+    return (address_range.address(number) for *_, number, address_range in avoided)

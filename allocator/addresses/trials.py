@@ -57,6 +57,7 @@ class Trials:
         it.
         """
         self._announced: dict[str, tuple[Address, ...]] = {}
+        """The last addresses that a node has announced for each Service.  They need no second trial."""
         self._trials: dict[str, _Trial] = {}
         self._timers: list[tuple[float, str]] = []
         """Heap of the times at which trials end."""
@@ -82,7 +83,7 @@ class Trials:
 
     def note_announced(self, service: str, addresses: tuple[Address, ...]) -> None:
         """Remember the addresses that a node announces, so that they get no second trial."""
-        if service not in self._trials:  # else the node may announce its previous addresses
+        if service not in self._trials:  # during a trial, the report may still be about the old addresses
             self._announced[service] = addresses
 
     def forget(self, service: str, *, may_return: bool) -> None:

@@ -66,17 +66,18 @@ class DhcpLeases:
         table, awaited = allocator.table, allocator.awaited_leases
         self.problems, self.next_at = {}, inf
         by_time = sorted((result for report in reports for result in report.leases), key=lambda each: each.at)
-        # The newest result wins, because the report of a dead node stays in its Lease.
+        # Two nodes can report the same lease, because the last report of a dead node stays in the API.  So
+        # the newest result wins.
         self._results = {result.revision: result for result in by_time}
         waiting: dict[LeaseKey, list[str]] = {}
         for service, key in awaited.items():
             waiting.setdefault(key, []).append(service)
-        for key, known in tuple(self.leases.items()):
-            users = [*waiting.get(key, ()), *_find_users(known, table, services)]
-            if known.is_released or not users:
+        for key, listed_lease in tuple(self.leases.items()):
+            users = [*waiting.get(key, ()), *_find_users(listed_lease, table, services)]
+            if listed_lease.is_released or not users:
                 self._release(key, now)
                 continue
-            lease = self.leases[key] = self._use_result(known, table, now)
+            lease = self.leases[key] = self._use_result(listed_lease, table, now)
             if problem := self._find_problem(lease, table, now):
                 self.problems |= dict.fromkeys(users, f"{problem} (MAC address {lease.mac})")
         self._add_leases(waiting, table, cluster_id, now)
@@ -105,7 +106,7 @@ class DhcpLeases:
             is_new_address = lease.grant is None or lease.grant.address != result.grant.address
             if is_new_address and _find_obstacle(result.grant, lease.pool, table):
                 return self._revise(lease, now, declined=result.grant)
-            if is_new_address and self._is_held(result.grant.address):
+            if is_new_address and self._is_granted_to_a_lease(result.grant.address):
                 # Another lease still has the address.  Wait until that one has got a NAK and moved.
                 return lease
             return self._revise(lease, now, grant=result.grant, declined=None)
@@ -121,7 +122,7 @@ class DhcpLeases:
             return self._revise(lease, now, declined=lease.grant)
         return lease
 
-    def _is_held(self, address: Address) -> bool:
+    def _is_granted_to_a_lease(self, address: Address) -> bool:
         """Return whether a lease has the address, and no speaker has reported another one for that lease."""
         for lease in self.leases.values():
             if lease.grant is not None and lease.grant.address == address and not lease.is_released:
@@ -153,12 +154,12 @@ class DhcpLeases:
         in_pool = Counter(each.pool for each in self.leases.values())
         in_namespace = Counter((each.pool, _namespace(each.service)) for each in self.leases.values())
         for key, services in waiting.items():
-            known, pool = self.leases.get(key), table.pools.pools.get(key.pool)
-            if pool is None or (known is not None and not known.is_released):
+            listed_lease, pool = self.leases.get(key), table.pools.pools.get(key.pool)
+            if pool is None or (listed_lease is not None and not listed_lease.is_released):
                 continue
             service, namespace = services[0], _namespace(services[0])
-            if known is not None:  # it still counts for the limits
-                self.leases[key] = self._revise(known, now, is_released=False, grant=None)
+            if listed_lease is not None:  # it still counts for the limits
+                self.leases[key] = self._revise(listed_lease, now, is_released=False, grant=None)
             elif in_namespace[pool.name, namespace] >= pool.max_namespace_leases:
                 limit = f"{pool.max_namespace_leases} DHCP leases ({MAX_NAMESPACE_LEASES_ANNOTATION})"
                 self.problems |= dict.fromkeys(
@@ -184,11 +185,15 @@ def _find_users(
     if lease.grant is None:
         return ()
     pool = table.pools.pools.get(lease.pool)
-    in_use = pool.leases.get(lease.client) if pool else None  # the previous address, until the move is stored
-    holders = table.holders(in_use or lease.grant.address)
+    # If the server has granted a new address, the pool still has the old one until the controller has stored
+    # the change.  The Services have the pool's address.
+    published_address = pool.leases.get(lease.client) if pool else None
+    holders = table.holders(published_address or lease.grant.address)
     # While its pool is missing or invalid, a Service keeps its address only in its status.
-    first = services.get(lease.service)
-    keeps_address = first is not None and str(lease.grant.address) in first.ingress_ips
+    requesting_service = services.get(lease.service)
+    keeps_address = (
+        requesting_service is not None and str(lease.grant.address) in requesting_service.ingress_ips
+    )
     return holders or ((lease.service,) if keeps_address else ())
 
 

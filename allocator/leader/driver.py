@@ -66,11 +66,11 @@ class LeaderElector:
         """Take part until this process loses the leadership.  Return the reason."""
         while True:
             await trio.sleep(max(0.0, self.candidate.next_deadline() - self._now()))
-            # An *effect* is an order of the election's state machine.  The result of a request can cause
-            # more.
+            # The state machine returns *effects*: read or write the Lease, or start or stop leading.  The
+            # response to a request can cause further effects.
             effects = self.candidate.tick(self._now())
             while effects:
-                more: list[LeaseEffect] = []
+                follow_ups: list[LeaseEffect] = []
                 for effect in effects:
                     match effect:
                         case StopLeading(reason):
@@ -81,8 +81,8 @@ class LeaderElector:
                             self.elected.set()
                         case _:
                             async with self._request_lock:
-                                more += await self._request(effect)
-                effects = more
+                                follow_ups += await self._request(effect)
+                effects = follow_ups
 
     async def stop(self) -> None:
         """Stop writing, then release the Lease, so that another controller leads at once."""
@@ -144,7 +144,9 @@ class LeaderElector:
         metadata: dict[str, Any] = {
             "name": LEASE_NAME,
             "namespace": self._namespace,
-            # Tells the speakers that this controller reads the data about their nodes from their Leases.
+            # Each speaker (Crier's pod on a node) publishes its node's addresses and subnets in a Lease of
+            # its own.  Older controllers read them only from the speaker's ConfigurationState.  This
+            # annotation tells the speakers that they need not write that second copy.
             "annotations": {READS_NODE_FACTS_ANNOTATION: "true"},
         }
         if write.resource_version:

@@ -64,7 +64,10 @@ class RivalWatch:
                 )
                 log.warning("waiting_for_other_controllers", pods=running, reason=reason)
                 reported = running
-            await self._changed.wait(self._rivals.next_deadline(now))
+            # A rival whose pod is deleted or terminating still counts for a while, because its process may
+            # still run.  No watch event marks the end of that time, so wake up for it.
+            next_rival_expires_at = self._rivals.next_deadline(now)
+            await self._changed.wait(next_rival_expires_at)
 
     def _update(self) -> None:
         pods = (pod for mirror in self._mirrors.values() for pod in mirror.objects.values())

@@ -7,10 +7,11 @@ Service's ServiceL2Status.  The controller changes the annotation in three situa
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
 - All ready pods of the Service are on another node (`pod_moves.py`), unless a user has set the annotation.
 
-Services that share an address form a *group*: they have one node, and their pods count together.
+Services that share an address form a *group*: they have one node, and their pods count together.  The
+`group_key` is the key of the group's first Service in alphabetical order.
 
-A group is named by its *first* Service in alphabetical order.  A *pass* is one round of the controller over
-the changed objects.  A generator of the type `Steps` yields after each Service, so that other tasks can run.
+A *pass* is one round of the controller over the changed objects.  A generator of the type `Steps` yields
+after each Service, so that other tasks can run.
 """
 
 from __future__ import annotations
@@ -260,25 +261,27 @@ class Placement:
 
     def _review_pods(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
         """Decide whether a group must move to the node of its pods."""
-        first = min(group)
-        for other in group - {first}:
+        group_key = min(group)
+        for other in group - {group_key}:
             self._forget_pod_move(other)
-        self._due_moves.pop(first, None)
-        self._refused_moves.discard(first)
+        self._due_moves.pop(group_key, None)
+        self._refused_moves.discard(group_key)
         members = [services[key] for key in group if key in services]
-        move = self._pod_moves.review(first, self._read_vip_state(group), now)
+        move = self._pod_moves.review(group_key, self._read_vip_state(group), now)
         # `is_pinned`: a user has set the annotation.
-        if move is None or not self.vips.node(first) or any(each.is_pinned for each in members):
+        if move is None or not self.vips.node(group_key) or any(each.is_pinned for each in members):
             return
         if all(self._may_move(each, move.node) for each in members):
-            self._due_moves[first] = move
+            self._due_moves[group_key] = move
         else:
-            self._refused_moves.add(first)
+            self._refused_moves.add(group_key)
 
     def _read_vip_state(self, group: set[str]) -> VipState:
         placed_on = self.vips.node(min(group))
         statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
-        # A move is safe only if the speaker of the annotated node reports the same target for all Services.
+        # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without
+        # resetting connections.  That counts only if this speaker is on the annotated node, and names the
+        # same target for all Services of the group.
         targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
         safe_target = targets.pop() if len(targets) == 1 else ""
         idle_at = max((status.idle_at for status in statuses), default="")
@@ -297,16 +300,17 @@ class Placement:
         limit = max(0, limit)
         writes = self._take_due_annotations(services, blocked, limit)
         blocked = blocked | {write.service for write in writes} if writes else blocked
-        writable = (first for first in self._due_moves if first not in blocked)
-        for first in tuple(islice(writable, limit - len(writes))):
+        writable = (group_key for group_key in self._due_moves if group_key not in blocked)
+        for group_key in tuple(islice(writable, limit - len(writes))):
             if len(writes) < limit:
-                writes += islice(self._start_move(first, services, blocked, now), limit - len(writes))
+                writes += islice(self._start_move(group_key, services, blocked, now), limit - len(writes))
         return writes
 
     def _take_due_annotations(
         self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
     ) -> list[StatusWrite]:
-        # A node may be known later than its VIPs, for example after a restart of the controller.
+        # After a restart, the controller may see a ServiceL2Status before the Node that it names.  Such an
+        # annotation stays due until the Node is known.
         nodes = self.chooser.nodes
         writable = (
             key for key, node in self._due_annotations.items() if key not in blocked and node in nodes
@@ -327,21 +331,21 @@ class Placement:
         return writes
 
     def _start_move(
-        self, first: str, services: Mapping[str, Service], blocked: AbstractSet[str], now: float
+        self, group_key: str, services: Mapping[str, Service], blocked: AbstractSet[str], now: float
     ) -> Iterator[StatusWrite]:
         """Yield the writes that move a group to its pods.
 
         Speakers obey the annotation of the group's oldest Service, so that comes first.  If the caller takes
         only some of the writes, the other annotations follow the VIP later.
         """
-        (group,) = self.vips.groups([first])
+        (group,) = self.vips.groups([group_key])
         if not group.isdisjoint(blocked):
             return
-        move = self._due_moves.pop(first)
+        move = self._due_moves.pop(group_key)
         if now >= move.valid_until:
             return
         if move.is_in_use:
-            self._pod_moves.note_move(first, self.endpoints.find(group))
+            self._pod_moves.note_move(group_key, self.endpoints.find(group))
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
             event = events.moved_to_pods(service.key, self.vips.node(service.key), move.node)
             yield _annotate(service, move.node, event if move.is_in_use else None)

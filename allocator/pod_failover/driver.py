@@ -96,6 +96,7 @@ class ObservedTransport(WrappedTransport):
 
     @contextmanager
     def around(self, _method: str, /) -> Iterator[None]:
+        """Wrap one request, and record whether the API has responded."""
         try:
             yield
         except Unavailable:
@@ -190,9 +191,9 @@ class PodFailover:
     async def run(self, leadership: Leadership) -> None:
         """Run until cancelled.  Change no pod while the admission policies do not limit that."""
         changed = self._wake
-        ours = partial(watch, self._api, namespace=self._settings.namespace)
-        reports = partial(ours, label_selector=SELECTOR)
-        speakers = partial(ours, field_selector=f"metadata.name={self._settings.speaker_daemonset}")
+        in_namespace = partial(watch, self._api, namespace=self._settings.namespace)
+        reports = partial(in_namespace, label_selector=SELECTOR)
+        speakers = partial(in_namespace, field_selector=f"metadata.name={self._settings.speaker_daemonset}")
         async with trio.open_nursery() as nursery:
             await nursery.start(self._policies.run)
             nursery.start_soon(self._recorder.run)
@@ -208,7 +209,7 @@ class PodFailover:
             if self.inactive:
                 log.info("pod_failover_inactive", why=self.inactive)
             nursery.start_soon(self._forgotten.run, lambda: not self._policies.problem)
-            await self._act(leadership)
+            await self._apply_decisions(leadership)
 
     def _wake(self) -> None:
         self._wakeup.set()
@@ -232,7 +233,7 @@ class PodFailover:
     def _decide(self) -> Decision:
         return decide(self._evidence(), self._settings.max_nodes_down, self._clock())
 
-    async def _act(self, leadership: Leadership) -> None:
+    async def _apply_decisions(self, leadership: Leadership) -> None:
         """Carry out the decisions, one node at a time.  Never returns."""
         failures = 0
         while True:
@@ -240,7 +241,9 @@ class PodFailover:
                 await self._wakeup.wait()
                 continue
             for node in self.handled.keys() - self._nodes.objects.keys():
-                del self.handled[node]  # deleted, so the speakers withdraw their reports although it is dead
+                # The speakers withdraw their reports about a deleted Node, although it may still be dead.
+                # Forget the node, so that this does not look like its return.
+                del self.handled[node]
             decision = self._decide()
             self._report_refused(decision.refused)
             try:
@@ -274,20 +277,20 @@ class PodFailover:
         started = self._clock()
         self._transport.close()  # an idle connection may lead to an API server on the dead node
         pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
-        names = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
+        own_namespace_pods = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
         # Let the leader act first, unless its pod is on the failed node.
-        if not leadership.is_leading() and leadership.leader not in names:
+        if not leadership.is_leading() and leadership.leader not in own_namespace_pods:
             await trio.sleep(STANDBY_DELAY)
             pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
         failed_at = self._decide().make_unready.get(node)
         if failed_at is None:
             return  # the evidence has changed during the requests
         pods = load_balanced_first(pods, leadership.services.values())
-        changed, refused = await self._change(node, pods, failed_at)
+        changed, refused = await self._change_readiness(node, pods, failed_at)
         self.handled[node] = changed
         if changed or refused:
             text = f"most speakers report that the node is down: took {changed} pods out of all Services"
-            self._record(node, "Warning", "NodeDown", text + _describe(refused))
+            self._record(node, "Warning", "NodeDown", text + _describe_refusals(refused))
         seconds = round(self._clock() - started, 3)
         log.info("pods_unready", node=node, pods=changed, refused=refused, seconds=seconds)
 
@@ -300,13 +303,13 @@ class PodFailover:
 
     async def _restore(self, node: str, pods: list[ReadyCondition]) -> None:
         """Make the pods ready that a controller has made unready.  Raises ApiError."""
-        changed, refused = await self._change(node, pods, None)
+        changed, refused = await self._change_readiness(node, pods, None)
         if changed or refused:
             text = f"speakers reach the node again: put {changed} pods back into their Services"
-            self._record(node, "Normal", "NodeReturned", text + _describe(refused))
+            self._record(node, "Normal", "NodeReturned", text + _describe_refusals(refused))
         log.info("pods_restored", node=node, pods=changed, refused=refused)
 
-    async def _change(
+    async def _change_readiness(
         self, node: str, pods: Iterable[ReadyCondition], failed_at: float | None
     ) -> tuple[int, dict[str, str]]:
         """Change the readiness of these pods, then of all others on the node.
@@ -319,12 +322,12 @@ class PodFailover:
         total = 0
         written = Written()
         for _ in range(MAX_ROUNDS):
-            wanted = [
+            to_change = [
                 pod for pod in pods if (pod.is_ours if failed_at is None else pod.was_ready_at(failed_at))
             ]
-            if not wanted:
+            if not to_change:
                 return total, {}
-            written = await self._write(wanted, ready=failed_at is None)
+            written = await self._write(to_change, ready=failed_at is None)
             total += written.changed
             # Without progress, another round helps only for pods that have changed since they were read.
             if not (written.changed or written.invalid) and (written.refused or written.problem):
@@ -358,7 +361,7 @@ class PodFailover:
         self._recorder.record(Reference("v1", "Node", "", node, node), kind, reason, message)
 
 
-def _describe(refused: Mapping[str, str]) -> str:
+def _describe_refusals(refused: Mapping[str, str]) -> str:
     """Return the end of a sentence about pods that the API refused to change; "" if there are none."""
     if not refused:
         return ""

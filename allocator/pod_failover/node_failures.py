@@ -78,12 +78,12 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     plausible = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // NODES_PER_FAILURE}
     majority = count_majority(evidence.speakers)
     # The nodes that have just failed, by a majority of all speakers, or by enough chosen reporters.
-    newest = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
-    newest |= _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
+    failure_times = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
+    failure_times |= _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
     reported = find_reported(evidence)
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
     # Nothing is to do for a node that Kubernetes has given up itself, or that is handled already.
-    down = sorted(newest.keys() & ready - evidence.handled)
+    down = sorted(failure_times.keys() & ready - evidence.handled)
     returned = tuple(sorted(name for name in evidence.handled if name not in reported))
     if not down:
         return Decision(make_ready=returned)
@@ -100,7 +100,7 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
         return Decision(make_ready=returned, refused=dict.fromkeys(down, reason))
     if abs(now - evidence.api_failed_at) < API_RECOVERY_DELAY:  # if it is far ahead, the clock was set back
         return Decision(make_ready=returned, again_at=evidence.api_failed_at + API_RECOVERY_DELAY)
-    return Decision(make_unready={name: newest[name] for name in down}, make_ready=returned)
+    return Decision(make_unready={name: failure_times[name] for name in down}, make_ready=returned)
 
 
 def find_reported(evidence: Evidence) -> set[str]:
@@ -130,10 +130,10 @@ def _group_by_node(
 
 def _find_recent(times: Mapping[str, list[float]], needed: int, now: float) -> dict[str, float]:
     """Return the nodes with enough reports from about the same time just now, and the time of the newest."""
-    newest: dict[str, float] = {}
+    failure_times: dict[str, float] = {}
     for name, reported in times.items():
         last = max((at for at in reported if at <= now + MAX_TIME_DIFFERENCE), default=-inf)
         count = sum(last - MAX_TIME_DIFFERENCE <= at <= last for at in reported)
         if now - last <= REPORT_LIFETIME and count >= needed:
-            newest[name] = last
-    return newest
+            failure_times[name] = last
+    return failure_times

@@ -43,9 +43,9 @@ log = logs.get(__name__)
 STATE_NAME: Final = "controller"
 FIELD_MANAGER: Final = "poolReconciler"
 """The field manager of the condition, as in MetalLB."""
-FORMER_CONDITION: Final = "configurationReviewed"
-"""Type of a condition that older controllers have written, with the field manager `FORMER_FIELD_MANAGER`."""
-FORMER_FIELD_MANAGER: Final = "configurationReview"
+LEGACY_CONDITION: Final = "configurationReviewed"
+"""Type of a condition that older controllers have written, with the field manager `LEGACY_FIELD_MANAGER`."""
+LEGACY_FIELD_MANAGER: Final = "configurationReview"
 COALESCE_DELAY: Final = 0.1
 """Seconds between two checks of the statuses, so that several changes are written together."""
 COUNTERS_INTERVAL: Final = 1.0
@@ -213,10 +213,15 @@ class ConfigStatusWriter:
         condition = find_condition(status_document.CONDITION_TYPE, "; ".join(self._controller.problems))
         # `judge` derives the fields `result` (Valid or Invalid) and `errorSummary` from the conditions.
         result, summary = judge([condition])
-        is_written = condition in existing
-        is_judged = state is not None and (state.result, state.error_summary) == (result.value, summary)
-        has_former = any(old.type == FORMER_CONDITION for old in existing)
-        if (is_written and is_judged and not has_former) or self._is_paused(key, (condition, summary)):
+        has_current_condition = condition in existing
+        has_current_result = state is not None and (state.result, state.error_summary) == (
+            result.value,
+            summary,
+        )
+        has_legacy_condition = any(old.type == LEGACY_CONDITION for old in existing)
+        if (has_current_condition and has_current_result and not has_legacy_condition) or self._is_paused(
+            key, (condition, summary)
+        ):
             return
         apply = partial(
             self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"
@@ -225,12 +230,12 @@ class ConfigStatusWriter:
             document = condition_document(
                 STATE_NAME, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)
             )
-            if not is_written:
+            if not has_current_condition:
                 await apply(document, field_manager=FIELD_MANAGER)
-            if has_former:
+            if has_legacy_condition:
                 # An empty apply removes the fields that this manager owns.
-                await apply({**document, "status": {}}, field_manager=FORMER_FIELD_MANAGER)
-            if not is_judged:
+                await apply({**document, "status": {}}, field_manager=LEGACY_FIELD_MANAGER)
+            if not has_current_result:
                 await self._write_result(result, summary)
             self._overwrites.record_write(key, (condition, summary), trio.current_time())
         except NotFound:

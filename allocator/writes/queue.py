@@ -33,7 +33,11 @@ WRITERS: Final = 8
 MAX_BATCH: Final = 16
 """Largest number of writes that one thread makes in a row."""
 MAX_REFUSED: Final = 1000
-"""The API can refuse writes for a long time.  At most this many of them do not count as `under_way`."""
+"""Largest number of refused writes that `under_way` leaves out.
+
+The controller starts background writes only while few writes are under way.  A policy can refuse a write for
+a long time, and such writes must not block all others.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ An annotation may be misspelled, be on the wrong kind of object or in a pod temp
 or have an unusable value.  `crier.kube.model.annotations` (here `names`) declares the valid ones.  Mistakes
 of which Crier's controller warns are left out, because `crier check` also runs the controller's own code.
 
-`Fields` is a YAML mapping that knows the line of each key, `part` returns the mapping below some keys, and a
+`Fields` is a YAML mapping that knows the line of each key, and a
 `Remark` is a warning about one line.  `names.ON_ANY_KIND` has each valid annotation with the kind of object
 that it belongs on.  On the `BOOKKEEPING_KINDS`, such as Leases, Crier writes further annotations for itself.
 """
@@ -25,7 +25,7 @@ from crier.kube.model.node import parse_drain
 from crier.kube.model.pool import Pool
 from crier.ops.text import find_variable, printable
 from crier_cli.check.documents import Fields
-from crier_cli.check.without_effect import Remark, part
+from crier_cli.check.without_effect import Remark, get_mapping
 
 _ANNOTATIONS: Final = "metadata.annotations"
 _PLACES: Final = (
@@ -55,12 +55,12 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
     """Yield a remark for each annotation without effect on one object.  Services of another class are
     skipped.
     """
-    kind, spec = str(document.get("kind")), part(document, "spec")
+    kind, spec = str(document.get("kind")), get_mapping(document, "spec")
     if kind == "Service" and (spec.get("loadBalancerClass") or "") != lb_class:
         return
     is_served = kind == "Service" and spec.get("type") == "LoadBalancer"
     for path in _PLACES:
-        fields = part(document, *path.split("."))
+        fields = get_mapping(document, *path.split("."))
         for key in fields:
             # The controller's code warns of these keys.
             if is_served and path == _ANNOTATIONS and names.is_misspelled(key):
@@ -69,7 +69,7 @@ def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark
                 cause, fix = mistake
                 yield Remark(fields.lines[key], f"{path}: {printable(key, 100)} {cause}", fix)
     if is_served or kind != "Service":
-        yield from _check_values(kind, part(document, "metadata", "annotations"))
+        yield from _check_values(kind, get_mapping(document, "metadata", "annotations"))
 
 
 @lru_cache(maxsize=1024)
@@ -131,7 +131,7 @@ def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
 
 def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
     """Find routers in a pool's annotation `crier.dev/gateways` whose IP family the pool does not have."""
-    annotations, key = part(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
+    annotations, key = get_mapping(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
     with suppress(InvalidGateways):  # that has an error of its own
         for gateway in parse_gateways(str(annotations.get(key) or "")):
             if gateway.version not in pool.versions:

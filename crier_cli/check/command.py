@@ -1,12 +1,11 @@
 """`crier check FILE...`: finds mistakes in manifests before they are applied, without a cluster.
 
-It decodes the pools, advertisements, BGP peers and Services with the code of Crier's controller, validates
-them together, and allocates the addresses that Services request.  Each mistake is printed with its file and
-line. With --cluster, the subcommand runs `preflight/` instead.
+It decodes the pools, advertisements, BGP peers and Services with the code of Crier's controller (the program
+that allocates the addresses), validates them together, and allocates the addresses that Services request.
+Each mistake is printed with its file and line.  With --cluster, the subcommand runs `preflight/` instead.
 
-The controller is the program that allocates the addresses.  `Fields` is a YAML mapping that knows the line of
-each key, and `part` returns the mapping below some keys.  `conversion` converts BGPPeers between the API
-versions `OLD` and `NEW`.
+`Fields` is a YAML mapping that knows the line of each key.  BGPPeers have two API versions, `conversion.OLD`
+and `conversion.NEW`.
 """
 
 from __future__ import annotations
@@ -59,7 +58,7 @@ from crier_cli.check.without_effect import (
     find_old_configuration,
     find_service_mistakes,
     find_variables,
-    part,
+    get_mapping,
 )
 from crier_cli.common.command import (
     DEFAULT_NAMESPACE,
@@ -174,7 +173,7 @@ class Checker:
     def _decoded(self, resource: api.Resource) -> tuple[Any, ...]:
         return tuple(source.decoded for source in self._sources[resource].values())
 
-    def _has_all(self, resource: api.Resource) -> bool:
+    def _has_all_objects_of(self, resource: api.Resource) -> bool:
         """Return whether the input seems to have all objects of a kind: at least one, and none was
         unreadable.
 
@@ -190,7 +189,7 @@ class Checker:
         if not isinstance(document, Fields):
             return
         kind, version = str(document.get("kind") or ""), str(document.get("apiVersion") or "")
-        name = part(document, "metadata").get("name") or ""
+        name = get_mapping(document, "metadata").get("name") or ""
         source = _Source(file, document, printable(f"{kind} {name}".strip()))
         self.seen += bool(kind or version)
         if line := _find_second_object(document):
@@ -227,14 +226,14 @@ class Checker:
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
-        keys = dict.fromkeys(part(document, "data") | part(document, "stringData"), b"")
-        meta = part(document, "metadata")
+        keys = dict.fromkeys(get_mapping(document, "data") | get_mapping(document, "stringData"), b"")
+        meta = get_mapping(document, "metadata")
         namespace, name = str(meta.get("namespace") or self._namespace), str(meta.get("name"))
         secret = Secret(namespace=namespace, name=name, type=str(document.get("type")), data=keys)
         self._secrets[secret.key] = secret
 
     def _add_service(self, source: _Source) -> None:
-        spec = part(source.document, "spec")
+        spec = get_mapping(source.document, "spec")
         if (spec.get("loadBalancerClass") or "") != self._lb_class:
             return
         self._warn(source, find_service_mistakes(source.document))
@@ -274,8 +273,8 @@ class Checker:
         none.
         """
         self.checked += 1
-        source.has_namespace = bool(part(source.document, "metadata").get("namespace"))
-        document = self._complete(source.document, resource, namespace)
+        source.has_namespace = bool(get_mapping(source.document, "metadata").get("namespace"))
+        document = self._apply_server_defaults(source.document, resource, namespace)
         try:
             source.decoded = _DECODERS[resource](msgspec.json.encode(document))
         except DecodeError as problem:
@@ -295,9 +294,9 @@ class Checker:
             self._report(source, f"metadata.name: {first.place} defines the same object", fix, error=error)
         return True
 
-    def _complete(self, given: Fields, resource: api.Resource, namespace: str) -> dict[str, Any]:
+    def _apply_server_defaults(self, given: Fields, resource: api.Resource, namespace: str) -> dict[str, Any]:
         """Return an object as the API server would store it."""
-        meta = dict(part(given, "metadata"))
+        meta = dict(get_mapping(given, "metadata"))
         # In a conflict, the controller prefers the older object.  Here, that is the earlier one in the input.
         meta.update(creationTimestamp=f"{self.checked:09}", managedFields=None)
         meta["namespace"] = meta.get("namespace") or namespace
@@ -375,7 +374,7 @@ class Checker:
         for found in validate(objects, PoolIndex(pools)):
             source = self._sources[found.resource][found.name]
             if kind := found.missing:
-                error = self._has_all(_CONFIGURATION_KINDS[kind])
+                error = self._has_all_objects_of(_CONFIGURATION_KINDS[kind])
                 fix = f"correct the name, or add the {kind}" if error else _FIX_ELSEWHERE
                 self._report(source, found.text, fix, error=error)
             else:
@@ -391,26 +390,34 @@ class Checker:
         """Allocate addresses to the Services that request an address or a pool, and report each refusal."""
         table = AllocationTable()
         table.configure(map(_assume_lan, pools) if pools else (_EVERY_ADDRESS,))
-        # Node entries are the nodes' own addresses that a pool lists.  None: there are no reports from the
-        # nodes.
-        table.set_node_entries(find_node_entries(table.pools, self._decoded(api.NODES), None))
+        # A pool may list a node's own address on purpose, and a Service may then use it on some ports.  Tell
+        # the table about these addresses.  Without a cluster, there are no Leases in which the nodes describe
+        # themselves, so their defaults are assumed.
+        table.set_node_entries(find_node_entries(table.pools, self._decoded(api.NODES), leases=None))
         sources = self._sources[api.SERVICES].values()
         requests = [(self._read_request(each, table, bool(pools)), each) for each in sources]
         # Services that request a specific address come first, so that no other Service takes it.
         for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
             for warning in request.warnings:
-                line = find_line(source.document, f"metadata.annotations[{warning.split()[1]}]")
+                # A warning begins with `annotation "KEY"`.  For any other text, `find_line` falls back to the
+                # line of `annotations`.
+                quoted_key = warning.split()[1]
+                line = find_line(source.document, f"metadata.annotations[{quoted_key}]")
                 self._report(source, warning, "correct or remove the annotation", error=False, line=line)
             if not (request.addresses or request.pool or request.invalid):
                 continue
-            # A refusal describes each pool.  That is slow with thousands, and not shown here.
+            # If no pool offers what the Service requests, `choose` refuses it with a reason for every pool.
+            # That is slow with thousands of pools, and these reasons are not printed.  An empty table gives
+            # the refusal without them.
             is_offered = (
                 any(map(table.pools.containing, request.addresses)) or request.pool in table.pools.pools
             )
-            choice = choose(request, table if is_offered else AllocationTable())
+            searched_table = table if is_offered else AllocationTable()
+            choice = choose(request, searched_table)
             if isinstance(choice, Choice):
+                sharing_key = request.key  # Services with matching keys and different ports share an address
                 table.assign(
-                    Assignment(request.service, choice.pool, choice.addresses, request.ports, request.key)
+                    Assignment(request.service, choice.pool, choice.addresses, request.ports, sharing_key)
                 )
             # A Service that only waits for a DHCP lease is no mistake.
             elif choice.awaited_lease is None:
@@ -422,7 +429,7 @@ class Checker:
         """Report why a Service gets no address.  It is only a warning if other files can change that."""
         error = True
         if refusal.reason in (RefusalReason.UNKNOWN_POOL, RefusalReason.NOT_ALLOWED):
-            error = self._has_all(api.IP_ADDRESS_POOLS)
+            error = self._has_all_objects_of(api.IP_ADDRESS_POOLS)
         elif refusal.reason is RefusalReason.NOT_COMPATIBLE:
             # The pool's `serviceAllocation` refuses the Service.  That is certain only if the Service's
             # namespace is known, and its labels, too, if the pool selects by them.
@@ -483,7 +490,7 @@ class Checker:
         if policy == "RequireDualStack" or len(service.ip_families) > 1:
             return replace(request, family=Family.DUAL)
         if service.ip_families:
-            return replace(request, family=request.primary)
+            return replace(request, family=request.primary)  # the first entry of spec.ipFamilies
         if addresses:
             return replace(request, family=family_of_all(addresses[:1]))
         return replace(request, family=Family.DUAL, prefer_dual=True)
@@ -524,7 +531,7 @@ def _printable_key(key: str) -> str:
 def _find_request(service: Fields, request: AddressRequest) -> int:
     """Return the line in which a Service asks for its address or pool."""
     ending = "/loadBalancerIPs" if request.addresses or request.invalid else "/address-pool"
-    annotations = part(service["metadata"], "annotations")
+    annotations = get_mapping(service["metadata"], "annotations")
     paths = [f"metadata.annotations[{key}]" for key in annotations if key.endswith(ending)]
     paths += [f"spec.{key}" for key in ("loadBalancerIP", "externalIPs") if service["spec"].get(key)]
     return find_line(service, paths[0] if paths else "")

@@ -3,7 +3,7 @@
 With the annotation `crier.dev/egress`, a Service's pods connect out from the Service's address (SNAT).  That
 fails for pods with hostNetwork, and for pods that two such Services select.
 
-`Fields` is a YAML mapping that knows the line of each key, `part` returns the mapping below some keys, and a
+`Fields` is a YAML mapping that knows the line of each key, and a
 `Remark` is a warning about one line.
 """
 
@@ -18,7 +18,7 @@ from crier.kube.model.selector_index import SelectorIndex
 from crier.kube.model.service import Service
 from crier.ops.text import some
 from crier_cli.check.documents import Fields
-from crier_cli.check.without_effect import Remark, part
+from crier_cli.check.without_effect import Remark, get_mapping
 
 _TEMPLATES: Final = {
     **dict.fromkeys(("DaemonSet", "Deployment", "Job", "ReplicaSet", "StatefulSet"), ("spec", "template")),
@@ -43,12 +43,12 @@ def read_workload(kind: str, document: Fields) -> Workload | None:
     """Return what matters about an object's pods; None if it creates no pods with labels."""
     if kind not in _TEMPLATES:
         return None
-    template = part(document, *_TEMPLATES[kind])
-    meta, spec = part(template, "metadata"), part(template, "spec")
-    labels = {key: value for key, value in part(meta, "labels").items() if isinstance(value, str)}
+    template = get_mapping(document, *_TEMPLATES[kind])
+    meta, spec = get_mapping(template, "metadata"), get_mapping(template, "spec")
+    labels = {key: value for key, value in get_mapping(meta, "labels").items() if isinstance(value, str)}
     if not labels:
         return None
-    namespace = str(part(document, "metadata").get("namespace") or "default")
+    namespace = str(get_mapping(document, "metadata").get("namespace") or "default")
     host_network_line = spec.lines["hostNetwork"] if spec.get("hostNetwork") is True else 0
     return Workload(namespace, labels, meta.lines["labels"], host_network_line)
 

@@ -36,7 +36,7 @@ class Remark(NamedTuple):
     fix: str
 
 
-def part(document: Any, *keys: str) -> Fields:
+def get_mapping(document: Any, *keys: str) -> Fields:
     """Return the mapping below these keys; an empty one if there is none."""
     for key in keys:
         document = document.get(key) if isinstance(document, dict) else None
@@ -45,7 +45,7 @@ def part(document: Any, *keys: str) -> Fields:
 
 def find_old_configuration(document: Fields) -> Iterator[Remark]:
     """Find the ConfigMap that configured MetalLB up to 0.12.  Crier reads only custom resources."""
-    data = part(document, "data")
+    data = get_mapping(document, "data")
     if document.get("kind") == "ConfigMap" and is_old_configuration(str(data.get("config"))):
         yield Remark(data.lines["config"], f"data.config: {OLD_CONFIG_MAP}", OLD_CONFIG_MAP_FIX)
 
@@ -73,8 +73,8 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
 
 def find_service_mistakes(document: Fields) -> Iterator[Remark]:
     """Find wrong places and spellings in a Service.  With Helm, unknown fields are dropped silently."""
-    spec, meta = part(document, "spec"), part(document, "metadata")
-    annotations = part(meta, "annotations")
+    spec, meta = get_mapping(document, "spec"), get_mapping(document, "metadata")
+    annotations = get_mapping(meta, "annotations")
     if spec.get("type") != "LoadBalancer":
         for key in sorted(SET_BY_USERS & annotations.keys()):
             cause = f"{key} has no effect, because the type of the Service is not LoadBalancer"
@@ -105,7 +105,7 @@ def find_variables(document: Fields) -> Iterator[Remark]:
     """Find variables such as ${POOL} in the fields that Crier reads.  No value is printed: it may be a
     password.
     """
-    annotations = part(document, "metadata", "annotations")
+    annotations = get_mapping(document, "metadata", "annotations")
     # the controller has a warning of its own for a sharing key
     keys = (key for key in SET_BY_USERS & annotations.keys() if not key.endswith(ALLOW_SHARED_IP))
     values = [(key, annotations[key], annotations.lines[key]) for key in keys]

@@ -237,8 +237,9 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
         return tuple(value for value, count in votes.items() if 2 * count > reports.total())
 
     # The election needs no gossip address, port or SWIM state, so these are empty.  `away`: the node works,
-    # but its speaker is down.  `unable`, `unheard`, `cut_off` and `missing` list the network IDs in which it
-    # has a fault.
+    # but its speaker is down.  Four fields list the network IDs in which the node has a fault: it has no
+    # working interface (`unable`), never had the named interfaces (`missing`), its ARP replies do not reach
+    # its peers (`unheard`), or it also gets none from them (`cut_off`).
     return MemberStatus(
         name,
         "",

@@ -129,24 +129,24 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
     `Drained.connections` and the exit status.  The count is None, and not 0, if the node has no connection
     persistence.
     """
-    waits: bool = command.options.wait_for_connections
+    should_wait: bool = command.options.wait_for_connections
     speaker = next((each for each in cluster.speakers if each.node == node), None)
-    timeout = command.options.connections_timeout if waits else 0.0
+    timeout = command.options.connections_timeout if should_wait else 0.0
     if outgoing := count_outgoing(cluster, node):
         command.say(f"outgoing connections of pods on {node}: {outgoing}; they end when these pods stop")
     try:
         count = await steps.count_connections(command, speaker, timeout) if speaker else None
     except Unreachable as problem:
         command.say(f"connections were not counted: {problem}")
-        return None, Exit.PARTIAL if waits else Exit.OK
+        return None, Exit.PARTIAL if should_wait else Exit.OK
     if count:
-        more = f" after {timeout:g} s" if waits else "; --wait-for-connections waits for them"
+        more = f" after {timeout:g} s" if should_wait else "; --wait-for-connections waits for them"
         command.say(f"open connections that still need {node}: {count}{more}")
     elif count == 0:
         command.say(f"no {'incoming' if outgoing else 'open'} connection needs {node}")
-    elif waits:
+    elif should_wait:
         command.say(f"{node} keeps no connections, so there are none to wait for")
-    return count, Exit.WRONG if waits and count else Exit.OK
+    return count, Exit.WRONG if should_wait and count else Exit.OK
 
 
 def count_outgoing(cluster: ClusterState, node: str) -> int:
@@ -167,7 +167,7 @@ class _Drain:
     def __init__(self, command: Command, cluster: ClusterState, node: str) -> None:
         self._command, self._cluster, self._node = command, cluster, node
         self._speakers = cluster.speakers
-        self._plan = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
+        self._shifts_by_service = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
         """For each Service, the predicted effect of the drain: its nodes before and after."""
         self._force = bool(command.options.force)
         self._timeout: float = command.options.move_timeout
@@ -179,14 +179,14 @@ class _Drain:
         moved: list[Moved] = []
         stuck: list[Stuck] = []
         for group in groups:
-            if not self._is_here(group, owners):
+            if not self._is_on_node(group, owners):
                 continue
-            if reason := self._obstacle(group):
+            if reason := self._explain_no_other_node(group):
                 if self._force:
                     self._command.say(f"{group} is lost: {reason}")
                     await self._hand_over(group)
                 else:
-                    stuck.append(self._stuck(group, f"stays: {reason}", reason))
+                    stuck.append(self._report_stuck(group, f"stays: {reason}", reason))
                 continue
             outcome = await self._move(group)
             if isinstance(outcome, Moved):
@@ -198,7 +198,9 @@ class _Drain:
         # Finally drain all addresses, also future ones, and set the label.
         if not stuck or self._force:
             await steps.change_mark(self._command, self._node, _drain_all)
-            stuck += await self._wait_for_withdrawal([group for group in groups if self._is_routed(group)])
+            stuck += await self._wait_for_withdrawal(
+                [group for group in groups if self._is_announced_by_bgp(group)]
+            )
         return Drained(self._node, not stuck or self._force, tuple(moved), tuple(stuck))
 
     async def _move(self, group: AddressGroup) -> Moved | Stuck:
@@ -206,41 +208,41 @@ class _Drain:
 
         Without one, move it back, unless --force is given.
         """
-        if self._is_routed(group) and not self._force:
+        if self._is_announced_by_bgp(group) and not self._force:
             state = await routes.read_announcements(self._command, self._speakers, group.addresses)
-            # `others` are the other nodes that announce the group.  If some speakers did not report, the move
-            # is tried.
-            if not state.errors and not state.others(group, self._node):
+            # Do not move the group if no other node announces it by BGP.  If some speakers did not report,
+            # that is uncertain, so the move is tried.
+            if not state.errors and not state.list_other_nodes(group, self._node):
                 reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
-                return self._stuck(group, f"stays: {reason}", reason)
+                return self._report_stuck(group, f"stays: {reason}", reason)
         await self._hand_over(group)
-        after, fault, seconds = result = await steps.wait_for_check(
+        new_nodes, fault, seconds = result = await steps.wait_for_check(
             partial(self._check, group), self._timeout
         )
-        # `after` names the new nodes.  `fault` can be set without a failure, if the routes could not be
-        # checked because FRR runs the sessions.
+        # `fault` can be set without a failure, if the routes could not be checked because FRR runs the
+        # sessions.
         if not result.failed:
-            move = Moved(group.addresses, group.services, self._node, after, round(seconds, 2), fault)
+            move = Moved(group.addresses, group.services, self._node, new_nodes, round(seconds, 2), fault)
             if self._is_in_layer2(group):
                 # Write the new node into the Services.  The controller does that, too, but only after a few
                 # seconds, and an earlier `crier undrain` would move the VIPs back.
                 with suppress(Forbidden):
-                    await steps.place(self._command, group.services, after)
-                self._command.say(f"{group}: {self._node} -> {after} {move.how}")
+                    await steps.place(self._command, group.services, new_nodes)
+                self._command.say(f"{group}: {self._node} -> {new_nodes} {move.how}")
             else:
-                self._command.say(f"{group}: BGP peers now prefer {after or 'other nodes'}, {move.how}")
+                self._command.say(f"{group}: BGP peers now prefer {new_nodes or 'other nodes'}, {move.how}")
             return move
         if self._force:
-            return self._stuck(group, f"not verified: {fault}", fault)
+            return self._report_stuck(group, f"not verified: {fault}", fault)
         await steps.change_mark(self._command, self._node, lambda mark: mark.without(group))
-        return self._stuck(group, f"moved back, because within {self._timeout:g} s {fault}", fault)
+        return self._report_stuck(group, f"moved back, because within {self._timeout:g} s {fault}", fault)
 
     async def _check(self, group: AddressGroup) -> CheckResult:
         """Check that one other node has the group in layer 2, and that BGP peers prefer other nodes."""
         owner = CheckResult()
         if self._is_in_layer2(group):
-            owner = await steps.check_owner(self._command, self._speakers, group, off=self._node)
-        if owner.fault or not self._is_routed(group):
+            owner = await steps.check_owner(self._command, self._speakers, group, not_on=self._node)
+        if owner.fault or not self._is_announced_by_bgp(group):
             return owner
         result = await routes.check_other_nodes_preferred(self._command, self._speakers, group, self._node)
         # Name the layer 2 owner if there is one, and otherwise the nodes that announce the routes.
@@ -250,8 +252,7 @@ class _Drain:
         """Add the group to the Node's drain annotation, which makes the speakers move it."""
 
         def add(mark: DrainMark) -> DrainMark:
-            # A complete mark drains all addresses already.
-            return mark if mark.is_complete else replace(mark, drained=mark.drained | {*group.addresses})
+            return mark if mark.drains_all else replace(mark, drained=mark.drained | {*group.addresses})
 
         await steps.change_mark(self._command, self._node, add)
 
@@ -269,21 +270,21 @@ class _Drain:
         services = tuple(service for group in groups for service in group.services)
         return [Stuck(addresses, services, result.fault)] if result.failed else []
 
-    def _stuck(self, group: AddressGroup, text: str, reason: str) -> Stuck:
+    def _report_stuck(self, group: AddressGroup, text: str, reason: str) -> Stuck:
         """Print why a group has not moved, and return that as a result."""
         self._command.say(f"{group} {text}")
         return Stuck(group.addresses, group.services, reason)
 
-    def _is_here(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
+    def _is_on_node(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
         """Return True if the node has the group in layer 2, should have it, or announces it by BGP."""
         is_reported = any(
             self._node in owners.responders.get(address, ()) or self._node in owners.owners.get(address, ())
             for address in group.addresses
         )
         is_elected = any(self._node == shift.before for shift in self._shifts(group))
-        return is_reported or is_elected or self._is_routed(group)
+        return is_reported or is_elected or self._is_announced_by_bgp(group)
 
-    def _obstacle(self, group: AddressGroup) -> str:
+    def _explain_no_other_node(self, group: AddressGroup) -> str:
         """Return why no other node can serve the group; "" if one can."""
         return "; ".join(
             f"{shift.service}: {shift.why or 'no other node announces it by BGP'}"
@@ -291,7 +292,7 @@ class _Drain:
             if shift.outcome == "lost"
         )
 
-    def _is_routed(self, group: AddressGroup) -> bool:
+    def _is_announced_by_bgp(self, group: AddressGroup) -> bool:
         """Return True if the node announces the group by BGP."""
         return any(self._node in shift.bgp_before for shift in self._shifts(group))
 
@@ -299,7 +300,11 @@ class _Drain:
         return any(shift.after or shift.before for shift in self._shifts(group))
 
     def _shifts(self, group: AddressGroup) -> list[Shift]:
-        return [self._plan[service] for service in group.services if service in self._plan]
+        return [
+            self._shifts_by_service[service]
+            for service in group.services
+            if service in self._shifts_by_service
+        ]
 
 
 def _drain_all(mark: DrainMark) -> DrainMark:

@@ -37,7 +37,7 @@ class Announcement:
     """The peers that received the route with GRACEFUL_SHUTDOWN."""
 
     @property
-    def normal(self) -> frozenset[str]:
+    def normal_peers(self) -> frozenset[str]:
         """The peers that received the route without GRACEFUL_SHUTDOWN."""
         return self.peers - self.graceful_shutdown
 
@@ -51,10 +51,10 @@ class Announcements:
     errors: Mapping[str, str]
     """Nodes whose routes are unknown, and the reason."""
 
-    def others(self, group: AddressGroup, node: str) -> tuple[str, ...]:
+    def list_other_nodes(self, group: AddressGroup, node: str) -> tuple[str, ...]:
         """Return the other nodes that announce all addresses of the group without GRACEFUL_SHUTDOWN."""
         announcing = [
-            {name for name, found in self.nodes.get(address, {}).items() if found.normal}
+            {name for name, found in self.nodes.get(address, {}).items() if found.normal_peers}
             for address in group.addresses
         ]
         return tuple(sorted(set.intersection(*announcing) - {node}))
@@ -75,7 +75,9 @@ async def read_announcements(
     }
     nodes = {
         address: {
-            node: found for node, known in routes.items() if (found := _announcement(address, known)).peers
+            node: found
+            for node, routes_by_prefix in routes.items()
+            if (found := _find_announcement(address, routes_by_prefix)).peers
         }
         for address in addresses
     }
@@ -89,11 +91,11 @@ async def check_other_nodes_preferred(
     peers.
     """
     state = await read_announcements(command, speakers, group.addresses)
-    others = ", ".join(state.others(group, node))
+    others = ", ".join(state.list_other_nodes(group, node))
     if error := state.errors.get(node):
         return CheckResult(others, error if error == ROUTES_UNKNOWN else f"{node}: {error}")
     for address in group.addresses:
-        if normal := state.at(address, node).normal:
+        if normal := state.at(address, node).normal_peers:
             return CheckResult(
                 others, f"{_join(normal)} was not yet asked to prefer other nodes for {address}"
             )
@@ -107,8 +109,8 @@ async def check_withdrawn(
     command: Command, speakers: Iterable[Speaker], addresses: Iterable[str], node: str
 ) -> CheckResult:
     """Check that the node announces none of these addresses."""
-    own_speakers = [speaker for speaker in speakers if speaker.node == node]
-    state = await read_announcements(command, own_speakers, addresses)
+    node_speakers = [speaker for speaker in speakers if speaker.node == node]
+    state = await read_announcements(command, node_speakers, addresses)
     announced = [
         f"{address} to {_join(peers)}" for address in state.nodes if (peers := state.at(address, node).peers)
     ]
@@ -126,11 +128,11 @@ async def check_announced(
     `drained` are the addresses that the node gets back later.  An aggregate route that contains one of them
     keeps GRACEFUL_SHUTDOWN until then, which is no error.  Raises Unreachable.
     """
-    own_speakers = [speaker for speaker in speakers if speaker.node == node]
+    node_speakers = [speaker for speaker in speakers if speaker.node == node]
 
     async def fetch(path: str, document_type: type[T]) -> T:
         documents, errors = await fetch_from_speakers(
-            command, own_speakers, path, document_type, group.services
+            command, node_speakers, path, document_type, group.services
         )
         if node not in documents:
             raise speaker_unreachable(node, errors.get(node, "there is none"))
@@ -153,10 +155,10 @@ async def check_announced(
     established = peers & {session.peer for session in sessions if session.state == ESTABLISHED}
     if not established:
         return CheckResult(fault=f"{node} has no established session with {_join(peers)}")
-    return _judge_routes(routes, group, drained, planned=peers, established=established)
+    return _check_routes(routes, group, drained, planned=peers, established=established)
 
 
-def _judge_routes(
+def _check_routes(
     routes: RoutesDocument,
     group: AddressGroup,
     drained: Iterable[str],
@@ -165,10 +167,10 @@ def _judge_routes(
     established: set[str],
 ) -> CheckResult:
     """Judge whether the established peers have the group's routes, without GRACEFUL_SHUTDOWN."""
-    known = {route.prefix: route for route in routes.routes}
+    routes_by_prefix = {route.prefix: route for route in routes.routes}
     missing = set(established)
     for address in group.addresses:
-        found = _announcement(address, known, drained)
+        found = _find_announcement(address, routes_by_prefix, drained)
         if shut_down := found.graceful_shutdown:
             return CheckResult(fault=f"{_join(shut_down)} is still asked to prefer other nodes for {address}")
         missing -= found.peers
@@ -176,7 +178,7 @@ def _judge_routes(
     return CheckResult(_join(planned), fault)
 
 
-def _announcement(
+def _find_announcement(
     address: str, routes: Mapping[str, SpeakerRoute], drained: Iterable[str] = ()
 ) -> Announcement:
     """Combine all routes that contain the address.

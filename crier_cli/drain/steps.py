@@ -88,7 +88,7 @@ class DrainMark:
     """Value of the label `EXCLUDE_LABEL`, or None if the node does not have it."""
 
     @property
-    def is_complete(self) -> bool:
+    def drains_all(self) -> bool:
         return ALL_ADDRESSES in self.drained
 
     def without(self, group: AddressGroup) -> DrainMark:
@@ -180,20 +180,18 @@ async def wait_for_check(check: Callable[[], Awaitable[CheckResult]], timeout: f
 
 
 async def check_owner(
-    command: Command, speakers: Iterable[Speaker], group: AddressGroup, *, to: str = "", off: str = ""
+    command: Command, speakers: Iterable[Speaker], group: AddressGroup, *, to: str = "", not_on: str = ""
 ) -> CheckResult:
-    """Check that exactly one node responds for the group's VIPs: `to` if it is given, and not `off`.
+    """Check that exactly one node responds to ARP or NDP for the group's VIPs.
 
-    Raises Unreachable if the speaker on the node `to` does not return its status.
-
-    `to` is the node that must have the VIPs, and `off` the one that must have lost them; "" sets no
-    condition.
+    `to` is the node that must have the VIPs, and `not_on` the node that must have lost them; "" sets no
+    condition.  Raises Unreachable if the speaker on the node `to` does not return its status.
     """
     owners = await read_owners(command, speakers, group.addresses)
     if to and to in owners.errors:
         raise speaker_unreachable(to, owners.errors[to])
     node = owners.only_owner(group)
-    if not node or node == off or to not in ("", node):
+    if not node or node == not_on or to not in ("", node):
         return CheckResult(fault=owners.describe(group))
     return CheckResult(node, await _check_on_lan(command, group))
 

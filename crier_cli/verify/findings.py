@@ -70,22 +70,23 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     """Check that each speaker responds and reaches all other speakers, and that balancing works if
     it is on.
     """
-    # `crier status` excuses speakers that are away or new, but this check must prove that they work
+    # `crier status` reports no fault for a speaker that is restarting or has just started.  This test must
+    # prove that all speakers work, so such a speaker is an error here.
     survey = Survey(cluster)
     # `speakers` and `members` are checks of `crier doctor`, for the pods and for their gossip.
     found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
     # Of the other speakers that have reported (`asked`), `reachable_for` reach the node by gossip.
-    absent = [
+    not_joined = [
         node.name
         for node in survey.nodes
         if node.speaker and not (node.responding and node.reachable_for == node.asked)
     ]
-    if absent and not found:
+    if not_joined and not found:
         found = [
             step(
                 StepName.SPEAKERS,
                 "error",
-                f"the speaker on {some(absent)} has not joined the others",
+                f"the speaker on {some(not_joined)} has not joined the others",
                 Remedy("look again in a minute", DOCTOR_COMMAND),
                 grade="possible",
             )
@@ -175,20 +176,17 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding
         remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
         return step(StepName.LAN, "skipped", f"{vip}: {reason}", remedy)
     reports = {client.node: client.last(vip.address) for client in lan_clients}
-    return _judge_lan(vip, reports, node_names(clients), owner)
+    return _evaluate_lan_reports(vip, reports, node_names(clients), owner)
 
 
-def _judge_lan(
-    vip: CheckedVip, reports: Mapping[str, VipReport], names: Mapping[str, str], owner: str
+def _evaluate_lan_reports(
+    vip: CheckedVip, reports: Mapping[str, VipReport], nodes_by_mac: Mapping[str, str], owner: str
 ) -> Finding:
-    """Judge the clients' attempts over the LAN.  `reports` are by node, and `names` has each MAC address's
-    node.
-    """
-    hosts = sorted({names.get(mac, mac) for report in reports.values() for mac in report.macs})
-    # `silent` clients got no ARP or NDP reply, and `closed` ones got no SYN-ACK.
-    silent = [node for node, report in reports.items() if not report.macs]
-    closed = [node for node, report in reports.items() if not report.connected]
-    if not closed and len(hosts) == 1:
+    """Return the result of the clients' attempts over the LAN.  `reports` are by the client's node."""
+    hosts = sorted({nodes_by_mac.get(mac, mac) for report in reports.values() for mac in report.macs})
+    without_arp_reply = [node for node, report in reports.items() if not report.macs]
+    without_syn_ack = [node for node, report in reports.items() if not report.connected]
+    if not without_syn_ack and len(hosts) == 1:
         return step(
             StepName.LAN,
             "ok",
@@ -196,16 +194,15 @@ def _judge_lan(
         )
     next_step = Remedy("run all checks", DOCTOR_COMMAND)
     causes: tuple[str, ...] = ()
-    if silent:
-        text = (
-            f"no host answers {'ARP' if vip.target.family == 'IPv4' else 'NDP'} queries from {some(silent)}"
-        )
+    if without_arp_reply:
+        protocol = "ARP" if vip.target.family == "IPv4" else "NDP"
+        text = f"no host answers {protocol} queries from {some(without_arp_reply)}"
         causes = "they are on another LAN", "the switch drops queries or answers"
         next_step = watch_packets("see whether the queries arrive", owner, "arp", "or", "icmp6")
     elif len(hosts) > 1:
         text = f"several hosts answer: {some(hosts)}"
     else:
-        text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(closed)}"
+        text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(without_syn_ack)}"
         causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
         next_step = watch_packets(
             "see where the packets are dropped", owner, "tcp", "and", "host", vip.address
@@ -219,13 +216,14 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
     Return None without layer 2 balancing.  The check may fail at first, until each node has got a connection.
     """
     lan_clients = [client for client in clients if client.sends_arp]
-    # a client does not receive the replies of its own node
+    # A client does not receive the replies of its own node.  So expect a node with a share of the connections
+    # only if a client on another node can see it.
     observers = {client.node for client in lan_clients}
-    shares = {node.node for node in explanation.nodes if node.share and observers - {node.node}}
-    if not shares or not lan_clients:
+    expected_nodes = {node.node for node in explanation.nodes if node.share and observers - {node.node}}
+    if not expected_nodes or not lan_clients:
         return None
     serving = _find_serving(vip, lan_clients, node_names(clients))
-    if missing := sorted(shares - serving):
+    if missing := sorted(expected_nodes - serving):
         return Finding(
             "error",
             f"{vip}: other hosts get no answer from {some(missing)}",
@@ -237,10 +235,10 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
     return step(StepName.BALANCING, "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
 
 
-def _find_serving(vip: CheckedVip, clients: Sequence[Client], names: Mapping[str, str]) -> set[str]:
+def _find_serving(vip: CheckedVip, clients: Sequence[Client], nodes_by_mac: Mapping[str, str]) -> set[str]:
     """Return the hosts that have accepted a connection of the clients."""
     reports = (report.vips.get(vip.address, NO_REPORT) for client in clients for report in client.reports)
-    return {names.get(mac, mac) for report in reports for mac in report.served_by}
+    return {nodes_by_mac.get(mac, mac) for report in reports for mac in report.served_by}
 
 
 def node_names(clients: Sequence[Client]) -> Mapping[str, str]:

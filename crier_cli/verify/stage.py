@@ -169,10 +169,9 @@ class Stage:
             except ApiError as problem:
                 clients[node] = Client(node, error=problem.message)
                 return
-            reports, other = parse_log(log.decode("utf-8", "replace"))
-            # `other` is the last line that is no report, such as an error.  The error text is shown only if
-            # `reports` is empty.
-            clients[node] = Client(node, reports, other or "it has reported nothing yet")
+            reports, last_other_line = parse_log(log.decode("utf-8", "replace"))
+            # The last line that is no report may be an error.  It is shown only if `reports` is empty.
+            clients[node] = Client(node, reports, last_other_line or "it has reported nothing yet")
 
         async with trio.open_nursery() as nursery:
             for node in self._clients:

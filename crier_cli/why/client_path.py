@@ -1,15 +1,15 @@
-"""Judges the tests of `crier why` that took a client's path to a Service, over the network.  Does no I/O.
+"""Evaluates the tests of `crier why` that took a client's path to a Service, over the network.  Does no I/O.
 
 There are two kinds.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to the nodes that serve
 the Service's address (VIP).  And this machine, on which `crier` runs, resolves the VIP by ARP or NDP, and
-connects to it.  Each result becomes a step of the output.  The owner is the node that has the VIP in layer 2.
+connects to it.  The owner is the node that has the VIP in layer 2.
 
-A step is a `Finding`, and `step` makes a simple one.  A finding's `grade` says how sure its cause is: `seen`
-(it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
-`symptom` lets `crier why` look for a finding of the cluster's checks that `explains` it.
+Each result becomes a step of the output, a `Finding`.  Most failures here have the grade `possible`: a test
+shows only a `symptom`.  `crier why` then looks for a finding of the cluster's checks that `explains` this
+symptom.
 
-`vip.serving` has the nodes that serve new connections.  `location.doubt` is the reason why a failed test from
-this machine proves nothing, such as a router in between; it is "" on the nodes' LAN.
+`location.doubt` is the reason why a failed test from this machine proves nothing, such as a router in
+between; it is "" on the nodes' LAN.
 """
 
 from __future__ import annotations
@@ -96,16 +96,16 @@ def drop_disproved(
         if speaker.why is None:
             continue
         kept = []
-        for tried in speaker.why.connections:
+        for own_test in speaker.why.connections:
             if (
-                tried.error
-                and tried.protocol == "TCP"
-                and (speaker.node, tried.address, tried.port) in accepting
+                own_test.error
+                and own_test.protocol == "TCP"
+                and (speaker.node, own_test.address, own_test.port) in accepting
             ):
-                text = f"{speaker.node} cannot connect to port {tried.port} itself, but other hosts can"
-                steps.append(step(StepName.PORT, "skipped", f"{tried.address}: {text}"))
+                text = f"{speaker.node} cannot connect to port {own_test.port} itself, but other hosts can"
+                steps.append(step(StepName.PORT, "skipped", f"{own_test.address}: {text}"))
             else:
-                kept.append(tried)
+                kept.append(own_test)
         speakers[index] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
     return replace(cluster, speakers=tuple(speakers)), steps
 
@@ -126,26 +126,33 @@ class ClientPath:
     def __init__(self, cluster: ClusterState, service: Service, vip: VipLine) -> None:
         self._cluster, self._service, self._vip = cluster, service, vip
         self._admission = Admissions(cluster).of(service)
+        """Says which source addresses the Service's policies may block."""
 
-    def judge(self, tests: TestsBySender, local: LocalProbe | None = None) -> Iterator[Finding]:
+    def list_steps(self, tests: TestsBySender, local: LocalProbe | None = None) -> Iterator[Finding]:
         """Yield the results of the nodes' tests, and then those of this machine."""
         # For each tested node and port: the result of each sender.
-        tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
+        results_by_port: dict[tuple[str, int], dict[str, LanConnection]] = {}
         for sender, connections in tests.items():
             for each in connections:
                 if each.sent and each.address == self._vip.address:
-                    tried.setdefault((each.node, each.port), {})[sender] = each
-        good = {target: results for target, results in sorted(tried.items()) if _works(results)}
-        if good:
-            yield self._describe_good(good)
-        for (node, port), results in sorted(tried.items()):
-            if (node, port) not in good:
-                yield self._judge_failed(node, port, results, local)
-        if tried and (untested := some(sorted(self._vip.serving - {node for node, _ in tried}))):
+                    results_by_port.setdefault((each.node, each.port), {})[sender] = each
+        working_ports = {
+            target: results
+            for target, results in sorted(results_by_port.items())
+            if _has_successful_sender(results)
+        }
+        if working_ports:
+            yield self._describe_working(working_ports)
+        for (node, port), results in sorted(results_by_port.items()):
+            if (node, port) not in working_ports:
+                yield self._explain_failed_port(node, port, results, local)
+        if results_by_port and (
+            untested := some(sorted(self._vip.serving - {node for node, _ in results_by_port}))
+        ):
             text = f"{self._vip.address}: no connection went to {untested} over the LAN"
             yield step(StepName.CLIENT, "skipped", text)
         if local is not None:
-            yield from self._judge_local(local, nodes_connect=bool(good))
+            yield from self._list_local_steps(local, nodes_connect=bool(working_ports))
 
     def find_replies(self, clients: Mapping[str, Sequence[ClientFlows]]) -> Iterator[ClientFlows]:
         """Yield the flows of real clients, from the nodes' conntrack, which prove that the VIP works.
@@ -154,25 +161,30 @@ class ClientPath:
         """
         for node in sorted(self._vip.serving & clients.keys()):
             asymmetry = find_asymmetry(self._cluster, node, self._vip)
-            # A flow that is in conntrack has not bypassed the gateway's rules.
+            # A gateway in `crier.dev/gateways` routes the replies back the way that the requests came.  Its
+            # rules apply to every flow in conntrack, so with an active gateway these flows are symmetric.
             is_asymmetric = asymmetry is not None and not asymmetry.has_active_gateway
             for each in clients[node]:
                 may_be_lost = each.protocol == "UDP" and each.is_routed and is_asymmetric
                 if each.address == self._vip.address and each.replied > each.unreplied and not may_be_lost:
                     yield each
 
-    def _describe_good(self, good: Mapping[tuple[str, int], ResultsBySender]) -> Finding:
-        nodes, ports = some(node for node, _ in good), some(str(port) for _, port in good)
-        senders = some(sorted(name for each in good.values() for name in each if each[name].accepted))
+    def _describe_working(self, working_ports: Mapping[tuple[str, int], ResultsBySender]) -> Finding:
+        nodes, ports = some(node for node, _ in working_ports), some(str(port) for _, port in working_ports)
+        senders = some(
+            sorted(name for each in working_ports.values() for name in each if each[name].accepted)
+        )
         text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
         return step(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
 
-    def _judge_failed(
+    def _explain_failed_port(
         self, node: str, port: int, results: ResultsBySender, local: LocalProbe | None
     ) -> Finding:
         """Return the step for a port of a node that has not accepted all SYNs of any other node."""
         address = self._vip.address
-        if self._vip.health in ("conflict", "several"):  # the SYNs went to the host that replied first
+        # A foreign host (`conflict`) or a second node (`several`) also replies to ARP or NDP for the VIP.
+        # The SYNs went to the host that replied first, so their failure says nothing about this node.
+        if self._vip.health in ("conflict", "several"):
             return step(
                 StepName.CLIENT, "skipped", f"{address} port {port}: the SYNs may have gone to another host"
             )
@@ -185,10 +197,9 @@ class ClientPath:
             why = f"{some(policies.values())} may block the nodes"
             text = f"{address} port {port}: not tested from the nodes, because {why}"
             return step(StepName.CLIENT, "skipped", text)
-        text = (
-            f"{node} {_describe(conclusive.values())} that come over the LAN from {some(sorted(conclusive))}"
-        )
-        fault = self._fault(port, [node], conclusive.values(), text)
+        failure = _describe_failure(conclusive.values())
+        text = f"{node} {failure} that come over the LAN from {some(sorted(conclusive))}"
+        fault = self._make_port_failure(port, [node], conclusive.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
             return replace(
                 fault, suspects=named("Node", *conclusive), symptom=fault.symptom | Symptom.CLIENTS_FAIL
@@ -206,22 +217,24 @@ class ClientPath:
             barrier = "a firewall or policy"  # this machine is blocked, too
         return replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
 
-    def _judge_local(self, local: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
+    def _list_local_steps(self, local: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
         """Yield the steps for this machine's test.  `nodes_connect` is True if the nodes' tests have
         succeeded.
         """
         if local.location.obstacle:
-            yield _skip(local.address, f"{THIS_MACHINE} has not tested it: {local.location.obstacle}")
+            yield _make_inconclusive_step(
+                local.address, f"{THIS_MACHINE} has not tested it: {local.location.obstacle}"
+            )
         if self._had_old_mac(local):
             yield self._explain_old_mac(local)
         if local.answer is not None:
-            yield self._judge_resolution(local.answer, local.other_hosts, local.location)
+            yield self._explain_resolution(local.answer, local.other_hosts, local.location)
         if local.open_ports:
             ports = some(map(str, sorted(local.open_ports)))
             yield step(StepName.CLIENT, "ok", f"{local.address}: port {ports} answers {THIS_MACHINE}")
         for each in local.connections:
             if each.accepted < each.sent:
-                yield self._judge_local_failure(each, local, nodes_connect=nodes_connect)
+                yield self._explain_local_failure(each, local, nodes_connect=nodes_connect)
 
     def _had_old_mac(self, local: LocalProbe) -> bool:
         """Return whether this machine's neighbor table had another host than the one that has the address."""
@@ -230,8 +243,9 @@ class ClientPath:
             return False
         if local.answer and local.answer.macs:
             return local.known_mac not in local.answer.macs
-        # Without a reply to compare, the entry may be that of an access point that does proxy ARP for the
-        # owner.
+        # No host has replied to ARP or NDP, so the entry cannot be compared.  It may be right, if an access
+        # point does proxy ARP for the owner.  So count it as stale only if connections from the nodes' LAN
+        # fail, too.
         return owner is not None and bool(local.closed_ports) and not local.location.doubt
 
     def _explain_old_mac(self, local: LocalProbe) -> Finding:
@@ -261,7 +275,7 @@ class ClientPath:
         serving = sorted(self._vip.serving)
         count = f"{result.sent - result.accepted} of {result.sent} connections"
         text = f"it answers the handshake of {THIS_MACHINE}, but no packet after it ({count})"
-        fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
+        fault = replace(self._make_port_failure(result.port, serving, [result], text), symptom=Symptom.NONE)
         hosts = self._cluster.hosts
         nodes_in_subnet = [
             n for n in serving if n in hosts and find_interfaces(hosts[n].routes, [location.source])
@@ -275,27 +289,29 @@ class ClientPath:
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
 
-    def _judge_local_failure(
+    def _explain_local_failure(
         self, result: LanConnection, local: LocalProbe, *, nodes_connect: bool
     ) -> Finding:
         """Return the step for a port that has not accepted all connections of this machine."""
         location = local.location
         if result.port in local.stalled_ports:
             return self._explain_stall(result, location)
-        if result.accepted:  # so this machine has a path there
+        if result.accepted:  # some connections have worked, so the failures cannot be due to a missing route
             location = replace(location, doubt="")
-        text = f"it {_describe([result])} from {THIS_MACHINE}"
-        fault = self._fault(result.port, sorted(self._vip.serving), [result], text)
+        text = f"it {_describe_failure([result])} from {THIS_MACHINE}"
+        fault = self._make_port_failure(result.port, sorted(self._vip.serving), [result], text)
         policy = (
             "" if result.accepted else self._admission.find_blocking_policy([location.source], result.address)
         )
         # This machine is not known to be on the nodes' LAN, and no policy blocks it.  Then the nodes may lack
         # a route back.
-        is_far = location.doubt and not policy
-        if is_far and (nodes := self._find_without_route(location.source)):
+        may_be_routed = location.doubt and not policy
+        if may_be_routed and (nodes := self._find_without_route(location.source)):
             return self._explain_no_route_back(fault, nodes, location.source)
         if doubt := f"{policy} may block it" if policy else location.doubt:
-            return _skip(result.address, f"{THIS_MACHINE} gets no connection to port {result.port}; {doubt}")
+            return _make_inconclusive_step(
+                result.address, f"{THIS_MACHINE} gets no connection to port {result.port}; {doubt}"
+            )
         # Other nodes connect, but this machine does not at all.
         is_only_here = nodes_connect and not result.accepted
         fault = replace(
@@ -339,7 +355,7 @@ class ClientPath:
             explains=Symptom.CLIENTS_FAIL,
         )
 
-    def _judge_resolution(
+    def _explain_resolution(
         self, resolution: Answer, foreign_macs: Sequence[str], location: ClientLocation
     ) -> Finding:
         """Return the step that says which nodes or foreign hosts reply to this machine's ARP or NDP
@@ -377,10 +393,12 @@ class ClientPath:
                 symptom=Symptom.SECOND_RESPONDER,
             )
         return (
-            self._judge_other_hosts(foreign_macs, location) if foreign_macs else self._judge_silence(location)
+            self._explain_other_hosts(foreign_macs, location)
+            if foreign_macs
+            else self._explain_no_arp_reply(location)
         )
 
-    def _judge_other_hosts(self, macs: Sequence[str], location: ClientLocation) -> Finding:
+    def _explain_other_hosts(self, macs: Sequence[str], location: ClientLocation) -> Finding:
         """Return the step if only MAC addresses of no known node reply."""
         vip = self._vip
         text = f"{vip.address}: {some(macs)} answers {THIS_MACHINE}"
@@ -398,11 +416,11 @@ class ClientPath:
             symptom=Symptom.ADDRESS_CONFLICT,
         )
 
-    def _judge_silence(self, location: ClientLocation) -> Finding:
+    def _explain_no_arp_reply(self, location: ClientLocation) -> Finding:
         """Return the step if no host replies to ARP or NDP."""
         text = f"no host answers {THIS_MACHINE}"
         if location.doubt:
-            return _skip(self._vip.address, f"{text}; {location.doubt}")
+            return _make_inconclusive_step(self._vip.address, f"{text}; {location.doubt}")
         # `seen` is the speakers' evidence that the VIP works, so then the fault is near this machine.
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
         next_step = self._capture_arp()
@@ -422,7 +440,9 @@ class ClientPath:
         condition = ("icmp6",) if ":" in address else ("arp", "host", address)
         return watch_packets("see whether its requests arrive", self._vip.owner or "a node", *condition)
 
-    def _fault(self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str) -> Finding:
+    def _make_port_failure(
+        self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str
+    ) -> Finding:
         """Return the finding about failed connections: an error if all have failed, and else a warning."""
         address = self._vip.address
         condition = "host", address, "and", "port", str(port)
@@ -445,18 +465,18 @@ def describe_replies(flows: ClientFlows) -> Finding:
     return step(StepName.REPLIES, "ok", f"{flows.address}: {text}")
 
 
-def _skip(address: str, text: str) -> Finding:
+def _make_inconclusive_step(address: str, text: str) -> Finding:
     return Finding("skipped", text, about=address, check=StepName.HERE)
 
 
-def _works(results: ResultsBySender) -> bool:
+def _has_successful_sender(results: ResultsBySender) -> bool:
     """Return whether all SYNs of at least one sender were accepted.  Then a failing sender is at fault
     itself.
     """
     return any(each.accepted == each.sent for each in results.values())
 
 
-def _describe(results: Collection[LanConnection]) -> str:
+def _describe_failure(results: Collection[LanConnection]) -> str:
     if accepted := sum(each.accepted for each in results):
         return f"accepts only {accepted} of {sum(each.sent for each in results)} connections"
     return "refuses connections" if any(each.refused for each in results) else "answers no connections"

@@ -41,16 +41,16 @@ MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
 MAIN_STEPS: Final = (
     StepName.ALLOCATION,
-    StepName.PREFIX,
+    StepName.PREFIX,  # the LAN's IPv6 prefix, if the pool follows it
     StepName.DHCP,
     StepName.ENDPOINTS,
-    StepName.ANSWER,
+    StepName.ANSWER,  # which node responds to ARP or NDP, according to the speakers
     StepName.BGP,
-    StepName.CLIENT,
-    StepName.REPLIES,
-    StepName.LAN,
-    StepName.PORT,
-    StepName.HERE,
+    StepName.CLIENT,  # a test connection over the LAN, from another node or from this machine
+    StepName.REPLIES,  # replies to real clients, seen in a node's conntrack
+    StepName.LAN,  # which host has replied to an ARP or NDP request on the LAN
+    StepName.PORT,  # a node's own test connection to the VIP
+    StepName.HERE,  # a test from this machine that proves nothing, or was not sent
 )
 """The steps that the short form shows although nothing is wrong, the most important first."""
 MAX_SENDERS: Final = 10
@@ -144,7 +144,9 @@ def main(argv: list[str]) -> int:
 
 async def show(command: Command) -> Exit:
     cluster, explanation = await _test_service(command)
-    if explanation.has_moved:  # the tests describe different owners, and a speaker may have ended the fault
+    # If a VIP has moved in the middle of the tests, some results describe the old owner and some the new one.
+    # The move may also have ended the fault, so test once more.
+    if explanation.has_moved:
         cluster, explanation = await _test_service(command)
     command.report("Why", explanation, render_all if command.options.all else render)
     if not explanation.healthy:
@@ -155,14 +157,17 @@ async def show(command: Command) -> Exit:
 
 async def _test_service(command: Command) -> tuple[ClusterState, Explanation]:
     """Read the cluster, run all tests once, and return the state and the explanation."""
-    cluster = await read_cluster(command, ReadOptions(why=True, why_only=command.options.service, host=True))
+    # Besides the API objects, fetch two pages from each speaker: `/why` has its decisions about this Service,
+    # and `/host` its node's interfaces and routes.
+    with_speaker_pages = ReadOptions(why=True, why_only=command.options.service, host=True)
+    cluster = await read_cluster(command, with_speaker_pages)
     if reason := cluster.read_errors.get("services"):
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)
     cluster = await check_service(command, cluster, service)
-    documents = await connect_as_client(command, cluster, service)
-    tests = {node: each.over_lan for node, each in documents.items()}
-    clients = {node: each.clients for node, each in documents.items()}
+    lan_reports = await connect_as_client(command, cluster, service)
+    tests = {node: each.over_lan for node, each in lan_reports.items()}
+    clients = {node: each.clients for node, each in lan_reports.items()}
     return cluster, explain(
         cluster, service, tests, await probe_from_this_machine(command, cluster, service), clients
     )
@@ -206,7 +211,7 @@ def explain(
     if tests is not None and not path.is_idle:
         for vip in path.vips:
             client_path = ClientPath(cluster, service, vip)
-            steps += client_path.judge(tests, local_probes.get(vip.address))
+            steps += client_path.list_steps(tests, local_probes.get(vip.address))
             replies += client_path.find_replies(clients or {})
     steps += map(describe_replies, replies)
     senders = find_senders(cluster, service)
@@ -247,6 +252,7 @@ def render(command: Command, explanation: Explanation) -> None:
     if explanation.egress:
         command.say()
         command.table(make_senders_table(explanation.egress, MAX_SENDERS))
+    # `-o wide`, which all subcommands have, sets the same option as --all.
     wide = shell("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
 
@@ -295,9 +301,10 @@ def _render_verdict(command: Command, explanation: Explanation) -> None:
 
 
 def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
-    is_shared = any(node.share for node in nodes)
-    share = ("SHARE",) if is_shared else ()
-    table = Table("RANK", "NODE", "REACHABLE", "ANSWERS", *share, "BGP PEERS", "REASON", title="Nodes")
+    has_balancing = any(node.share for node in nodes)
+    # With layer 2 balancing, several nodes serve a VIP.  SHARE is each node's percentage of the connections.
+    share_column = ("SHARE",) if has_balancing else ()
+    table = Table("RANK", "NODE", "REACHABLE", "ANSWERS", *share_column, "BGP PEERS", "REASON", title="Nodes")
     for node in nodes:
         bgp = f"BGP: {node.bgp_objection}" if node.bgp_objection else ""
         table.add_row(
@@ -305,7 +312,7 @@ def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
             node.node,
             tables.mark("yes" if node.reachable else "no"),
             tables.mark("yes" if node.answers else "no"),
-            *((f"{node.share:.0%}",) if is_shared else ()),
+            *((f"{node.share:.0%}",) if has_balancing else ()),
             tables.listed(node.bgp_peers),
             # `objection` says why the node is no candidate, and `obstacle` why a candidate cannot serve at
             # the moment.

@@ -53,7 +53,8 @@ async def probe_from_this_machine(
     # A pod is no client from outside: its node handles the connection without the LAN.
     if not interface and (command.options.no_client_test or is_in_pod):
         return ()
-    # The tests correct an old entry of the neighbor table, so it is read before them.
+    # A stale entry in the neighbor table shows that this machine has missed a failover.  The tests would
+    # correct the entry, so read the table first.
     neighbors = path_check.neighbours()
     machine = Machine(
         read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
@@ -68,9 +69,10 @@ async def probe_from_this_machine(
             else find_location(cluster, machine, address, source)
         )
         test = replace(await _test(cluster, location, address, ports), known_mac=neighbors.get(address, ""))
-        # With --lan, the kernel may use another interface than the one that the user wants to test, so skip
-        # it.  But raw frames alone would hide that no client uses ARP or NDP for an address outside its
-        # subnets.
+        # With --lan, the kernel may send from another interface than the one that the user wants to test, so
+        # normally only raw frames count.  The exception is an address outside the nodes' subnets: raw frames
+        # reach it, but a real client sends no ARP or NDP request for it.  Only a test through the kernel
+        # shows that.
         skips_kernel_test = interface and not is_off_subnet(cluster, address)
         tests.append(test if skips_kernel_test else await try_closing(await confirm_with_kernel(test)))
     return tuple(tests)
@@ -79,7 +81,7 @@ async def probe_from_this_machine(
 def _find_source(address: str) -> str:
     """Return the address from which the kernel would send to `address`; "" if it has no route."""
     with suppress(OSError), socket.socket(tcp_check.find_family(address), socket.SOCK_DGRAM) as sock:
-        sock.connect((address, 9))  # only chooses the route
+        sock.connect((address, 9))  # any port will do: a UDP connect only chooses the route
         return str(sock.getsockname()[0])
     return ""
 

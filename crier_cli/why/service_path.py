@@ -5,16 +5,11 @@ A step is one stage on the path from a client to a Service, with its result: the
 of the cluster-wide checks (findings) follow, as far as they concern this path.
 
 The speakers, Crier's pods on the nodes, elect one of the Service's candidate nodes as the VIP's owner.  This
-module repeats that election to explain it.
+module repeats that election to explain it.  Normally Crier's controller suggests the owner, in the Service's
+annotation `crier.dev/node`.  Alternatively a hash chooses it, as in MetalLB.
 
-The election's *decision* lists the candidates, best first.  If there are none, its `objection` is the reason,
-and `excluded` has the reason for each node.  Its `tiers`, the groups of equally preferred candidates, are
-empty if a hash elects the owner, as in MetalLB.  Otherwise Crier's controller *places* the VIPs, by naming a
-node in the Service's annotation `crier.dev/node`.
-
-A VIP's *verdict* is its health as the speakers observe it, with the cause of a fault.  The health `unserved`
-means that packets reach a node which does not forward them.  A finding's `grade` says how sure its cause is:
-`seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
+A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -101,10 +96,19 @@ class ServicePath:
         self._refused = find_refused(cluster)
         """The configuration objects that Crier refuses as invalid."""
         self._decision = election.plan.decisions.get(key) or ServiceDecision(key)
-        self._peers = planned_peers(cluster.bgp_statuses).get(key, {})
+        """The election's result for the Service: its `candidates`, best first, and why each other node is
+        `excluded`.
+
+        Without a candidate, `objection` is the reason.
+        """
+        self._planned_peers = planned_peers(cluster.bgp_statuses).get(key, {})
         """For each node, the BGP peers to which it should announce the Service."""
         self.addresses = tuple(filter(None, service.ingress_ips))
         self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
+        """Each VIP with its health as the speakers observe it, and with the `cause` of a fault.
+
+        The health `unserved` means that packets reach a node which does not forward them.
+        """
         self.vips = tuple(vip for vip, _ in self.verdicts)
         self._slices = election.view.slices.get(key, ())
         self.is_idle = is_idle_sender(cluster, service, self._slices)
@@ -114,16 +118,16 @@ class ServicePath:
         self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving)}
         """The nodes that get the packets."""
         self._subjects = {subject, *named("Address", *self.addresses)}
-        self.findings = self._select(findings)
+        self.findings = self._select_findings_on_path(findings)
         """The results of checks about the Service, its addresses and the nodes on its path."""
 
     @property
     def serves_in_part(self) -> bool:
         """True if a node that gets the packets connects to one of the ports, or to only some of the pods."""
         speakers = (each for each in self.cluster.speakers if each.node in self.serving)
-        tried = [each for speaker in speakers if speaker.why for each in speaker.why.connections]
-        to_pods = [each for each in tried if each.node]
-        to_vip = [each for each in tried if not each.node and each.protocol == "TCP"]
+        tests = [each for speaker in speakers if speaker.why for each in speaker.why.connections]
+        to_pods = [each for each in tests if each.node]
+        to_vip = [each for each in tests if not each.node and each.protocol == "TCP"]
         only_some_pods_work = 0 < sum(not each.error for each in to_pods) < len(to_pods)
         return only_some_pods_work or any(not each.error for each in to_vip)
 
@@ -140,7 +144,7 @@ class ServicePath:
                 return found
         return None
 
-    def _select(self, findings: Sequence[Finding]) -> list[Finding]:
+    def _select_findings_on_path(self, findings: Sequence[Finding]) -> list[Finding]:
         """Return the findings about the Service, its VIPs and the nodes on its path.
 
         For a node that only runs its pods, only the faults that make pods unreachable count.
@@ -149,7 +153,7 @@ class ServicePath:
         # fault may be the reason.
         is_balanced = any(each.balancing.enabled for each in self.cluster.documents.values())
         candidates = self._decision.candidates if is_balanced or not self.serving else ()
-        on_path = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
+        on_path = {*self._subjects, *named("Node", *self.serving, *self._planned_peers, *candidates)}
         # With the policy Local, pods on other nodes get no traffic.
         pods = [pod for each in self._slices for pod in each.endpoints if not self.service.is_local]
         on_path_with_pods = {
@@ -166,16 +170,17 @@ class ServicePath:
 
     def steps(self) -> Iterator[Finding]:
         """Yield the steps, and then the findings on the path.  An error of a node alone becomes a warning."""
-        steps = list(self._follow())
+        steps = list(self._list_path_steps())
         yield from steps
         has_failed = any(each.severity == "error" for each in steps)
         for each in self.findings:
-            # Such a check's error is still shown if no step has failed, so that it is never lost.
+            # A step normally repeats what a check in `CHECKS_WITH_OWN_STEP` has found.  But if no step has
+            # failed, show the check's error, so that it is never lost.
             if each.check not in CHECKS_WITH_OWN_STEP or (each.severity == "error" and not has_failed):
-                is_of_node = each.severity == "error" and self._subjects.isdisjoint(each.subjects)
-                yield replace(each, severity="warning") if is_of_node else each
+                is_only_about_node = each.severity == "error" and self._subjects.isdisjoint(each.subjects)
+                yield replace(each, severity="warning") if is_only_about_node else each
 
-    def _follow(self) -> Iterator[Finding]:
+    def _list_path_steps(self) -> Iterator[Finding]:
         """Yield the steps in the order of the path."""
         yield (first := self._explain_service())
         if first.severity == "ok":
@@ -209,7 +214,8 @@ class ServicePath:
         if not self.cluster.serves(service):
             text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
             text += f"; Crier serves {served or 'Services without one'}"
-            # Kubernetes lets the class change only with the type
+            # Kubernetes refuses a change of loadBalancerClass unless the type changes, too.  So the remedy
+            # makes the Service a ClusterIP, and then a LoadBalancer again.
             specs = (("ClusterIP", None), ("LoadBalancer", served or None))
             patches = (
                 json.dumps({"spec": {"type": kind, "loadBalancerClass": name}}) for kind, name in specs
@@ -277,7 +283,7 @@ class ServicePath:
             first = candidates[0]
             if election.owner(decision) != first and not election.obstacle(decision, first):
                 yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
-        elif not self._peers and not self._can_have_another_version():
+        elif not self._planned_peers and not self._may_use_last_valid_config():
             cause = self._find_obstacle()
             yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
 
@@ -300,12 +306,18 @@ class ServicePath:
                 yield step(StepName.BGP, "ok", text)
             elif vip.protocols == ("bgp",) and verdict.cause:
                 yield replace(verdict.cause, check=StepName.BGP, about=vip.address)
-        # BGPAdvertisements may be meant only for other Services
-        if self.cluster.bgp_advertisements and self._decision.candidates and not self._peers:
+        # The Service works in layer 2, and the BGPAdvertisements may be meant only for other Services.  So
+        # the lack of a route is no fault.
+        if self.cluster.bgp_advertisements and self._decision.candidates and not self._planned_peers:
             yield step(StepName.BGP, "skipped", "no node announces it to a BGP peer")
 
-    def _can_have_another_version(self) -> bool:
-        """Return whether speakers can still use the previous version of an invalid object for the Service."""
+    def _may_use_last_valid_config(self) -> bool:
+        """Return whether the speakers may announce the Service although the election here finds no pool or
+        L2Advertisement for it.
+
+        If a user makes such an object invalid, running speakers keep its last valid version.  `crier` sees
+        only the invalid one.
+        """
         reasons = (NotAnnounceable.NOT_IN_POOL, L2Objection.NO_ADVERTISEMENT)
         return bool(self._election.faults) and self._decision.objection in reasons
 
@@ -314,47 +326,54 @@ class ServicePath:
         plan, owner = self._election.plan, self.owner
         if not self._decision.candidates or not owner:
             return
-        placed = self.service.annotations.get(NODE_ANNOTATION, "")
-        if placed and placed not in self.cluster.nodes:
-            text = f"annotation {NODE_ANNOTATION}: there is no node {printable(placed, 100)}"
+        annotated_node = self.service.annotations.get(NODE_ANNOTATION, "")
+        if annotated_node and annotated_node not in self.cluster.nodes:
+            text = f"annotation {NODE_ANNOTATION}: there is no node {printable(annotated_node, 100)}"
             yield step(StepName.NODE, "warning", text, grade="follows")
         yield step(
-            StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}{self._describe_pods_elsewhere()}"
+            StepName.NODE,
+            "ok",
+            f"{owner}: {self._explain_choice_of_owner(annotated_node)}{self._describe_pods_elsewhere()}",
         )
-        # `sole` is a subnet of the VIPs in which only one node has an interface, together with that node.
+        # Look for a subnet of the VIPs in which only one node has an interface.  The result is that subnet
+        # and that node.
         planned = plan.services.get(self.service.key)
-        sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
-        if not sole:
+        single_node_subnet = (
+            planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
+        )
+        if not single_node_subnet:
             return
-        subnet, only_node = sole
+        subnet, only_node = single_node_subnet
         if only_node != owner:
             text = f"only {only_node} has an interface in {subnet}, but the addresses stay on {owner}"
             text += f"; {NODE_ANNOTATION}={only_node} moves them"
             yield step(StepName.SUBNET, "warning", text, grade="seen")
 
-    def _find_reason(self, placed: str) -> str:
-        """Return why the VIPs are on their owner.  `placed` is the node that the controller chose for the
-        Service.
-        """
+    def _explain_choice_of_owner(self, annotated_node: str) -> str:
+        """Return why the VIPs are on their owner.  `annotated_node` is the value of `crier.dev/node`."""
         election, decision = self._election, self._decision
+        # `tiers`, the groups of equally preferred candidates, is empty if a hash elects the owner.
         if not decision.tiers:
             reason = "a hash of its name and the address chose it"
             if election.view.metallb_election:
                 reason += ", as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
             return reason
-        if self.owner == placed and self.service.is_pinned:
+        if self.owner == annotated_node and self.service.is_pinned:
             return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
-        if self.owner == placed == election.find_pod_node(decision):
+        if self.owner == annotated_node == election.find_pod_node(decision):
             return "all ready pods are there"
-        if self.owner == placed:
+        if self.owner == annotated_node:
             return self._describe_last_move() or "the controller placed the addresses there"
-        if placed in decision.excluded:
-            return f"the controller placed the addresses on {placed}, but {decision.excluded[placed].text}"
-        if placed in decision.candidates and (obstacle := election.obstacle(decision, placed)):
-            return f"the controller placed the addresses on {placed}, but {obstacle}"
-        if decision.candidates[0] != placed:
+        if annotated_node in decision.excluded:
+            exclusion = decision.excluded[annotated_node].text
+            return f"the controller placed the addresses on {annotated_node}, but {exclusion}"
+        if annotated_node in decision.candidates and (
+            obstacle := election.obstacle(decision, annotated_node)
+        ):
+            return f"the controller placed the addresses on {annotated_node}, but {obstacle}"
+        if decision.candidates[0] != annotated_node:
             return "preferredNodeSelectors prefers it"
-        return f"the addresses stay there, although {placed} is available again"
+        return f"the addresses stay there, although {annotated_node} is available again"
 
     def _describe_pods_elsewhere(self) -> str:
         """Return why the VIPs are not on the node of all ready pods, as a clause; or ""."""
@@ -385,7 +404,7 @@ class ServicePath:
         shares = reports[self.owner].shares if self.owner in reports else {}
         names = [*decision.candidates, *sorted(decision.excluded)]
         ranks = {name: rank for rank, name in enumerate(decision.candidates, 1)}
-        for name in (*names, *sorted({*cluster.nodes, *answering, *self._peers} - set(names))):
+        for name in (*names, *sorted({*cluster.nodes, *answering, *self._planned_peers} - set(names))):
             report = reports.get(name)
             bgp_peers, bgp_objection = self._find_receivers(receivers, name, report)
             yield NodeRole(
@@ -410,7 +429,7 @@ class ServicePath:
         without_speaker = self.cluster.nodes.keys() - {speaker.node for speaker in self.cluster.speakers}
         reported = [name for name in report.candidates if name not in without_speaker]
         computed = [name for name in self._decision.candidates if name not in without_speaker]
-        return reported == computed or self._can_have_another_version()
+        return reported == computed or self._may_use_last_valid_config()
 
     def _find_receivers(
         self, receivers: RouteReceivers, node: str, report: ServicePlacement | None
@@ -421,7 +440,7 @@ class ServicePath:
         objection = report.bgp.objection if report and self.cluster.peers else None
         problems = {
             peer: next(filter(None, (receivers.problem(node, peer, each) for each in self.addresses)), "")
-            for peer in self._peers.get(node, ()) or (report.bgp.peers if report else ())
+            for peer in self._planned_peers.get(node, ()) or (report.bgp.peers if report else ())
         }
         peers = tuple(peer for peer, problem in problems.items() if not problem)
         return peers, objection or next(filter(None, problems.values()), "")
@@ -482,24 +501,24 @@ class ServicePath:
             next_step = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
             yield step(StepName.PORT, "hint", text, next_step, grade="possible")
         connections = speaker.why.connections if speaker.why else ()
-        tried = [each for each in connections if each.address == vip.address and not each.node]
-        if served := _describe_served(tried):
+        tests = [each for each in connections if each.address == vip.address and not each.node]
+        if served := _describe_served(tests):
             yield step(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
-        yield from self._describe_skipped(node, tried)
+        yield from self._describe_skipped(node, tests)
 
-    def _describe_skipped(self, node: str, tried: Sequence[Connection]) -> Iterator[Finding]:
-        if failed := [each for each in tried if each.error]:
+    def _describe_skipped(self, node: str, tests: Sequence[Connection]) -> Iterator[Finding]:
+        if failed := [each for each in tests if each.error]:
             limits = [Admissions(self.cluster).of(self.service)]
             if reason := find_skip_reason(self.cluster, limits, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
                 yield step(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
 
 
-def _describe_served(tried: Sequence[Connection]) -> str:
+def _describe_served(tests: Sequence[Connection]) -> str:
     return ", and ".join(
         f"{text} {ports}"
         for protocol, text in (("TCP", "serves port"), ("UDP", "forwards UDP port"))
-        if (ports := _list_ports(each for each in tried if each.protocol == protocol and not each.error))
+        if (ports := _list_ports(each for each in tests if each.protocol == protocol and not each.error))
     )
 
 

@@ -5,7 +5,7 @@ It also prints the steps of the migration: a shell script for the tool with whic
 It only reads, and only the first three modules do I/O.
 
 snapshot.py        reads the cluster; `workloads.py` decodes MetalLB's Deployment and DaemonSet
-neighbors.py       reads the objects of other programs that the migration affects
+related_objects.py reads the objects of other programs that the migration affects
 inventory.py       lists the objects that belong to the same Helm release, Kustomization or Application
 managers.py        finds out who manages the installation
 deletions.py       finds the objects that the migration deletes

@@ -39,6 +39,7 @@ _KINDS: Final = {"controller": "Deployment", "speaker": "DaemonSet"}
 
 
 def has_chart_value(setting: Setting) -> bool:
+    """Return whether Crier's Helm chart has a value that sets the setting's field."""
     return setting.field in _CHART_VALUES
 
 
@@ -101,7 +102,8 @@ def make_merge_patch(component: str, settings: Iterable[Setting]) -> dict[str, A
     }
     for setting in settings:
         _put(parts[setting.scope], setting.field, setting)
-    # Crier's manifests may set the same variable from the other kind of source.
+    # An environment variable may have `value` or `valueFrom`, but not both.  If Crier's manifests use one and
+    # the user the other, the merged variable would be invalid.
     if "env" in container:
         container["env"] = [_exclude_other_source(each) for each in container["env"]]
     # Leave the container out if no setting concerns it.
@@ -124,7 +126,11 @@ def _omit_empty(fields: dict[str, Any]) -> dict[str, Any]:
 
 
 def _put(target: dict[str, Any], name: str, setting: Setting) -> None:
-    """Add a setting to the field `name` of `target`.  This reverses `split_settings`."""
+    """Add a setting to the field `name` of `target`, a part of a patch or of the Helm values.
+
+    `split_settings` in `settings.py` has cut each field of MetalLB's workload into single settings, such as
+    one flag or one label.  This function puts them together again.
+    """
     if setting.field == "args":
         target.setdefault(name, []).extend(setting.value)
     elif setting.field == "resources" and "." in setting.key:

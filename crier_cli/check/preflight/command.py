@@ -3,8 +3,7 @@
 The output lists the Services that would change, the findings, the nodes that announce each Service before and
 after, the objects that would be deleted, and the steps: a shell script that does the migration.
 
-A workload is MetalLB's controller Deployment or speaker DaemonSet.  `judge` computes the whole result from a
-snapshot of the cluster.
+A workload is MetalLB's controller Deployment or speaker DaemonSet.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from typing import Final
 from crier.ops.text import printable, some
 from crier_cli.check.preflight.announcements import Announcement
 from crier_cli.check.preflight.managers import Tool
-from crier_cli.check.preflight.result import Preflight, judge
+from crier_cli.check.preflight.result import Preflight, compute_preflight
 from crier_cli.check.preflight.snapshot import read_snapshot
 from crier_cli.common.command import CliError, Command, Exit
 from crier_cli.common.output import Table
@@ -38,12 +37,12 @@ async def check_cluster(command: Command) -> Exit:
     snapshot = await read_snapshot(command.api, command.namespace)
     if not snapshot.workloads and not snapshot.configuration.pools:
         # `misplaced` are the pools, advertisements and peers in other namespaces.
-        other_namespaces = some(sorted({name.namespace for name in snapshot.surroundings.misplaced}))
+        other_namespaces = some(sorted({name.namespace for name in snapshot.ignored_configuration.misplaced}))
         hint = f"; its objects are in {other_namespaces}" if other_namespaces else ""
         raise CliError(
             Exit.NOT_FOUND, f"MetalLB is not in {command.namespace}: name its namespace with -n{hint}"
         )
-    result = judge(snapshot, command.options.lb_class)
+    result = compute_preflight(snapshot, command.options.lb_class)
     command.report("Preflight", result, _show)
     if result.changes or result.has_errors:
         return Exit.WRONG

@@ -14,7 +14,7 @@ from typing import Final, Literal, TypeAlias
 
 from crier_cli.check.preflight.inventory import Member
 from crier_cli.check.preflight.managers import Tool
-from crier_cli.check.preflight.neighbors import WEBHOOKS
+from crier_cli.check.preflight.related_objects import WEBHOOKS
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import Metadata
 
@@ -29,22 +29,22 @@ PROTECTIONS: Final = {
 """The annotation that keeps each installer from deleting an object."""
 
 # The patterns match "Kind/name", where the name lacks the prefix of the release.
-_IN_BOTH: Final = r"""Deployment/controller | DaemonSet/speaker | ConfigMap/excludel2
+_IN_CHART_AND_MANIFESTS: Final = r"""Deployment/controller | DaemonSet/speaker | ConfigMap/excludel2
     | ServiceAccount/(controller|speaker) | (Cluster)?Role(Binding)?/controller
     | CustomResourceDefinition/(?!addresspools)[a-z0-9]+\.metallb\.io"""
 """The objects that both Crier's chart and its manifests have, so that they are replaced, not deleted."""
 _IN_CHART: Final = re.compile(
-    rf"""{_IN_BOTH} | (Cluster)?Role(Binding)?/prometheus | PodMonitor/(controller|speaker)
+    rf"""{_IN_CHART_AND_MANIFESTS} | (Cluster)?Role(Binding)?/prometheus | PodMonitor/(controller|speaker)
     | ServiceMonitor/(controller|speaker)-monitor | Service/(controller|speaker)-monitor-service
     | PrometheusRule/""",
     re.VERBOSE,
 )
 """The objects that Crier's Helm chart replaces."""
 _IN_MANIFESTS: Final = re.compile(
-    rf"{_IN_BOTH} | NetworkPolicy/(default-deny|controller) | Namespace/system", re.VERBOSE
+    rf"{_IN_CHART_AND_MANIFESTS} | NetworkPolicy/(default-deny|controller) | Namespace/system", re.VERBOSE
 )
 """The objects that Crier's manifests replace."""
-_OF_METALLB: Final = re.compile(
+_ONLY_IN_METALLB: Final = re.compile(
     r"""ClusterRole(Binding)?/speaker | Role(Binding)?/(pod-lister|prometheus-k8s) | ConfigMap/frr-startup
     | Service/webhook-service | Secret/webhook(-server)?-cert
     | ValidatingWebhookConfiguration/webhook-configuration
@@ -81,7 +81,7 @@ def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr
     """
     found = set(_list_pruned(snapshot, tool, has_chart=has_chart, keeps_frr_k8s=keeps_frr_k8s))
     # The migration deletes MetalLB's webhook configuration whatever the installer is.
-    if snapshot.neighbors.has_webhooks:
+    if snapshot.related.has_webhooks:
         found.add(Deletion("ValidatingWebhookConfiguration", "", WEBHOOKS, "metallb"))
     return sorted(found)
 
@@ -97,7 +97,7 @@ def _list_pruned(
         meta, short_name = member.metadata, _shorten(member, snapshot)
         if _is_protected(meta, tool) or replaced.fullmatch(short_name):
             continue
-        origin: Origin = "metallb" if _OF_METALLB.fullmatch(short_name) else "user"
+        origin: Origin = "metallb" if _ONLY_IN_METALLB.fullmatch(short_name) else "user"
         if re.search("frr-?k8s", meta.name) and member.kind not in _FRR_K8S_STATE:
             origin = "frr-k8s"
         if origin == "frr-k8s" and keeps_frr_k8s:
@@ -142,6 +142,6 @@ def _describe_instance(instance: Member, snapshot: Snapshot) -> Deletion:
     """Return the deletion of a custom resource, which Kubernetes deletes together with its CRD."""
     meta = instance.metadata
     # `own_frr_configurations` are those that the user has written, and no speaker.
-    is_own = f"{meta.namespace}/{meta.name}" in snapshot.neighbors.own_frr_configurations
-    origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_own else "user"
+    is_written_by_user = f"{meta.namespace}/{meta.name}" in snapshot.related.own_frr_configurations
+    origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_written_by_user else "user"
     return Deletion(instance.kind, meta.namespace, meta.name, origin)

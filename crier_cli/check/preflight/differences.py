@@ -45,7 +45,7 @@ _UNITS: Final = {"": 1.0, "m": 1e-3} | {
 """The factor for each suffix of a Kubernetes quantity."""
 _QUANTITY: Final = re.compile(r"(\d{1,20}(?:\.\d{1,9})?(?:e\d{1,2})?)([A-Za-z]{0,2})")
 
-_FROM_VALUES: Final = re.compile(
+_SAME_VALUE_IN_BOTH_CHARTS: Final = re.compile(
     r"""selector | strategy | serviceAccountName | imagePullPolicy | (liveness|readiness)Probe
     | labels\[app\.kubernetes\.io/(name|instance|component)\] | securityContext\[.*\] | ports\[.*\]
     | env\[METALLB_(ML_.*|DEPLOYMENT)\] | (volumes|volumeMounts)\[(memberlist|metrics-certs)\]
@@ -54,7 +54,7 @@ _FROM_VALUES: Final = re.compile(
     re.VERBOSE,
 )
 """Matches the settings that both charts derive from the same values."""
-_CRIERS_OWN: Final = re.compile(
+_SET_BY_CRIER: Final = re.compile(
     r"""replicas | strategy | serviceAccountName | terminationGracePeriodSeconds | command | imagePullPolicy
     | (liveness|readiness|startup)Probe | args\[--health-probe-port\] | securityContext\[.*\] | ports\[.*\]
     """,
@@ -138,9 +138,9 @@ def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Differe
         return Difference(setting, Fate.RELAXED, why, is_in_values)
     if why := _find_why_unusable(setting, workload):
         return Difference(setting, Fate.DROPPED, why)
-    if is_from_chart and _FROM_VALUES.fullmatch(setting.name):
+    if is_from_chart and _SAME_VALUE_IN_BOTH_CHARTS.fullmatch(setting.name):
         return Difference(setting, Fate.KEPT, is_in_values=True)
-    if _CRIERS_OWN.fullmatch(setting.name):
+    if _SET_BY_CRIER.fullmatch(setting.name):
         return Difference(setting, Fate.DROPPED, "Crier needs its own value")
     if has_chart and not has_chart_value(setting):
         return Difference(setting, Fate.LOST, "Crier's chart has no value for it")

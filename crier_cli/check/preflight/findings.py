@@ -1,12 +1,9 @@
 """Finds what stands in the way of a migration from MetalLB to Crier, for `crier check --cluster`.  No I/O.
 
 Each `check_...` function examines a snapshot of the cluster: its configuration objects, MetalLB's workloads
-(the controller Deployment and the speaker DaemonSet), and the programs that manage them.  "The steps" in the
-messages are the migration script that the command prints, and "the forecast" is its prediction for the
-Services.
-
-A speaker is the pod on each node that announces the addresses.  `snapshot.surroundings` and
-`snapshot.neighbors` have further objects, such as ConfigMaps and the Helm objects of K3s.
+(the controller Deployment, and the DaemonSet of the speakers, which announce the addresses), and the programs
+that manage them.  "The steps" in the messages are the migration script that the command prints, and "the
+forecast" is its prediction for the Services.
 """
 
 from __future__ import annotations
@@ -22,8 +19,8 @@ from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import CONFIGURATION_ERROR
 from crier_cli.check.preflight.managers import (
-    find_reconciler,
     find_tool,
+    find_unsupported_manager,
     list_unknown_editors,
     list_unknown_installers,
 )
@@ -55,11 +52,11 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
     for found in validate(snapshot.configuration, PoolIndex(pools)):
         title, is_refused = f"{found.resource.kind} {found.name}", found.reason == CONFIGURATION_ERROR
         yield ClusterFinding("error" if is_refused else "warning", title, found.text, _FIX_FIELD)
-    if snapshot.surroundings.has_old_configuration:
+    if snapshot.ignored_configuration.has_old_configuration:
         yield ClusterFinding(
             "warning" if pools else "error", "ConfigMap config", OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX
         )
-    for name in snapshot.surroundings.misplaced:
+    for name in snapshot.ignored_configuration.misplaced:
         cause = f"like MetalLB, Crier reads only the namespace {snapshot.namespace}"
         yield ClusterFinding(
             "warning", str(name), cause, "move it there, unless another installation uses it"
@@ -73,7 +70,7 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
 
 def check_legacy_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield an error for each AddressPool, a kind of MetalLB that Crier does not read."""
-    for name in snapshot.neighbors.legacy_pools:
+    for name in snapshot.related.legacy_pools:
         fix = "replace it with an IPAddressPool and an advertisement"
         yield ClusterFinding("error", f"AddressPool {name}", "Crier does not read this kind", fix)
 
@@ -131,7 +128,7 @@ def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFin
     if version < (0, 16, 0) and flag_of(speaker.arguments, "port") == "7472":
         cause = "the metrics move from HTTP on port 7472 to HTTPS with authentication on port 9120"
         yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/monitoring.md")
-    if speaker.bgp_type == "frr" and snapshot.neighbors.has_bgp_extras:
+    if speaker.bgp_type == "frr" and snapshot.related.has_bgp_extras:
         cause = "Crier speaks BGP itself, so this configuration of FRR would have no effect"
         yield ClusterFinding("error", "ConfigMap bgpextras", cause, "add the component frr; see docs/frr.md")
     elif speaker.bgp_type == "frr" and snapshot.configuration.peers:
@@ -150,7 +147,7 @@ def _has_gossip(speaker: Workload) -> bool:
 
 def check_resource_policies(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield the LimitRanges and ResourceQuotas that can throttle or refuse Crier's pods."""
-    for name, forces_cpu_limit in snapshot.neighbors.resource_policies.items():
+    for name, forces_cpu_limit in snapshot.related.resource_policies.items():
         if forces_cpu_limit:
             cause = "Crier's pods have no CPU limit, so it would refuse or throttle them"
             yield ClusterFinding("error", name, cause, "remove its rule for CPU limits")
@@ -164,7 +161,7 @@ def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     see = "see docs/migrating.md#other-managers"
     for workload in snapshot.workloads.values():
         title, meta = workload.title, workload.metadata
-        if reconciler := find_reconciler(meta, snapshot.neighbors.helm_charts):
+        if reconciler := find_unsupported_manager(meta, snapshot.related.helm_charts):
             cause = f"it is managed by {reconciler}, which would apply MetalLB again"
             yield ClusterFinding("error", title, cause, f"stop it without deleting anything; {see}")
             continue
@@ -176,7 +173,7 @@ def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
         for name in list_unknown_editors(meta):
             cause = f"{name} has changed its pods, and may also change Crier's"
             yield ClusterFinding("warning", title, cause, "check what that program would do")
-    tools = {find_tool(each.metadata, snapshot.neighbors.helm_charts) for each in snapshot.workloads.values()}
+    tools = {find_tool(each.metadata, snapshot.related.helm_charts) for each in snapshot.workloads.values()}
     if len(tools) > 1:
         cause = f"controller and speakers have different installers ({', '.join(sorted(tools))})"
         fix = "the steps are those for the controller; migrate the speakers with their own installer"

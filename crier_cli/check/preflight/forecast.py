@@ -56,11 +56,11 @@ def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
     `lb_class`.
     """
     allocator = _make_allocator(snapshot, lb_class)
-    settled, events = _settle(allocator, snapshot.services)
+    final_services, events = _apply_all_writes(allocator, snapshot.services)
     changes: dict[str, ServiceChange] = {}
     for key, service in snapshot.services.items():
-        before, after = service.ingress_ips, settled[key].ingress_ips
-        old, new = set(addresses_in(service)), set(addresses_in(settled[key]))
+        before, after = service.ingress_ips, final_services[key].ingress_ips
+        old, new = set(addresses_in(service)), set(addresses_in(final_services[key]))
         # The Service keeps all its addresses, and gets more.
         if old < new:
             why = "it waits for an address, and Crier finds one"
@@ -69,7 +69,7 @@ def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
         elif old != new or len(before) != len(after):
             why = _explain(events[key])
             changes[key] = ServiceChange(key, "moves" if new - old else "loses", before, after, why)
-    return Allocation(settled, allocator.table.avoided.hosts, changes)
+    return Allocation(final_services, allocator.table.avoided.hosts, changes)
 
 
 def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
@@ -91,11 +91,13 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
     # Suspects are allocated last: pod CIDRs, network and broadcast addresses, and addresses for which another
     # host has replied to an ARP probe ({}: none is known).
-    allocator.set_suspects(find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {})
+    allocator.set_suspect_addresses(
+        find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {}
+    )
     return allocator
 
 
-def _settle(
+def _apply_all_writes(
     allocator: Allocator, given: Mapping[str, Service]
 ) -> tuple[dict[str, Service], dict[str, list[ServiceEvent]]]:
     """Apply the allocator's writes to a copy of the Services, until it has no more.

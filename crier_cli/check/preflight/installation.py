@@ -22,9 +22,9 @@ from crier.ops.text import printable
 from crier_cli.check.preflight.carry_over import make_merge_patch, make_patches, make_values, render
 from crier_cli.check.preflight.deletions import PROTECTIONS
 from crier_cli.check.preflight.differences import Fate, list_changes
-from crier_cli.check.preflight.managers import Tool, find_applier, find_reconciler
+from crier_cli.check.preflight.managers import Tool, find_server_side_applier, find_unsupported_manager
 from crier_cli.check.preflight.migration import Migration
-from crier_cli.check.preflight.neighbors import EXCLUDED_INTERFACES, WEBHOOKS
+from crier_cli.check.preflight.related_objects import EXCLUDED_INTERFACES, WEBHOOKS
 from crier_cli.check.preflight.settings import is_edited
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import Metadata, Workload
@@ -57,7 +57,7 @@ def describe_installation(snapshot: Snapshot, migration: Migration) -> Installat
     """Return how MetalLB was installed, with the steps that migrate it."""
     if (workload := snapshot.main_workload) is None:
         return Installation()
-    steps = _Steps(snapshot, migration, workload).list_all()
+    steps = _Steps(snapshot, migration, workload).list_lines()
     return Installation(migration.tool, workload.tag, migration.release, tuple(steps))
 
 
@@ -72,14 +72,14 @@ class _Steps:
         self._values = self._make_values() if migration.release else {}
         self._kustomization = {} if migration.release else self._make_kustomization()
 
-    def list_all(self) -> Iterator[str]:
+    def list_lines(self) -> Iterator[str]:
         """Yield the lines of the script."""
         if not self._migration.release and self._namespace != DEFAULT_NAMESPACE:
             yield _comment(f"first replace the namespace {DEFAULT_NAMESPACE} in dist/ by {self._namespace}")
         if self._migration.tool is Tool.FLUX_KUSTOMIZATION:
             yield _comment("first commit suspend: true and prune: false in the Kustomization")
         yield from _release_ca_bundle(self._snapshot.peers_crd)
-        yield from self._protect()
+        yield from self._protect_from_pruning()
         if self._values:
             yield from _write_file(VALUES, self._values)
         if self._kustomization:
@@ -112,7 +112,7 @@ class _Steps:
         components = ["frr-k8s"] if self._migration.keeps_frr_k8s else []
         if not patches and not components:
             return {}
-        if not self._snapshot.neighbors.has_admission_policies:
+        if not self._snapshot.related.has_admission_policies:
             components.append("no-admission-policies")
         fields = {
             "apiVersion": "kustomize.config.k8s.io/v1beta1",
@@ -125,38 +125,55 @@ class _Steps:
 
     @property
     def _manifests(self) -> str:
+        """The directory of the user's kustomization if there is one, or else Crier's released manifests."""
         if self._kustomization:
             return KUSTOMIZATION
-        has_policies = self._snapshot.neighbors.has_admission_policies
+        has_policies = self._snapshot.related.has_admission_policies
         return "dist/crier-base.yaml" if has_policies else "dist/crier-before-1.30.yaml"
 
     def _describe_source(self, chart: str = _CHART) -> str:
+        """Return the words for what replaces MetalLB: Crier's manifests, or its chart with the values."""
         if not self._migration.release:
             return self._manifests
         return f"{chart} with your values and {VALUES}" if self._values else f"{chart} with your values"
 
-    def _protect(self) -> Iterator[str]:
-        """Annotate the objects that must outlive MetalLB.  Their CRDs protect the custom resources."""
-        members = {(each.kind, each.metadata.name) for each in self._snapshot.inventory.members}
-        names: dict[str, list[str]] = defaultdict(list)
+    def _protect_from_pruning(self) -> Iterator[str]:
+        """Yield the commands that annotate the objects of FRR-K8s, so that Helm, Flux or Argo CD keeps them.
+
+        FRR-K8s runs the BGP sessions, and was installed together with MetalLB.  The installer would delete
+        it, because Crier's chart and manifests do not contain it.
+
+        `migration.protected` also lists custom resources that are not part of the release, and that
+        Kubernetes would delete only together with their CRD.  Annotating the CRD saves them, so they are
+        skipped here.
+        """
+        release_objects = {(each.kind, each.metadata.name) for each in self._snapshot.inventory.members}
+        names_by_namespace: dict[str, list[str]] = defaultdict(list)
         for each in self._migration.protected:
-            if (each.kind, each.name) in members:
-                names[each.namespace or self._namespace].append(f"{each.kind.lower()}/{each.name}")
-        for namespace, of_namespace in names.items():
+            if (each.kind, each.name) in release_objects:
+                names_by_namespace[each.namespace or self._namespace].append(
+                    f"{each.kind.lower()}/{each.name}"
+                )
+        for namespace, object_names in names_by_namespace.items():
             annotation = "=".join(PROTECTIONS[self._migration.tool])
-            yield kubectl(namespace, "annotate", "--overwrite", *of_namespace, annotation)
+            yield kubectl(namespace, "annotate", "--overwrite", *object_names, annotation)
 
     def _replace_metallb(self) -> Iterator[str]:
         """Yield the commands that put Crier in MetalLB's place, or comments if that needs a commit to Git."""
         migration, source = self._migration, self._describe_source()
         match migration.tool:
             case Tool.OPERATOR | Tool.OTHER:
-                manager = find_reconciler(self._workload.metadata, self._snapshot.neighbors.helm_charts)
+                manager = find_unsupported_manager(
+                    self._workload.metadata, self._snapshot.related.helm_charts
+                )
                 yield _comment(f"{manager} would undo the migration; see {_GUIDE}#other-managers")
                 yield _comment(f"stop it without deleting anything, and then apply {source}")
-            # A release with objects of the user, or with another chart's name, has MetalLB only as a
-            # dependency.
-            case Tool.HELM | Tool.FLUX_HELM_RELEASE if migration.user_deletions or migration.parent_chart:
+            # If the release also has objects of the user, or its chart has another name, then it is the
+            # user's own chart with MetalLB as a dependency.  Crier's chart in its place would delete those
+            # objects.
+            case Tool.HELM | Tool.FLUX_HELM_RELEASE if (
+                migration.deleted_user_objects or migration.parent_chart
+            ):
                 yield _comment("the release is of your own chart, so do not replace that chart")
                 yield _comment(f"replace its dependency on MetalLB by {source}: {_GUIDE}#helm")
             case Tool.HELM:
@@ -166,7 +183,7 @@ class _Steps:
                 force = ("--force-conflicts",) if self._has_conflicts() else ()
                 yield shell("helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force)
             case Tool.FLUX_HELM_RELEASE:
-                chart = _CHART if self._snapshot.neighbors.flux_chart == "crier" else _CHART_FOR_FLUX
+                chart = _CHART if self._snapshot.related.flux_chart == "crier" else _CHART_FOR_FLUX
                 yield _comment(f"commit {chart}: Flux uninstalls a release whose chart changes its name")
                 source = self._describe_source(chart)
                 yield _comment(f"point spec.chart of the same HelmRelease at {source}: {_GUIDE}#flux")
@@ -181,8 +198,11 @@ class _Steps:
                 yield from self._apply_with_kubectl()
 
     def _has_conflicts(self) -> bool:
-        """Return whether Helm applies server-side, and so stops at the fields that were set by hand."""
-        return bool(find_applier(self._workload.metadata)) and any(
+        """Return whether `helm upgrade` needs --force-conflicts.
+
+        If Helm applies server-side, it refuses to change a field that somebody has set with kubectl.
+        """
+        return bool(find_server_side_applier(self._workload.metadata)) and any(
             is_edited(self._snapshot.workloads[component], each.setting)
             for component, differences in self._migration.differences.items()
             for each in differences
@@ -198,14 +218,14 @@ class _Steps:
         if release := self._migration.release:
             source = ("-f", "crier.yaml")
             yield _comment(f"values.yaml has the values of MetalLB's chart: {_GUIDE}#a-rendered-chart")
-            version = () if self._snapshot.neighbors.has_admission_policies else ("--kube-version", "1.29.0")
+            version = () if self._snapshot.related.has_admission_policies else ("--kube-version", "1.29.0")
             where = ("--namespace", self._namespace)
             yield (
                 shell("helm", "template", release, _CHART, *where, *version, *self._value_files)
                 + " > crier.yaml"
             )
         # After a server-side apply, only the same field manager can remove MetalLB's fields.
-        if manager := find_applier(self._workload.metadata):
+        if manager := find_server_side_applier(self._workload.metadata):
             apply = shell(
                 "kubectl",
                 "apply",

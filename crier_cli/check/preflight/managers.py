@@ -75,7 +75,7 @@ def find_tool(meta: Metadata, helm_charts: Collection[str] = ()) -> Tool:
     marks = {*meta.labels, *meta.annotations, *(each.manager for each in meta.managed_fields)}
     if meta.owner_references:
         return Tool.OPERATOR
-    if find_reconciler(meta, helm_charts):
+    if find_unsupported_manager(meta, helm_charts):
         return Tool.OTHER
     if "helm.toolkit.fluxcd.io/name" in marks:
         return Tool.FLUX_HELM_RELEASE
@@ -85,7 +85,7 @@ def find_tool(meta: Metadata, helm_charts: Collection[str] = ()) -> Tool:
         return Tool.ARGO_CD
     if HELM_RELEASE in marks:
         return Tool.HELM
-    return Tool.KUBECTL_SERVER_SIDE if find_applier(meta) else Tool.KUBECTL
+    return Tool.KUBECTL_SERVER_SIDE if find_server_side_applier(meta) else Tool.KUBECTL
 
 
 def find_release(meta: Metadata) -> str:
@@ -94,7 +94,7 @@ def find_release(meta: Metadata) -> str:
     return meta.annotations.get(HELM_RELEASE, of_template)
 
 
-def find_applier(meta: Metadata) -> str:
+def find_server_side_applier(meta: Metadata) -> str:
     """Return the field manager that has applied the object server-side, or ""."""
     appliers = [each for each in meta.managed_fields if each.operation == "Apply"]
     installers = [each for each in meta.managed_fields if each.is_installer]
@@ -102,7 +102,7 @@ def find_applier(meta: Metadata) -> str:
     return next((each.manager for each in appliers if each in installers or not installers), "")
 
 
-def find_reconciler(meta: Metadata, helm_charts: Collection[str]) -> str:
+def find_unsupported_manager(meta: Metadata, helm_charts: Collection[str]) -> str:
     """Return the program that would apply MetalLB again, and for which there are no steps; or ""."""
     for owner in meta.owner_references:
         return f"the operator of its owner, {owner.kind} {owner.name}".strip()

@@ -35,7 +35,7 @@ from crier_cli.check.preflight.settings import (
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import NEWEST, Version
 
-_SHARING: Final = frozenset({"metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"})
+_SHARING_ANNOTATIONS: Final = frozenset({"metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,8 @@ class MetallbSetup:
             read_flag(settings, "--lb-class"),
             is_switched_on(settings, "--ignore-exclude-lb"),
         )
-        # A pod stays on a node that gets the taint NoSchedule, but the rolling update does not replace it.
+        # A speaker pod keeps running on a node that later gets a NoSchedule taint.  The DaemonSet's
+        # scheduling rules no longer select that node, so add the nodes of the running pods.
         labels = speaker.spec.get("selector", {}).get("matchLabels", {})
         running = {
             pod.node_name
@@ -122,7 +123,7 @@ class MetallbSpeakers:
         self._peers, _ = read_bgp_peers(objects.peers, {}, None)
         aliases, _ = read_communities(objects.communities)
         self._bgp_advertisements, _ = read_bgp_advertisements(objects.bgp_advertisements, aliases)
-        self._labels: Mapping[str, Mapping[str, str]] = {
+        self._node_labels: Mapping[str, Mapping[str, str]] = {
             each.name: each.labels
             for each in objects.nodes
             if each.name in setup.nodes and behavior.may_announce(each)
@@ -134,7 +135,8 @@ class MetallbSpeakers:
     def announce(self, service: Service) -> Announcement:
         """Return the nodes that announce a Service, in layer 2 and to each BGP peer."""
         located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
-        # The result is the reason why the Service is not announced, such as another class or no pool.
+        # `locate_pool` returns the addresses with their pool, or else the reason why the Service is not
+        # announced, such as another class or no pool.
         if not isinstance(located, tuple):
             return Announcement(service.ingress_ips)
         addresses, pool = located
@@ -147,7 +149,7 @@ class MetallbSpeakers:
         return Announcement(
             service.ingress_ips,
             self._elect(service, addresses[0], self._configuration.advertisements(pool, service), nodes),
-            tuple(self._route(addresses, bgp_advertisements, nodes)),
+            tuple(self._list_routes(addresses, bgp_advertisements, nodes)),
         )
 
     def _find_serving_nodes(self, service: Service) -> frozenset[str]:
@@ -159,18 +161,18 @@ class MetallbSpeakers:
             if endpoint.ready or endpoint.serving
         ]
         if not endpoints:
-            return frozenset(self._labels)
+            return frozenset(self._node_labels)
         names = {
             each.node_name for each in endpoints if each.ready or self._behavior.counts_terminating_endpoints
         }
         # With the policy Cluster, one endpoint lets all nodes announce.  With Local, only the endpoints'
         # nodes may.
-        return frozenset(self._labels if names and not service.is_local else names)
+        return frozenset(self._node_labels if names and not service.is_local else names)
 
     def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:
         if id(source) not in self._selected:
             self._selected[id(source)] = frozenset(
-                name for name, labels in self._labels.items() if source.selects_node(labels)
+                name for name, labels in self._node_labels.items() if source.selects_node(labels)
             )
         return self._selected[id(source)]
 
@@ -178,14 +180,14 @@ class MetallbSpeakers:
         self, service: Service, address: Address, ads: tuple[L2Advertisement, ...], nodes: frozenset[str]
     ) -> tuple[str, ...]:
         """Return the nodes that may respond to ARP or NDP, by their preference and then by MetalLB's hash."""
-        may_share = not _SHARING.isdisjoint(service.annotations)
+        may_share = not _SHARING_ANNOTATIONS.isdisjoint(service.annotations)
         if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
             return ()
         order = rank(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
         preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
 
         def sum_weights(node: str) -> int:
-            labels = self._labels[node]
+            labels = self._node_labels[node]
             return sum(
                 each.weight
                 for selected, each in preferences
@@ -194,7 +196,7 @@ class MetallbSpeakers:
 
         return tuple(sorted(order, key=sum_weights, reverse=True)) if preferences else order
 
-    def _route(
+    def _list_routes(
         self, addresses: tuple[Address, ...], ads: list[BgpAdvertisement], nodes: frozenset[str]
     ) -> Iterator[Route]:
         for peer in self._peers:

@@ -24,7 +24,7 @@ from crier_cli.check.preflight.differences import Difference, Fate, find_differe
 from crier_cli.check.preflight.findings import ClusterFinding
 from crier_cli.check.preflight.managers import Tool, find_release, find_tool
 from crier_cli.check.preflight.metallb import MetallbSetup
-from crier_cli.check.preflight.neighbors import EXCLUDED_INTERFACES
+from crier_cli.check.preflight.related_objects import EXCLUDED_INTERFACES
 from crier_cli.check.preflight.settings import Setting, make_flag, read_flag
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.stock import EXCLUDED_INTERFACE_NAMES
@@ -44,6 +44,7 @@ class Migration:
     differences: Mapping[str, Sequence[Difference]]
     """The user's own settings, each with what becomes of it, by component."""
     deletions: Sequence[Deletion]
+    """The objects that the migration deletes, even with the annotations for `protected`."""
     protected: Sequence[Deletion]
     """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
     keeps_frr_k8s: bool
@@ -56,30 +57,32 @@ class Migration:
     """The name of the user's chart that has MetalLB's as a dependency, if a HelmRelease shows it."""
 
     @property
-    def user_deletions(self) -> list[Deletion]:
+    def deleted_user_objects(self) -> list[Deletion]:
+        """The deleted objects that the user has added: neither MetalLB nor FRR-K8s ships them."""
         return [each for each in self.deletions if each.origin == "user"]
 
 
 def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> Migration:
     """Return the plan for a cluster in which Crier will serve the loadBalancerClass `lb_class`."""
-    main, neighbors = snapshot.main_workload, snapshot.neighbors
-    tool = find_tool(main.metadata, neighbors.helm_charts) if main else Tool.UNKNOWN
+    main, related = snapshot.main_workload, snapshot.related
+    tool = find_tool(main.metadata, related.helm_charts) if main else Tool.UNKNOWN
     release = find_release(main.metadata) if main else ""
     differences = {
         component: find_differences(workload, has_chart=bool(release))
         for component, workload in snapshot.workloads.items()
     }
-    # The chart gives the flags from its values to both programs.
-    shared = [
+    # A setting that is `KEPT` comes from the user's Helm values, and the chart passes a value such as the
+    # loadBalancerClass to both the controller and the speakers.  So no component lacks such a flag.
+    chart_settings = [
         each.setting
-        for of_component in differences.values()
-        for each in of_component
+        for component_differences in differences.values()
+        for each in component_differences
         if each.fate is Fate.KEPT
     ]
-    for of_component in differences.values():
-        settings = [*shared, *(each.setting for each in of_component if each.survives)]
-        of_component.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
-    needs_frr_k8s = bool(snapshot.configuration.peers or neighbors.own_frr_configurations)
+    for component_differences in differences.values():
+        settings = [*chart_settings, *(each.setting for each in component_differences if each.survives)]
+        component_differences.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
+    needs_frr_k8s = bool(snapshot.configuration.peers or related.own_frr_configurations)
     # Predict the deletions without and with FRR-K8s kept.  The difference is what the steps must protect.
     deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
     remaining = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=needs_frr_k8s)
@@ -90,8 +93,8 @@ def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> 
         remaining,
         protected=sorted(set(deletions) - set(remaining)),
         keeps_frr_k8s=needs_frr_k8s and metallb.behavior.bgp_type == "frr-k8s",
-        own_exclusions="" if _is_stock_file(neighbors.excluded_interfaces) else neighbors.excluded_interfaces,
-        parent_chart="" if neighbors.flux_chart in ("metallb", "crier") else neighbors.flux_chart,
+        own_exclusions="" if _is_stock_file(related.excluded_interfaces) else related.excluded_interfaces,
+        parent_chart="" if related.flux_chart in ("metallb", "crier") else related.flux_chart,
     )
 
 
@@ -158,7 +161,7 @@ def _report_user_objects(migration: Migration) -> Iterator[ClusterFinding]:
         cause = "MetalLB is a dependency of it, and Flux uninstalls a release whose chart changes its name"
         fix = "change only that dependency; see docs/migrating.md#helm"
         yield ClusterFinding("error", f"Chart {migration.parent_chart}", cause, fix)
-    for each in migration.user_deletions:
+    for each in migration.deleted_user_objects:
         cause = "it was installed with MetalLB, so Crier in MetalLB's place would delete it"
         fix = f"keep it in your chart or source, or annotate it with {'='.join(PROTECTIONS[migration.tool])}"
         yield ClusterFinding("error", each.title, cause, fix)

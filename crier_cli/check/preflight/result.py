@@ -1,8 +1,9 @@
 """Computes the result of `crier check --cluster` (the preflight) from a snapshot of the cluster.  No I/O.
 
-`judge` plans the migration from MetalLB to Crier, predicts each Service's addresses and announcing nodes, and
-compares them with the present.  The migration is printed as "the steps", a shell script that also carries the
-user's settings over.  The "plain commands" of the migration guide do not, so both are predicted.
+`compute_preflight` plans the migration from MetalLB to Crier, predicts each Service's addresses and
+announcing nodes, and compares them with the present.  The migration is printed as "the steps", a shell script
+that also carries the user's settings over.  The "plain commands" of the migration guide do not, so both are
+predicted: `with_script` and `with_guide`.
 
 A speaker is MetalLB's or Crier's pod on a node, which announces the addresses.  `migration.differences` has
 the user's own settings of the controller and of the speakers.
@@ -65,16 +66,15 @@ class Preflight:
         return any(each.severity == "error" for each in self.findings)
 
 
-def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
+def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
     """Return the preflight's result.  `lb_class`: the class that Crier will serve; None for MetalLB's."""
     if lb_class is None:
         lb_class = flag_of(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
     metallb = MetallbSetup.read(snapshot, lb_class)
     migration = plan_migration(snapshot, metallb, lb_class)
     comparison = _Comparison(snapshot, metallb, forecast_addresses(snapshot, lb_class), lb_class)
-    # These are Crier's speakers after the printed steps, and after the guide's plain commands.
-    printed, plain = _set_up_speakers(snapshot, migration, metallb, lb_class)
-    speakers = CrierSpeakers(snapshot, comparison.allocation, printed)
+    with_script, with_guide = _predict_speaker_setups(snapshot, migration, metallb, lb_class)
+    speakers = CrierSpeakers(snapshot, comparison.allocation, with_script)
     announcements = comparison.compare(speakers)
     changes = comparison.find_changes(announcements, speakers)
     served = _select_services(snapshot, lb_class)
@@ -85,7 +85,7 @@ def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
         *checks.check_workloads(snapshot, has_chart=bool(migration.release)),
         *checks.check_resource_policies(snapshot),
         *report_migration(snapshot, migration),
-        *(comparison.report_need_for_steps(plain, changes) if plain != printed else ()),
+        *(comparison.report_need_for_steps(with_guide, changes) if with_guide != with_script else ()),
         *_report_unknown_version(snapshot, metallb),
         *report_other_nodes((each for each in announcements if each.service not in changes), speakers),
     ]
@@ -97,7 +97,7 @@ def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
         tuple(_list_not_checked(snapshot, migration)),
         announcements,
         tuple(migration.deletions),
-        tuple(sorted({*snapshot.neighbors.unread, *snapshot.inventory.unread})),
+        tuple(sorted({*snapshot.related.unread, *snapshot.inventory.unread})),
     )
 
 
@@ -109,7 +109,7 @@ def _select_services(snapshot: Snapshot, *classes: str) -> list[Service]:
     ]
 
 
-def _set_up_speakers(
+def _predict_speaker_setups(
     snapshot: Snapshot, migration: Migration, metallb: MetallbSetup, lb_class: str
 ) -> tuple[SpeakerSetup, SpeakerSetup]:
     """Return Crier's speakers after the printed steps, and after the guide's plain commands."""
@@ -161,15 +161,17 @@ class _Comparison:
         return dict(sorted(changes.items()))
 
     def report_need_for_steps(
-        self, plain: SpeakerSetup, changes: Mapping[str, ServiceChange]
+        self, with_guide: SpeakerSetup, changes: Mapping[str, ServiceChange]
     ) -> Iterator[ClusterFinding]:
         """Yield an error if Services stay served only because the printed steps carry settings over."""
-        speakers = CrierSpeakers(self._snapshot, self.allocation, plain)
+        speakers = CrierSpeakers(self._snapshot, self.allocation, with_guide)
         outages = self.find_changes(self.compare(speakers), speakers)
-        if saved := [each for key, each in outages.items() if key not in changes]:
-            cause = f"after the guide's plain commands, {saved[0].why}"
+        if saved_by_script := [each for key, each in outages.items() if key not in changes]:
+            cause = f"after the guide's plain commands, {saved_by_script[0].why}"
             fix = "use the steps below, which give the speakers the settings for that"
-            yield ClusterFinding("error", f"Service {some(each.service for each in saved)}", cause, fix)
+            yield ClusterFinding(
+                "error", f"Service {some(each.service for each in saved_by_script)}", cause, fix
+            )
 
 
 def _report_unknown_version(snapshot: Snapshot, metallb: MetallbSetup) -> Iterator[ClusterFinding]:

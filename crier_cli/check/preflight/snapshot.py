@@ -1,7 +1,7 @@
 """Reads a cluster that runs MetalLB, so that `crier check --cluster` can predict a migration to Crier.
 
-A workload is MetalLB's controller Deployment or speaker DaemonSet; `controller` and `speaker` are the
-components. Of Secrets, only the metadata is read.
+The result, a `Snapshot`, is the input of the other modules in this folder.  A workload is MetalLB's
+controller Deployment or speaker DaemonSet, and its component is `controller` or `speaker`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from crier.kube.model.service import Service
 from crier.kube.resources import Resource
 from crier_cli.check.preflight.inventory import Inventory, read_inventory
 from crier_cli.check.preflight.managers import find_bundle, find_tool
-from crier_cli.check.preflight.neighbors import Neighbors, read_neighbors
+from crier_cli.check.preflight.related_objects import RelatedObjects, read_related_objects
 from crier_cli.check.preflight.workloads import Metadata, Workload, decode_metadata, decode_workload
 
 T = TypeVar("T")
@@ -49,8 +49,8 @@ class Snapshot:
     """MetalLB's workloads, by component."""
     peers_crd: Metadata | None
     """The metadata of the CRD of BGPPeers; None if it cannot be read."""
-    surroundings: Surroundings
-    """NetworkPolicies, and configuration in other namespaces."""
+    ignored_configuration: Surroundings
+    """Configuration that Crier would not read: objects in other namespaces, and MetalLB 0.12's ConfigMap."""
     undecoded: Mapping[ObjectName, str]
     """The objects that could not be decoded, each with the reason."""
     slices: tuple[EndpointSlice, ...] = ()
@@ -58,8 +58,10 @@ class Snapshot:
     """The pods in MetalLB's namespace."""
     further_workloads: tuple[Workload, ...] = ()
     """The workloads of a component that has several, except the one in `workloads`."""
-    neighbors: Neighbors = field(default_factory=Neighbors)
-    """Further objects that the migration affects, such as those of FRR-K8s."""
+    related: RelatedObjects = field(default_factory=RelatedObjects)
+    """The other objects on which the migration depends: MetalLB's webhook and optional ConfigMaps,
+    FRRConfigurations, LimitRanges, ResourceQuotas, and the Helm objects of K3s and Flux.
+    """
     inventory: Inventory = field(default_factory=Inventory)
     """The objects of MetalLB's release, which Helm, Flux or Argo CD may prune; empty for other installers."""
 
@@ -105,12 +107,14 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     )
     decoded = await read(resources.DEPLOYMENTS, decode_workload)
     decoded += await read(resources.DAEMON_SETS, decode_workload)
+    # Sort the longest name first, so that the shortest one wins in `workloads`: MetalLB ships that one.
     found = sorted(filter(None, decoded), key=lambda each: len(each.metadata.name), reverse=True)
-    workloads = {each.component: each for each in found}  # the shortest name is the one that MetalLB ships
+    workloads = {each.component: each for each in found}
     main = _choose_main(workloads)
-    neighbors = await read_neighbors(api, namespace, main.metadata if main else Metadata())
-    # The bundle says how Helm, Flux or Argo CD recognizes its objects.  It is None for other installers.
-    bundle = main and find_bundle(main.metadata, find_tool(main.metadata, neighbors.helm_charts))
+    related = await read_related_objects(api, namespace, main.metadata if main else Metadata())
+    # Helm, Flux and Argo CD recognize the objects that they have installed together by labels or annotations.
+    # `bundle` has those of MetalLB's workload; it is None for installers that prune nothing.
+    bundle = main and find_bundle(main.metadata, find_tool(main.metadata, related.helm_charts))
     return Snapshot(
         namespace,
         configuration,
@@ -123,7 +127,7 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         await read(resources.ENDPOINT_SLICES, EndpointSlice.decode, None),
         await read(resources.PODS, Pod.decode),
         tuple(each for each in found if each is not workloads[each.component]),
-        neighbors,
+        related,
         await read_inventory(api, bundle) if bundle else Inventory(),
     )
 

@@ -109,7 +109,7 @@ class CrierSpeakers:
         self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
         self._with_assumed_endpoints = plan(self._view, "", setup.options)
         planned = self._with_real_endpoints.services.values()
-        self._users = Counter(address for each in planned for address in each.addresses)
+        self._services_per_address = Counter(address for each in planned for address in each.addresses)
         """The number of Services that have each address."""
         bgp = BgpObjects(
             # None: the Secrets with the BGP passwords are not read.
@@ -133,16 +133,16 @@ class CrierSpeakers:
             # drained alike.
             groups[peers, ads, node.excluded, node.network_unavailable, node.drained].append(node)
         for nodes in groups.values():
-            own, _ = BgpConfiguration.read(bgp, configuration.pools.pools.values(), nodes[0])
-            routes = RoutePlanner(nodes[0].name, setup.options).plan(self._view, own)
-            families = {peer.name: peer.versions for peer in own.peers_of(nodes[0])}
+            node_configuration, _ = BgpConfiguration.read(bgp, configuration.pools.pools.values(), nodes[0])
+            routes = RoutePlanner(nodes[0].name, setup.options).plan(self._view, node_configuration)
+            families = {peer.name: peer.versions for peer in node_configuration.peers_of(nodes[0])}
             yield _RoutingGroup(frozenset(each.name for each in nodes), families, routes.decisions)
 
     def announce(self, key: str) -> Announcement:
         """Return the nodes that would announce a Service, in layer 2 and to each BGP peer."""
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
-        only_on = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
+        allowed_nodes = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
         # For each peer and index of an address: the nodes that send the route.
         senders: dict[tuple[str, int], set[str]] = defaultdict(set)
         ips = addresses(service) or ()
@@ -150,13 +150,15 @@ class CrierSpeakers:
             for peer in group.decisions[key].peers if key in group.decisions else ():
                 for index, ip in enumerate(ips):
                     if ip.version in group.families[peer]:
-                        senders[peer, index] |= group.nodes if only_on is None else group.nodes & only_on
+                        senders[peer, index] |= (
+                            group.nodes if allowed_nodes is None else group.nodes & allowed_nodes
+                        )
         routes = (
             Route(str(ips[index]), peer, tuple(sorted(nodes)))
             for (peer, index), nodes in sorted(senders.items())
             if nodes
         )
-        return Announcement(service.ingress_ips, self._elect(key, only_on), tuple(routes))
+        return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
 
     def _choose_plan(self, key: str) -> L2Plan:
         """Return the layer 2 plan for a Service.
@@ -166,7 +168,7 @@ class CrierSpeakers:
         """
         return self._with_real_endpoints if key in self._slices else self._with_assumed_endpoints
 
-    def _elect(self, key: str, only_on: frozenset[str] | None) -> tuple[str, ...]:
+    def _elect(self, key: str, allowed_nodes: frozenset[str] | None) -> tuple[str, ...]:
         """Return the nodes that may respond to ARP or NDP for a Service, best first."""
         layer2 = self._choose_plan(key)
         if key not in layer2.services:
@@ -175,11 +177,13 @@ class CrierSpeakers:
         if isinstance(decision.objection, ServedByNode):  # the node's kernel responds
             return tuple(dict.fromkeys(decision.objection.nodes))
         candidates = decision.candidates
-        # One node responds for a shared address.  The speakers take it from the first Service's candidates.
+        # If Services share an address, only one node can respond for it, so the speakers elect it among the
+        # candidates of the first of these Services.  With the policy Local, keep only the nodes that are also
+        # candidates of this Service.
         for address in decision.addresses:
-            if candidates and self._users[address] > 1:
+            if candidates and self._services_per_address[address] > 1:
                 first = next((each.candidates for each in layer2.find_vips(address)), ())
-                candidates = tuple(each for each in first if only_on is None or each in candidates)
+                candidates = tuple(each for each in first if allowed_nodes is None or each in candidates)
         return candidates
 
     def explain_layer2(self, key: str, node: str) -> str:

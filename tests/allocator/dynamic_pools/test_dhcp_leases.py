@@ -162,7 +162,7 @@ def test_an_address_for_which_a_host_replies_to_the_first_probe_is_declined():
     cluster = DhcpCluster()
     cluster.add(service("web"))
     cluster.report("web", "192.0.2.50")
-    cluster.allocator.set_suspects(
+    cluster.allocator.set_suspect_addresses(
         {}, {}, {IPv4Address("192.0.2.50"): Taken("02:00:00:00:00:09", cluster.now)}
     )
     cluster.rounds()

@@ -9,8 +9,8 @@ from crier.inspect.surroundings import Surroundings
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
 from crier_cli.check.preflight.inventory import Inventory, Member
-from crier_cli.check.preflight.neighbors import Neighbors
-from crier_cli.check.preflight.result import judge
+from crier_cli.check.preflight.related_objects import RelatedObjects
+from crier_cli.check.preflight.result import compute_preflight
 from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
 from crier_cli.check.preflight.workloads import Metadata, decode_workload
@@ -69,7 +69,7 @@ def member(kind, name, namespace=SYSTEM, **annotations):
     return Member(kind, Metadata(name, namespace, annotations=annotations))
 
 
-def preflight(*services, running=None, crd=None, members=(), instances=None, neighbors=None, **objects):
+def preflight(*services, running=None, crd=None, members=(), instances=None, related=None, **objects):
     """Judge a cluster with two nodes and one pool.  `objects` are fields of ConfigObjects or of Snapshot."""
     more = {name: objects.pop(name) for name in ("slices", "pods", "further_workloads") if name in objects}
     usual = {"pools": (LAN,), "l2_advertisements": (ad_object(),), "nodes": (node("n1"), node("n2"))}
@@ -82,11 +82,11 @@ def preflight(*services, running=None, crd=None, members=(), instances=None, nei
         crd,
         Surroundings(),
         {},
-        neighbors=Neighbors(**neighbors or {}),
+        related=RelatedObjects(**related or {}),
         inventory=Inventory(list(members), instances or {}),
         **more,
     )
-    return judge(snapshot, None)
+    return compute_preflight(snapshot, None)
 
 
 def errors(result):

@@ -295,14 +295,14 @@ def test_a_text_cannot_end_the_here_document():
         ({"running": installed(tag="v0.12.1")}, "error", "too old"),
         ({"running": installed(name="lb")}, "error", "both would run"),
         ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),
-        ({"neighbors": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
-        ({"neighbors": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
+        ({"related": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
+        ({"related": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
         (
-            {"running": installed(env=mode("frr")), "neighbors": {"has_bgp_extras": True}},
+            {"running": installed(env=mode("frr")), "related": {"has_bgp_extras": True}},
             "error",
             "no effect",
         ),
-        ({"neighbors": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}, "warning", "interfaces"),
+        ({"related": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}, "warning", "interfaces"),
     ],
 )
 def test_other_differences_are_listed(cluster, severity, words):
@@ -330,7 +330,7 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
         **WITH_FRR_K8S,
         **BGP,
         instances={FRR_CRD: [member("FRRConfiguration", "mine")]},
-        neighbors={"own_frr_configurations": ("metallb-system/mine",)},
+        related={"own_frr_configurations": ("metallb-system/mine",)},
     )
     (error,) = errors(result)
     assert "end all BGP sessions at once and delete your FRRConfiguration metallb-system/mine" in error
@@ -343,7 +343,7 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
 
 def test_manifests_get_the_component_for_frr_k8s():
     result = preflight(
-        running=installed(env=mode("frr-k8s")), neighbors={"has_admission_policies": False}, **BGP
+        running=installed(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP
     )
     components = [each.rpartition("/")[2] for each in written_file(result)["components"]]
     assert components == ["frr-k8s", "no-admission-policies"]
@@ -364,7 +364,7 @@ def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
 
 def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
     running = installed(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
-    result = preflight(running=running, neighbors={"flux_chart": "platform"})
+    result = preflight(running=running, related={"flux_chart": "platform"})
     assert "Flux uninstalls" in errors(result)[0]
     assert "spec.chart" not in script(result)
 
@@ -404,7 +404,7 @@ def test_the_steps_match_the_installation(metadata, tool, words):
 
 
 @pytest.mark.parametrize(
-    ("metadata", "neighbors", "words"),
+    ("metadata", "related", "words"),
     [
         ({"annotations": K3S}, {}, "K3s Addon"),
         ({"annotations": HELM}, {"helm_charts": ("lb",)}, "K3s HelmChart lb"),
@@ -414,8 +414,8 @@ def test_the_steps_match_the_installation(metadata, tool, words):
         ({"annotations": HELM, "managedFields": [INSTALLER | {"manager": "terraform"}]}, {}, "terraform"),
     ],
 )
-def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, neighbors, words):
-    assert words in errors(preflight(running=installed(**metadata), neighbors=neighbors))[0]
+def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, related, words):
+    assert words in errors(preflight(running=installed(**metadata), related=related))[0]
 
 
 def test_an_unknown_program_that_edits_the_pods_is_a_warning():
@@ -425,7 +425,7 @@ def test_an_unknown_program_that_edits_the_pods_is_a_warning():
 
 
 def test_kubernetes_before_1_30_gets_its_own_file():
-    assert "-f dist/crier-before-1.30.yaml" in script(preflight(neighbors={"has_admission_policies": False}))
+    assert "-f dist/crier-before-1.30.yaml" in script(preflight(related={"has_admission_policies": False}))
 
 
 def test_a_server_side_installation_first_releases_the_ca_bundle():

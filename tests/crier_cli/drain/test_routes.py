@@ -61,10 +61,10 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
     client, speakers = command({"a": [document("a", route)], "b": [document("b")]})
     state = await routes.read_announcements(client, speakers, (WEB, WEB6))
     assert state.at(WEB, "a").peers == frozenset({"x", "y"})
-    assert state.at(WEB, "a").normal == frozenset({"x"})
-    assert state.others(GROUP, "b") == ("a",)
+    assert state.at(WEB, "a").normal_peers == frozenset({"x"})
+    assert state.list_other_nodes(GROUP, "b") == ("a",)
     assert not state.at(WEB6, "a").peers
-    assert state.others(GROUP, "a") == ()
+    assert state.list_other_nodes(GROUP, "a") == ()
 
 
 async def test_nodes_with_unknown_routes_have_the_reason() -> None:

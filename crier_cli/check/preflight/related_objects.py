@@ -83,8 +83,8 @@ _DECODER: Final = msgspec.json.Decoder(_Object)
 
 
 @dataclass(frozen=True, slots=True)
-class Neighbors:
-    """What the migration depends on in these objects."""
+class RelatedObjects:
+    """What the migration must know about the objects besides MetalLB's workloads and configuration."""
 
     has_admission_policies: bool = True
     """False before Kubernetes 1.30."""
@@ -108,7 +108,7 @@ class Neighbors:
     """The kinds that could not be read."""
 
 
-async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighbors:
+async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> RelatedObjects:
     """Read these objects.  `workload` is the metadata of MetalLB's Deployment or DaemonSet.  Raises
     Unavailable.
     """
@@ -127,7 +127,7 @@ async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighb
         for kind in _RESOURCE_POLICIES
         for each in await reader.list(kind, namespace)
     }
-    return Neighbors(
+    return RelatedObjects(
         # An unknown version (None) counts as new enough.
         has_admission_policies=await reader.read_minor_version() not in range(30),
         has_webhooks=webhooks is not None,
