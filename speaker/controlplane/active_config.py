@@ -57,9 +57,8 @@ class ActiveConfig:
 
         `errors`: for each object that could not be decoded, the reason.
         `announced`: the Services that any node announces.
-        `resolve`: adds the addresses that dynamic pools have from the LAN.
-
-        By default, `resolve` leaves the pools as they are.
+        `resolve`: fills in the addresses of the pools that get them at run time, by DHCP or from the LAN's
+        IPv6 prefix.  The default, `tuple`, leaves the pools as they are.
         """
         pools, advertisements = tuple(pools), tuple(advertisements)
         # leave out the status of the pools, because it changes with each allocation

@@ -20,9 +20,12 @@ READY_TIMEOUT: Final = 3.0
 """Seconds after which /readyz reports that the speaker is not ready."""
 READY_INTERVAL: Final = 0.1
 KEY_TIMEOUT: Final = 15.0
-"""Seconds for which /healthz waits for the gossip key after the start.  The kubelet fills the Secret's volume
-when the startup probe succeeds, and then only after up to 90 s.  So the controller should have created the
-Secret before."""
+"""Seconds for which /healthz waits for the gossip key after the start.
+
+In a new cluster, the controller creates the key's Secret while the speakers start.  The kubelet refreshes the
+Secret's volume when the startup probe succeeds, but the next time only up to 90 s later.  So the probe must
+not succeed before the Secret exists.
+"""
 BGP_TIMEOUT: Final = 30.0
 """Seconds after the start for which /readyz waits for the BGPPeers.  Layer 2 works without them."""
 
@@ -60,7 +63,7 @@ class Probes:
         """Wait a little for readiness, so that the kubelet reports no failure during the start."""
         deadline = trio.current_time() + READY_TIMEOUT
         while True:
-            awaited = self._awaited()
+            awaited = self._list_awaited()
             if not awaited:
                 self._was_ready = True
                 return Response.text("ok")
@@ -68,7 +71,7 @@ class Probes:
                 return Response.text(f"waiting for {', '.join(awaited)}\n", 503)
             await trio.sleep(READY_INTERVAL)
 
-    def _awaited(self) -> list[str]:
+    def _list_awaited(self) -> list[str]:
         """Return the resources and files that the speaker still needs before it can work."""
         awaited = list(self._watches.unsynced)
         if self._awaits_key():
@@ -76,7 +79,7 @@ class Probes:
         elif self._dataplane.members is not None and self._dataplane.members.problem:
             awaited.append(f"gossip: {self._dataplane.members.problem}")
         if not self._was_ready and not awaited:
-            awaited += self._find_missing()
+            awaited += self._find_missing_prerequisites()
         # An invalid object never makes a running speaker unready.  But a new speaker that cannot announce its
         # VIPs must stop the rollout.
         if not self._was_ready and (unusable := self._find_unusable()):
@@ -88,7 +91,7 @@ class Probes:
             awaited += self._bgp.awaited
         return awaited
 
-    def _find_missing(self) -> list[str]:
+    def _find_missing_prerequisites(self) -> list[str]:
         """Return what this speaker lacks to respond for any VIP."""
         node, state = self._dataplane.hello.node, self._dataplane
         if node not in self._watches.nodes.objects:
@@ -109,9 +112,9 @@ class Probes:
         return self._config.unusable or self._bgp.unusable or self._config.find_lost_service(services)
 
     def _awaits_key(self) -> bool:
-        """Return whether gossip waits for its key.
+        """Return whether gossip waits for its key file.
 
-        A member has its key, even if the Secret was deleted later.
+        Once gossip runs, it has the key in memory.  A Secret that is deleted later does not count.
         """
         file = self._key_file
         # Gossip is enabled, but has not started: it reports no member, not even this speaker.

@@ -32,7 +32,9 @@ IDLE_INTERVAL: Final = 10.0
 """The interval while nothing changes.  A health check takes 2 ms of processor time."""
 TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
-"""Number of failed checks in a row after which kube-proxy counts as broken.  Its rules work without it."""
+"""Number of failed checks in a row after which kube-proxy counts as broken.  There is no hurry, because its
+rules stay in the kernel and keep working while it is down.
+"""
 RESTART_CHECKS: Final = 15
 """Number of bad results in a row (30 s) after which a kube-proxy that has worked counts as failed.  Then the
 node loses its VIPs.  An update of kube-proxy must not cause that."""

@@ -74,11 +74,12 @@ class Planner:
         `may_announce_routes`: False if a feature holds this node's BGP routes back; they then stay as they
         are.
         """
-        # False while the Services are read again, because a new advertisement selects a label that was not
-        # stored.
+        # To save memory, the speaker stores only the Service labels that advertisements select.  If a new
+        # advertisement selects another label, the Services must be read again, and this call returns False
+        # meanwhile.  The configuration waits, or that advertisement would match no Service.
         if self._watches.read_selected_labels():
             self._update_config()
-        view = self._take_view()
+        view = self._make_view()
         # BGP first: its plan takes less time, and the routers get the routes during the layer 2 plan.
         if may_announce_routes:
             self._bgp.replan(view)
@@ -90,7 +91,7 @@ class Planner:
         self.plan = self._l2_planner.plan(view)
         return view
 
-    def _take_view(self) -> ClusterView:
+    def _make_view(self) -> ClusterView:
         watches = self._watches
         # The nodes that will get no speaker pod, for example because of a taint, and so must lose their VIPs.
         without_speaker = self._missing_speakers.find(
@@ -103,7 +104,8 @@ class Planner:
     def _update_config(self) -> None:
         """Use the newest configuration, as far as it is valid."""
         watches, before = self._watches, self.config.in_use
-        # The addresses that dynamic pools get from the LAN are still being read.
+        # Some pools get their addresses at run time, by DHCP or from the LAN's IPv6 prefix.  `resolve_pools`
+        # is None until these addresses have been read.  A plan without them would drop their VIPs.
         if watches.resolve_pools is None:
             return
         self.config.update(

@@ -141,7 +141,7 @@ class DesiredStateDecoder:
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._known: dict[bytes, _Entry] = {}
+        self._entry_cache: dict[bytes, _Entry] = {}
         """Each encoded entry and the result.  The next desired state uses them again."""
         self._cluster = LazyGroupedVips()
         """The previous `LazyDesiredState.grouped`, without the VIPs."""
@@ -164,13 +164,13 @@ class DesiredStateDecoder:
         # get only the new nodes added.
         nodes = self._ranked_nodes | cluster.nodes
         if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
-            nodes, self._known = cluster.nodes, {}
+            nodes, self._entry_cache = cluster.nodes, {}
         new_nodes = nodes - self._ranked_nodes
         known: dict[bytes, _Entry] = {}
         ranked_count = 0  # since the last `yield`
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
-            entry = self._known.get(key)
+            entry = self._entry_cache.get(key)
             # The first entries bring their own lists of candidates.  The remaining ones name a group, and
             # need new candidates if the nodes or groups have changed.
             if number <= len(message.vips):
@@ -184,7 +184,7 @@ class DesiredStateDecoder:
             if number % BATCH_SIZE == 0 or ranked_count >= MAX_RANKED_PER_BATCH:
                 ranked_count = 0
                 yield
-        self._known, self._cluster, self._ranked_nodes = known, cluster, nodes
+        self._entry_cache, self._cluster, self._ranked_nodes = known, cluster, nodes
 
     def decode_changes(
         self, message: DesiredStateChanges, previous: DecodedState, state: DecodedState
@@ -203,9 +203,9 @@ class DesiredStateDecoder:
         # Each new entry ranks all nodes, so batches are shorter in a large cluster.
         batch_size = max(1, min(BATCH_SIZE, MAX_RANKED_PER_BATCH // max(1, len(self._ranked_nodes))))
         for number, encoded in enumerate(map(encode_grouped_vip, message.vips), 1):
-            if (entry := self._known.get(key := bytes(encoded))) is None:
+            if (entry := self._entry_cache.get(key := bytes(encoded))) is None:
                 entry = _decode_grouped(encoded, self._cluster, None, self._ranked_nodes, frozenset())
-                self._known[key] = entry
+                self._entry_cache[key] = entry
             if entry.vip is not None:
                 state.add(entry.vip, entry.address, self._node)
             if number % batch_size == 0:
@@ -214,10 +214,10 @@ class DesiredStateDecoder:
 
     def _forget_replaced(self, state: DecodedState) -> None:
         """Drop the decoded entries that changes have replaced, once they are half of all."""
-        if len(self._known) > 2 * len(state.entries):
-            self._known = {
+        if len(self._entry_cache) > 2 * len(state.entries):
+            self._entry_cache = {
                 key: entry
-                for key, entry in self._known.items()
+                for key, entry in self._entry_cache.items()
                 if entry.vip is not None and entry.vip in state.entries.get(entry.vip.address, ())
             }
 

@@ -36,7 +36,9 @@ class Serving(Enum):
     INTERFACE_DOWN = "none of its interfaces for the address works"
     INTERFACE_MISSING = "it has none of the interfaces that the L2Advertisement names"
     CUT_OFF = "it is cut off from the LAN of the address"
+    """ARP fails in both directions although the link is up, as when the switch port is in the wrong VLAN."""
     UNHEARD = "other nodes do not hear its answers for the address"
+    """The node's ARP replies for VIPs do not reach its peers, as with some Wi-Fi chips and filters."""
     NO_KUBE_PROXY = "its kube-proxy does not work, but that of another node does"
 
     @property

@@ -75,8 +75,8 @@ class DataPlaneState:
         if self.vips is None:
             return
         known, changed, generation = self.vips.vips, changes.vips, changes.generation
-        # Only counters or results of self-checks have changed.  Such a report must not add a VIP before the
-        # VIP's generation is reported.
+        # A report without a generation has only new counters or results of self-checks.  Apply it only to
+        # known VIPs: a new VIP must not appear before the report of its generation.
         if generation is None:
             changed = tuple(each for each in changed if find_entries(known, each.address))
             generation = self.vips.generation

@@ -77,7 +77,7 @@ class BgpController:
         """
         self._me = dataplane.hello.node
         self._dataplane = dataplane
-        self._watches, self._reads_passwords = watches, settings.reads_bgp_passwords
+        self._watches = watches
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
         """Wakes `_renew_sessions`."""

@@ -188,8 +188,8 @@ class AnnouncedServices:
             return Withdrawn(key, before.addresses, *_NOT_OWNER)
         decision = plan.decisions.get(key)
         # With an objection, no other node announces the Service either.
-        is_last = decision is not None and decision.objection is not None
-        return Withdrawn(key, before.addresses, *self._explain(decision), is_last)
+        has_no_successor = decision is not None and decision.objection is not None
+        return Withdrawn(key, before.addresses, *self._explain(decision), has_no_successor)
 
     def _is_candidate(self, plan: L2Plan, key: str) -> bool:
         planned = plan.services.get(key)

@@ -1,9 +1,11 @@
 """Describes why this node cannot serve some addresses, for the speaker's JSON document `/status`.
 
 A fault concerns the whole node, such as a broken kube-proxy, or one *network*: the VIPs with the same
-interfaces and subnets, identified by a hash, the `network_id`.  A *group* has the nodes that may own some
-VIPs, in *tiers* of equal preference.  `Availability.judge` returns a `Serving`, whose name and value are the
-fault's code and text.
+interfaces and subnets, identified by a hash, the `network_id`.  A *group* is a set of nodes that may own the
+same VIPs.
+
+The speakers find these faults elsewhere, and `Availability` has the results.  Its method `judge` returns a
+node's fault as a member of the enum `Serving`, whose name is the fault's code and whose value is its text.
 """
 
 from __future__ import annotations
@@ -16,27 +18,35 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import GroupedVips, NodeGroup
 
 MAX_FAULTS: Final = 16
-_ON_LAN: Final = (Serving.INTERFACE_DOWN, Serving.INTERFACE_MISSING, Serving.CUT_OFF, Serving.UNHEARD)
+_NETWORK_FAULTS: Final = (
+    Serving.INTERFACE_DOWN,  # none of the node's interfaces for the network works
+    Serving.INTERFACE_MISSING,  # the node has none of the interfaces that the L2Advertisement names
+    Serving.UNHEARD,  # the node's ARP replies do not reach its peers
+    Serving.CUT_OFF,  # ARP fails in both directions, as when the switch port is in the wrong VLAN
+)
 """The faults that concern only one network."""
 
 
 def list_own_faults(dataplane: DataPlaneState, grouped: GroupedVips) -> tuple[CannotServe, ...]:
     """Return the fault of the whole node, and those of the networks in which it may own VIPs."""
-    node, nodes = dataplane.hello.node, dataplane.availability
-    if node not in nodes.list_impaired():
+    node, availability = dataplane.hello.node, dataplane.availability
+    # The usual case: this node has reported no fault of any kind.
+    if node not in availability.list_impaired():
         return ()
     # By network ID; None is the whole node.
     faults: dict[int | None, CannotServe] = {}
-    # None would mean that it is not known yet.
+    # `can_serve` is `judge` without a network, except that it returns None while the result is uncertain:
+    # when the speaker starts or stops, or kube-proxy restarts.  Report only a certain fault.
     if dataplane.can_serve() is False:
-        serving = nodes.judge(node)
+        serving = availability.judge(node)
         faults[None] = CannotServe(serving.name.lower(), serving.value)
     # The first VIP of each group serves as the example in the message.
-    examples = {vip.group: vip.address for vip in reversed(grouped.vips)}
-    for index, address in examples.items():
+    first_vip_by_group = {vip.group: vip.address for vip in reversed(grouped.vips)}
+    for index, address in first_vip_by_group.items():
         group = grouped.groups[index]
-        serving = nodes.judge(node, group.network_id)
-        if serving in _ON_LAN and any(node in tier for tier in group.tiers):
+        serving = availability.judge(node, group.network_id)
+        # `tiers` has the nodes that may own the group's VIPs, in sets of equal preference.
+        if serving in _NETWORK_FAULTS and any(node in tier for tier in group.tiers):
             interfaces = _list_interfaces(dataplane, group)
             faults[group.network_id] = CannotServe(serving.name.lower(), serving.value, address, interfaces)
     return tuple(faults.values())[:MAX_FAULTS]
@@ -47,5 +57,6 @@ def _list_interfaces(dataplane: DataPlaneState, group: NodeGroup) -> tuple[str, 
     if group.interfaces is not None:
         return group.interfaces
     subnets = dataplane.addresses.subnets if dataplane.addresses is not None else ()
-    # The interface "" only marks a subnet in which none works.
+    # If no interface works in a subnet, the data plane reports that by an extra entry with the name "".  That
+    # entry is no interface, so leave it out.
     return tuple(sorted({each.interface for each in subnets if each.subnet in group.subnets} - {""}))

@@ -182,12 +182,12 @@ class L2Planner:
         self._annotated_nodes = AnnotatedNodes()
         self._metallb_election = False
         self._vips = VipTable()
-        self._room = MessageBudget()
+        self._message_budget = MessageBudget()
         """Tracks whether all VIPs fit into one message to the data plane."""
         self._left_out: frozenset[str] = frozenset()
         """Services that the plan leaves out, because their VIPs do not fit into the message."""
         self._plan = L2Plan()
-        self._planned: int | None = None
+        self._planned_view_number: int | None = None
         """`ClusterView.number` of the view that was planned last; None if there is none."""
 
     def plan(self, view: ClusterView) -> L2Plan:
@@ -195,21 +195,21 @@ class L2Planner:
 
         Returns the same object as before if nothing has changed.
         """
-        changed = view.changed_services(self._planned)
-        self._planned = view.number
+        changed = view.changed_services(self._planned_view_number)
+        self._planned_view_number = view.number
         if changed is None:
             changed = view.services.keys() | self._plan.services.keys()
         changed = changed | self._annotated_nodes.update(changed, view.services)
         # `|` and not `or`: both calls store the new state.
-        if self._take_configuration(view) | self._take_election(view):
+        if self._update_configuration(view) | self._update_election(view):
             changed = view.services.keys() | self._plan.services.keys()
         updates: dict[str, PlannedService | None] = {}
         nodes = self._nodes.keys()
-        has_new_nodes = self._take_nodes(view, updates)
+        has_new_nodes = self._update_nodes(view, updates)
         # Plan some unchanged Services again, too: those that were left out may fit now, and others name a
         # node that was added or removed.
-        again = self._left_out | self._find_services_naming(nodes ^ self._nodes.keys())
-        for key in changed | again:
+        to_replan = self._left_out | self._find_services_naming(nodes ^ self._nodes.keys())
+        for key in changed | to_replan:
             service, known = view.services.get(key), updates.get(key) or self._plan.services.get(key)
             if service is None:
                 if known is not None:
@@ -217,7 +217,7 @@ class L2Planner:
                 continue
             slices = view.slices.get(key, ())
             placed_on = "" if self._metallb_election else self._annotated_nodes.find(key)
-            if known is None or key in again or not _is_up_to_date(known, service, slices, placed_on):
+            if known is None or key in to_replan or not _is_up_to_date(known, service, slices, placed_on):
                 planned = self._plan_service(service, slices, placed_on)
                 if known is not None or planned is not None:
                     updates[key] = planned
@@ -239,14 +239,16 @@ class L2Planner:
     def _leave_out_excess(self, updates: dict[str, PlannedService | None]) -> None:
         """Plan no VIPs for the Services whose VIPs do not fit into the message to the data plane."""
         for key, planned in updates.items():
-            self._room.put(key, planned.vips if planned else (), planned.service.created if planned else "")
-        self._left_out = frozenset(self._room.find_excess())
+            self._message_budget.put(
+                key, planned.vips if planned else (), planned.service.created if planned else ""
+            )
+        self._left_out = frozenset(self._message_budget.find_excess())
         for key in self._left_out:
             planned = updates.get(key) or self._plan.services[key]
             updates[key] = PlannedService(
                 planned.service, planned.slices, planned.placed_on, planned.addresses, Limit.TOO_MANY_VIPS
             )
-            self._room.put(key, ())
+            self._message_budget.put(key, ())
 
     def _make_plan(self, updates: dict[str, PlannedService | None]) -> L2Plan:
         """Return the plan after changes of some Services.  None removes a Service."""
@@ -271,7 +273,7 @@ class L2Planner:
             history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
         )
 
-    def _take_configuration(self, view: ClusterView) -> bool:
+    def _update_configuration(self, view: ClusterView) -> bool:
         """Forget all Services if the configuration or the nodes' addresses changed.
 
         Returns whether they changed.
@@ -282,16 +284,16 @@ class L2Planner:
         self._ads.clear()
         self._selections.clear()
         self._groups.clear()
-        self._plan, self._vips, self._room = L2Plan(), VipTable(), MessageBudget()
+        self._plan, self._vips, self._message_budget = L2Plan(), VipTable(), MessageBudget()
         self._left_out = frozenset()
         return True
 
-    def _take_election(self, view: ClusterView) -> bool:
-        """Return whether MetalLB's election begins or ends."""
+    def _update_election(self, view: ClusterView) -> bool:
+        """Store whether MetalLB's election is in use, and return whether that has changed."""
         before, self._metallb_election = self._metallb_election, view.metallb_election
         return before != self._metallb_election
 
-    def _take_nodes(self, view: ClusterView, updates: dict[str, PlannedService | None]) -> bool:
+    def _update_nodes(self, view: ClusterView, updates: dict[str, PlannedService | None]) -> bool:
         """Select the nodes for each set of L2Advertisements again if a node or its subnets changed.
 
         Returns whether something changed.  If there is another subnet, or if other VIPs are drained, adds all
@@ -341,8 +343,8 @@ class L2Planner:
                     self._selections.append(self._select_nodes(ads))
                 ips = tuple(dict.fromkeys(ips))
                 texts = canonical_texts(ips)
-                # Users can write any names into annotations and EndpointSlices.  Those of no node have no
-                # effect.
+                # Users can write any node name into annotations and EndpointSlices.  Ignore the names that
+                # belong to no existing node.
                 existing_node = placed_on if placed_on in self._nodes else ""
                 local = find_only_nodes(service, slices)
                 only_on = None if local is None else tuple(sorted(self._nodes.keys() & local))
@@ -359,7 +361,8 @@ class L2Planner:
                     PlannedService(service, slices, placed_on, texts, None, ips, self._ads[ads], tuple(vips))
                 )
             objection = L2Objection.NO_ADVERTISEMENT
-        # `located` omits a node's own address, which the BPF program and egress must leave alone.
+        # A Service with an objection has no VIPs, but connection persistence and egress SNAT still use its
+        # addresses.  Prefer those in `located`, which omits a node's own address: they must leave that alone.
         texts = canonical_texts(located[0] if isinstance(located, tuple) else addresses(service) or ())
         return PlannedService(service, slices, placed_on, texts, objection)
 

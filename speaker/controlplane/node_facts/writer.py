@@ -76,7 +76,9 @@ def find_former(before: NodeFacts | None, present: Iterable[Address], now: float
 def find_confirmed(node: str, leases: Iterable[NodeFacts], vips: Iterable[VipStatus]) -> frozenset[Address]:
     """Return the addresses of other nodes that this speaker has found in use.
 
-    An address stays confirmed until the other node no longer claims it, because no speaker checks it then.
+    A node *claims* an address by listing it as its own in its Lease.  A confirmed address is no longer
+    announced, so no speaker checks it again.  It therefore stays confirmed until the claim is gone.
+
     `vips`: the results of the data plane's ARP requests for VIPs.
     """
     leases = tuple(leases)
@@ -144,8 +146,9 @@ class NodeLeaseWriter(Writer):
         self._dataplane, self._facts = dataplane, facts
         self._on_change = on_change
         self._is_forbidden = False
-        """True if the API refuses to write the Lease, because Crier's roles or MetalLB's are older."""
+        """True if the API refuses to write the Lease, as with the RBAC roles of MetalLB or an older Crier."""
         self._has_old_controller = False
+        """True if the leading controller does not read the nodes' Leases, and so needs the annotations."""
         self._controller_read_at = -math.inf
         self._new_taken: dict[Address, Taken] = {}
         """The results of ARP probes that the Lease in the API does not have yet."""

@@ -138,8 +138,10 @@ class Snapshot:
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
-            yielding = set() if view == "all" else self._find_yielding_nodes()
-            members = tuple(_describe_member(each, yielding) for each in self._dataplane.member_statuses)
+            bypassed_nodes = set() if view == "all" else self._find_bypassed_nodes()
+            members = tuple(
+                _describe_member(each, bypassed_nodes) for each in self._dataplane.member_statuses
+            )
             groups = tuple(map(self._describe_group, self._plan.grouped.groups)) if view == "all" else ()
             head = replace(head, members=members, unannounced=unannounced, groups=groups)
             unrouted = [decisions[key] for each in unannounced for key in each.services if key in decisions]
@@ -158,12 +160,14 @@ class Snapshot:
         others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
         unusual = [each for each in others if not each.reachable and each.name != self._node]
         members = tuple(map(_describe_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
-        lacks = len(unusual) > MAX_UNUSUAL
-        return replace(head, members=members, reaches_others=not lacks, lacks_members=lacks)
+        is_truncated = len(unusual) > MAX_UNUSUAL
+        return replace(head, members=members, reaches_others=not is_truncated, lacks_members=is_truncated)
 
     def _choose_vips_for_own_view(self) -> list[GroupedVip]:
         """Return the VIPs of this node, and some VIPs of other nodes that have a fault."""
         states = self._dataplane.vip_statuses
+        # The faults: a failed ARP check (`anomaly`), a switch that isolates the nodes, another host that has
+        # used the VIP (`claimed_by`), and replies from several hosts.
         faulty = (
             each
             for each in states
@@ -189,7 +193,7 @@ class Snapshot:
             LanAnswer(each.address, each.owner, each.answered_by[0], each.answered_at) for each in newest
         )
 
-    def _find_yielding_nodes(self) -> set[str]:
+    def _find_bypassed_nodes(self) -> set[str]:
         """Return the nodes that own no VIP, although the controller has placed some there."""
         vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
         placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
@@ -217,10 +221,12 @@ class Snapshot:
         return tuple(replace(cause, services=tuple(keys)) for cause, keys in causes.items())
 
     def _describe_group(self, group: NodeGroup) -> CandidateGroup:
-        nodes = self._dataplane.availability
+        availability = self._dataplane.availability
         # The nodes that cannot serve this network, or of which that is not known.
         unable = frozenset(
-            node for node in nodes.list_impaired() if not nodes.judge(node, group.network_id).verdict
+            node
+            for node in availability.list_impaired()
+            if not availability.judge(node, group.network_id).verdict
         )
         return CandidateGroup(group.tiers, unable)
 
@@ -272,7 +278,9 @@ class Snapshot:
             head = replace(head, vips=found)
         elif only := set(filter(None, query.get("only", "").split(","))):
             names = ((key, *key.partition("/")) for key in keys)
-            keys = [key for key, space, _, name in names if not only.isdisjoint((key, name, f"{space}/"))]
+            keys = [
+                key for key, namespace, _, name in names if not only.isdisjoint((key, name, f"{namespace}/"))
+            ]
         is_own = query.get("view") == "own"
         # [1:-1] strips the braces, and leaves one `"key": value` of the large object.
         entries = (
@@ -304,9 +312,9 @@ def find_portions(weights: NodeWeights) -> dict[str, float]:
     return {name: weight / total for name, weight in weights}
 
 
-def _describe_member(member: MemberStatus, yielding: Container[str] = ()) -> SpeakerMember:
+def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) -> SpeakerMember:
     return SpeakerMember(
-        **asdict(member), yields=member.name in yielding and (member.reachable or member.away)
+        **asdict(member), yields=member.name in bypassed_nodes and (member.reachable or member.away)
     )
 
 

@@ -57,7 +57,9 @@ class LanCheck:
         clients: list[ClientFlows] = []
         # The speaker's entry for the Service, with its VIPs.  An unknown Service gets an empty result.
         if planned := self._plan().services.get(query.get("service", "")):
-            with suppress(ApiError, DecodeError):  # the speaker's own copy may lack the ports
+            # The speaker's cached Service may lack the ports, so read the Service from the API.  If that
+            # fails, the result is empty.
+            with suppress(ApiError, DecodeError):
                 data = await self._api.get(
                     SERVICES, planned.service.name, namespace=planned.service.namespace
                 )

@@ -1,4 +1,8 @@
-"""The state of this node's interfaces, as the driver passes it to the core.  Does no I/O."""
+"""The state of this node's interfaces at one moment.  Does no I/O.
+
+The layer 2 driver reads it from netlink.  The data plane's decision logic uses it to find the VIPs for which
+this node has no working interface, so that other nodes take them over.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +23,15 @@ class LinkState(msgspec.Struct, frozen=True):
     carrier: CarrierMonitor = msgspec.field(default_factory=CarrierMonitor)
 
     def has_failed(self, vip: Vip, now: float) -> bool:
-        """Return whether the interfaces of this node for a VIP have failed."""
+        """Return whether the interfaces of this node for a VIP have failed.
+
+        If several nodes report a subnet with the VIP (`in_subnet`), the interface in that subnet decides.
+        Otherwise, any interface that the L2Advertisements allow will do.
+        """
         address, names = pack(vip.address), None if vip.interfaces is None else frozenset(vip.interfaces)
         if vip.in_subnet:
             return not self.subnets.works(address, names, parse_subnets(vip.subnets))
-        # VIPs of both IP versions have the restriction 0, and must not fail together.
+        # A node reports a failure to its peers for all VIPs with the same `network_id`, a hash of their
+        # interfaces and subnets.  VIPs that may use any interface have the ID 0, in both IP versions.  A
+        # fault of IPv6 alone must not move the IPv4 VIPs, so the state of IPv4 decides for that ID.
         return self.carrier.lost(names, now, len(address) if vip.network_id else IPV4)

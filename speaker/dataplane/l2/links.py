@@ -4,8 +4,9 @@ The rules are MetalLB's.  The interface must not be excluded by name, must be up
 bridge, bond or VRF, and must not have the flag NOARP.  ARP needs broadcast, and NDP needs an IPv6 link-local
 address.
 
-The interfaces of pods and of a network plugin's overlay lead to no LAN (`topology.py`).  They answer for
-VIPs, but their subnets do not count, and they do not replace an interface that has failed.
+`topology.py` says where an interface leads.  A tunnel with a subnet, such as a user's VXLAN, counts as a LAN.
+A pod's veth and a network plugin's overlay lead only to pods.  The speaker responds for VIPs there too, but
+their subnets do not count, and they do not replace an interface that has failed.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class Link:
 
     @property
     def on_lan(self) -> bool:
-        """False if the interface leads only to pods."""
+        """True for a LAN or a user's tunnel; False for a pod's interface or a network plugin's overlay."""
         return self.reach != Reach.PODS
 
 
@@ -144,7 +145,7 @@ class LinkTable:
         a speaker without Kubernetes has put it there (`speaker/standalone/kernel.py`)."""
         self._had_subnet: set[int] = set()
         """Interfaces that have or had an address in a subnet.  One that loses it still leads to its LAN."""
-        self._seen: set[tuple[int, _Key | None]] | None = None
+        self._dumped: set[tuple[int, _Key | None]] | None = None
         """During a dump, the interfaces and addresses that it has contained until now; otherwise None."""
         self.version = 0
         """Number that grows with each change."""
@@ -176,7 +177,7 @@ class LinkTable:
 
     def _set_link(self, link: LinkSeen) -> bool:
         """Store an interface.  Return False if nothing has changed."""
-        self._mark(link.index, None)
+        self._note_in_dump(link.index, None)
         before = self._links.get(link.index)
         # Some messages, as after a Wi-Fi scan, have only a part of the attributes.
         if link.partial:
@@ -200,7 +201,7 @@ class LinkTable:
         if seen.flags & _IFA_F_PERMANENT and _holds_vips(self._links.get(seen.index)):
             return False
         key = seen.address, seen.prefix, seen.peer
-        self._mark(seen.index, key)
+        self._note_in_dump(seen.index, key)
         addresses = self._addresses.setdefault(seen.index, {})
         is_new = addresses.get(key) != seen
         addresses[key] = seen
@@ -213,10 +214,10 @@ class LinkTable:
 
         `end_dump` removes all interfaces and addresses that the dump does not contain.
         """
-        self._seen = set()
+        self._dumped = set()
 
     def end_dump(self) -> None:
-        seen, self._seen = self._seen or set(), None
+        seen, self._dumped = self._dumped or set(), None
         self.version += 1
         self._links = {index: link for index, link in self._links.items() if (index, None) in seen}
         self._candidates &= self._links.keys()
@@ -227,10 +228,10 @@ class LinkTable:
             if index in self._links
         }
 
-    def _mark(self, index: int, address: _Key | None) -> None:
+    def _note_in_dump(self, index: int, address: _Key | None) -> None:
         """Note that the running dump contains this address, or with None, the interface itself."""
-        if self._seen is not None:
-            self._seen.add((index, address))
+        if self._dumped is not None:
+            self._dumped.add((index, address))
 
     def qualified(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> tuple[Link, ...]:
         """Return the interfaces on which VIPs are announced, sorted by index.  `routes`: see `subnets`."""

@@ -19,6 +19,7 @@ from ipaddress import ip_network
 from speaker.dataplane.l2.links import Interfaces, Subnet, is_selected
 
 _IPV4 = 4
+"""The length of an IPv4 address in bytes, as in `Subnet.size`."""
 
 
 @lru_cache(maxsize=4096)
@@ -53,8 +54,8 @@ class Subnets:
         return frozenset(pairs | {(subnet, "") for subnet in self.lost.keys() | failed})
 
     def _any_works(self, subnet: Subnet, names: Iterable[str]) -> bool:
-        fit = self.working if subnet.size == _IPV4 else self.working - self.without_ipv6
-        return not fit.isdisjoint(names)
+        usable = self.working if subnet.size == _IPV4 else self.working - self.without_ipv6
+        return not usable.isdisjoint(names)
 
     @cached_property
     def _prefixes(self) -> tuple[tuple[int, int], ...]:

@@ -442,7 +442,7 @@ class Ownership:
         successors = (self._election.find_speaker(vip.entry, without=node) for vip in sample)
         return {name for name in successors if name is not None}
 
-    def list_examples(self, network_id: int, *, is_ipv6: bool | None = None) -> dict[str, str]:
+    def pick_vip_per_owner(self, network_id: int, *, is_ipv6: bool | None = None) -> dict[str, str]:
         """Return one example VIP for each owner, by the owner's name, among the VIPs of one LAN.
 
         `network_id`: the hash that identifies the LAN.  `is_ipv6` None: VIPs of either IP version.

@@ -348,7 +348,8 @@ class AwayNodes:
 
     def _may_keep_vips(self, node: _Node, leaving: AbstractSet[str]) -> bool:
         """Return True if a node may keep its VIPs without its speaker."""
-        # The speaker of a node that leaves does not come back, and its kernel may reply for a long time.
+        # If a node leaves the cluster, its speaker never returns, but its kernel may reply to ARP for a long
+        # time.  So such a node must lose its VIPs at once.
         has_left = node.peer is not None and node.peer.has_left
         return self.vips_can_stay and node.name not in leaving and not has_left
 
@@ -495,8 +496,9 @@ class AwayNodes:
             case _Away(pinger) if not pinger.is_conclusive:
                 pass  # one lost frame must not move the VIPs of a node that works
             case _Away(pinger) if not pinger.replies and not node.had_second_chance:
-                # The first replies may be lost, so believe a peer that has got some.  Do that only once: if
-                # the node is on another network, its pings would start again and again.
+                # This node has got no reply at all, but a peer may have.  `_Unknown` lets a peer's report
+                # start the pings again.  Allow that only once: if the node is on another network than this
+                # one, the pings would start again and again.
                 node.had_second_chance = True
                 self._enter(node, _Unknown())
             case _Away(pinger, since) if not pinger.is_alive or now >= since + self._stand_in_time:

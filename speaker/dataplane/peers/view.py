@@ -74,7 +74,7 @@ class Peers:
         """True if this speaker must respond for no VIP."""
         self.find_interface: Callable[[bytes], str | None] = lambda _: None
         """Returns this node's interface in the subnet of an address, or None."""
-        self._replying: Mapping[str, Mapping[str, bytes]] = {}
+        self._replying_macs: Mapping[str, Mapping[str, bytes]] = {}
         """When `view` was made: for each away node, the local interfaces on which it replied, and its MAC
         address there.
         """
@@ -93,9 +93,10 @@ class Peers:
         self._unheard: dict[str, tuple[int, ...]] = {}
         self._cut_off: dict[str, tuple[int, ...]] = {}
         self._missing: dict[str, tuple[int, ...]] = {}
-        self._stale: AbstractSet[str] = frozenset()
-        """With `--balance`, a VIP's owner passes new connections on to other nodes, and only its speaker can
-        update that list.  These are the away nodes whose list still has a node that has failed.
+        self._with_outdated_shares: AbstractSet[str] = frozenset()
+        """With `--balance`, a VIP's owner gives a *share* of the new connections to each of some nodes.  Only
+        its speaker can update the shares, so an away node goes on forwarding to a node that fails meanwhile.
+        These are the away nodes to which that has happened.  They lose their VIPs.
         """
 
     def notice(self, name: str) -> None:
@@ -122,23 +123,23 @@ class Peers:
         """Return the targets of the ARP pings that are due."""
         pings = self.away_nodes.tick(now)
         self.is_outdated |= (
-            self.away_nodes.present != self.view.reachable or self.away_nodes.nodes != self._replying
+            self.away_nodes.present != self.view.reachable or self.away_nodes.nodes != self._replying_macs
         )
         return pings
 
     def is_only_assumed(self, name: str, interfaces: Interfaces) -> bool:
-        """Return whether an away node counts as present on `interfaces`, but replies on none of them."""
+        """Return whether an away node replies on none of `interfaces`, but `_assume_macs` counts it there."""
         present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
-        return bool(present) and present.isdisjoint(self._replying[name])
+        return bool(present) and present.isdisjoint(self._replying_macs[name])
 
     def refresh(self, now: float) -> PeerView:
         """Read the members that have changed, and return the new view."""
         changed = [*filter(None, map(self._read, sorted(self._changed | self._gone)))]
         self._changed.clear()
-        self.away_nodes.update(map(Peer.of, changed), self.leaving | self._stale, now)
-        if self._balances and self._find_stale():
-            # Update again, so that the newly stale nodes lose their VIPs, as leaving nodes do.
-            self.away_nodes.update((), self.leaving | self._stale, now)
+        self.away_nodes.update(map(Peer.of, changed), self.leaving | self._with_outdated_shares, now)
+        if self._balances and self._update_outdated_shares():
+            # Update again, so that the newly found nodes lose their VIPs, as leaving nodes do.
+            self.away_nodes.update((), self.leaving | self._with_outdated_shares, now)
         self.is_outdated, self.view = False, self._make_view()
         return self.view
 
@@ -184,12 +185,12 @@ class Peers:
             else:
                 names.discard(name)
 
-    def _find_stale(self) -> bool:
-        """Let away nodes lose their VIPs if another node fails.  Return True if that happens now."""
-        away, before = self.away_nodes.nodes.keys(), self._stale
+    def _update_outdated_shares(self) -> bool:
+        """Mark the away nodes' shares as outdated if a node has just failed.  Return True if any is new."""
+        away, before = self.away_nodes.nodes.keys(), self._with_outdated_shares
         failed = self.view.working - self.away_nodes.present - away
-        self._stale = frozenset(away if failed else away & before)
-        return not self._stale <= before
+        self._with_outdated_shares = frozenset(away if failed else away & before)
+        return not self._with_outdated_shares <= before
 
     def _find_without_kube_proxy(self) -> frozenset[str]:
         """Return the nodes that lack kube-proxy.  If no node has one, the network plugin does its work.
@@ -213,15 +214,15 @@ class Peers:
         nothing then, because the switch may isolate the nodes' ports from each other (`self_check.control`).
         """
         own = self._members.get(self._me)
-        if own is None or self.find_interface(pack(own.address)) not in self._replying[name]:
+        if own is None or self.find_interface(pack(own.address)) not in self._replying_macs[name]:
             return {}
         # Of several interfaces in one subnet, the node's speaker lists the interface in use first.
         targets = reversed(self.away_nodes.list_own_addresses(name))
         return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
 
     def _make_view(self) -> PeerView:
-        running, self._replying = self.away_nodes.present, self.away_nodes.nodes
-        away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying.items()}
+        running, self._replying_macs = self.away_nodes.present, self.away_nodes.nodes
+        away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying_macs.items()}
         unable = dict(self._unable)
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.minimum or self.is_disabled:

@@ -65,8 +65,9 @@ HEALTH_INTERVAL: Final = 2.0
 COUNTERS_EVERY: Final = 3
 """Number of health reports between two reports of changed counters and query results."""
 VIPS_EVERY: Final = 30
-"""Number of health reports after which the VIPs are reported even without a change.  Otherwise an expired
-`claimed_by` would stay in the last report."""
+"""Number of health reports after which the VIPs are reported even without a change.  The field `claimed_by`
+expires without any event, and the control plane would otherwise keep its old value.
+"""
 CLAIM_LIFETIME: Final = 120.0
 """Seconds for which `claimed_by` reports that another host has used a VIP."""
 _BATCH_SIZE: Final = 64
@@ -182,7 +183,7 @@ class StatusReports:
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
-        self._query_results = monitor.changed
+        self._newly_checked_vips = monitor.changed
         """VIPs for which the result of the monitor's queries has changed."""
         self._started_at = trio.current_time()
         self._vip_report = VipReport(ownership, l2.layer2, monitor, macs)
@@ -214,7 +215,7 @@ class StatusReports:
                 self.outbox.mark("bfd")
             if number % VIPS_EVERY == 0:
                 self.report_all_vips()
-            elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._query_results):
+            elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._newly_checked_vips):
                 self.outbox.mark("vip_changes")
 
     def report_all_vips(self) -> None:
@@ -284,16 +285,16 @@ class StatusReports:
         self._needs_all_vips = False
         self._ownership.unreported.clear()
         self._l2.counted.clear()
-        self._query_results.clear()
+        self._newly_checked_vips.clear()
         return await self._vip_report.make(self._own.generation)
 
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
-        if len(self._l2.counted) + len(self._query_results) > _BATCH_SIZE:
+        if len(self._l2.counted) + len(self._newly_checked_vips) > _BATCH_SIZE:
             return await self._all_vips()
-        changed = self._query_results | {str(ip_address(address)) for address in self._l2.counted}
+        changed = self._newly_checked_vips | {str(ip_address(address)) for address in self._l2.counted}
         self._l2.counted.clear()
-        self._query_results.clear()
+        self._newly_checked_vips.clear()
         return self._vip_report.make_changes(changed)
 
     async def _health(self) -> DataPlaneHealth:

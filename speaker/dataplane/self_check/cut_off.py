@@ -80,8 +80,10 @@ class CutOffTest:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
         self._quiet_until: dict[int, float] = {}
-        """For each network, the time before which no new suspicion begins.  The consulted speakers may have
-        suspicions themselves, and would consult each other again and again."""
+        """For each network, the time before which no new suspicion begins.  A suspicion makes peers send
+        queries, which can start suspicions there.  Without a pause, speakers would trigger each other
+        forever.
+        """
         self._retests: dict[int, _Retest] = {}
         """The running retest for each network from which this node is cut off.  So its keys are the list of
         these networks.
@@ -106,21 +108,26 @@ class CutOffTest:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Without `tiers`, the VIP follows MetalLB's election, which ignores this test.  Without `in_subnet`,
-        # the nodes report no common subnet for it, so it may be on another LAN than this node and its
-        # clients.
+        # Skip two kinds of VIPs.  `tiers`, the ranking of the nodes that may own the VIP, is empty while the
+        # speakers elect owners as MetalLB does, by a hash alone; giving up would then move no VIP.
+        # `in_subnet` is False if the nodes report no common subnet for the VIP; it may then be on another LAN
+        # than this node, and a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return {}
         network_id = vip.entry.network_id
         if network_id in self._retests or now < self._quiet_until.get(network_id, now):
             return {}
         if not self._ownership.peers.has_interface(self._ownership.me, network_id):
-            return {}  # the cause is known, and the node would stay out after its carrier has returned
+            # This node's interface is down, which explains the missing replies and has already moved its
+            # VIPs.  A node that is cut off returns only after successful retests.  That would delay its
+            # return when the carrier is back, so begin no suspicion.
+            return {}
         self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
-        examples = self._ownership.list_examples(network_id)
-        # `examples` has one VIP on this LAN for each node that owns any, by the node's name.
-        own_vip = examples.pop(self._ownership.me, None)
-        self._suspicions[network_id] = _Suspicion(now, address, own_vip, self._query(examples.values(), now))
+        vip_by_owner = self._ownership.pick_vip_per_owner(network_id)
+        own_vip = vip_by_owner.pop(self._ownership.me, None)
+        self._suspicions[network_id] = _Suspicion(
+            now, address, own_vip, self._query(vip_by_owner.values(), now)
+        )
         others = speakers - {self._ownership.me}
         # Prefer the nodes that may own the VIP, because they should be on its LAN.
         ordered = dict.fromkeys(
@@ -152,18 +159,18 @@ class CutOffTest:
                 suspicion.is_own_vip_unanswered = True
 
     def decide(
-        self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float
+        self, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]], now: float
     ) -> list[Change]:
         """Update `network_ids`, and return the changes.
 
-        `speakers`: the running speakers.  `unheard`: each node and network ID for which the node has given up
-        its VIPs.
+        `speakers`: the running speakers.  `withdrawn`: each node and network ID for which the node has
+        already given up its VIPs.
         """
         changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._retests)))]
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # The gossip metadata has room for only `MAX_UNHEARD` networks from which this node is cut off.
+            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_UNHEARD` such networks.
             has_room = len(self._retests) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, withdrawn)
             # Drop a suspicion that is too old, or that a reply for another node's VIP refutes (condition 3).
             if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_replying_vip(
                 suspicion.compared, suspicion.since
@@ -185,13 +192,14 @@ class CutOffTest:
             hold_down.succeed(now)
         else:
             hold_down.fail(now)
-        examples = self._ownership.list_examples(network_id)
-        # `examples`: one VIP on this LAN for each owner.
-        if not hold_down.is_down or not examples:  # without VIPs, nothing could ever end the fault
+        vip_by_owner = self._ownership.pick_vip_per_owner(network_id)
+        # The fault ends when the retests have succeeded for long enough.  It also ends when the LAN has no
+        # VIP left to query, because no retest could ever succeed.
+        if not hold_down.is_down or not vip_by_owner:
             del self._retests[network_id]
             return Change(network_id, replying_vip, is_cut_off=False)
-        examples.pop(self._ownership.me, None)
-        self._retests[network_id] = _Retest(now, self._query(examples.values(), now))
+        vip_by_owner.pop(self._ownership.me, None)
+        self._retests[network_id] = _Retest(now, self._query(vip_by_owner.values(), now))
         return None
 
     def _find_replying_vip(self, addresses: Iterable[str], since: float) -> str:
@@ -228,5 +236,5 @@ def _is_proven(suspicion: _Suspicion, now: float) -> bool:
     """Return whether conditions 2 and 4 hold, and the replies that could refute condition 3 have had their
     time.
     """
-    is_unheard = suspicion.own_vip is None or suspicion.is_own_vip_unanswered
-    return suspicion.lan_works and is_unheard and now >= suspicion.since + EVIDENCE_TIME
+    are_own_replies_lost = suspicion.own_vip is None or suspicion.is_own_vip_unanswered
+    return suspicion.lan_works and are_own_replies_lost and now >= suspicion.since + EVIDENCE_TIME

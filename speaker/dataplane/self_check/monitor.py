@@ -58,7 +58,9 @@ class CheckResult(Enum):
     OK = "answered_well"
     UNANSWERED = "unanswered"
     TWICE = "answered_twice"
+    """Several hosts respond for the VIP."""
     WRONG_HOST = "answered_by_wrong_host"
+    """One host responds, but it is not the owner."""
 
 
 class Query(Struct, frozen=True):
@@ -313,7 +315,8 @@ class VipMonitor:
             return CheckResult.UNANSWERED if self._me in query.candidates else None
         if len(names) > 1:
             return CheckResult.TWICE
-        # A sender that is not `certain` has an unknown MAC address, which may be the owner's.
+        # `certain` is False if the sender's MAC address is unknown and may be the owner's.  Such a reply
+        # proves no fault.
         sender = replies[0]
         return (
             CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST

@@ -56,7 +56,7 @@ class SelfChecks:
         """
         self._requested: dict[str, float] = {}
         """The VIPs of `request` without a result, and the time of each request."""
-        self._claimed: frozenset[str] = frozenset()
+        self._of_other_hosts: frozenset[str] = frozenset()
         self._owners: dict[str, str | None] = {}
         """The owner of each VIP at the last round."""
 
@@ -68,14 +68,15 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                # This matters only if the owner's speaker is down and a peer does proxy ARP for it: the VIPs
-                # then fail over.
+                # While an owner's speaker is down, a peer does proxy ARP for its VIPs.  If those replies do
+                # not arrive, this report makes the VIPs fail over.  It has no effect while the speaker runs.
                 effects += self._peer_protocol.report_unreachable(owner)
         for query in self.monitor.replied_by_speaker:
-            # True if the owner's speaker is down, and its kernel replies only on other LANs than the VIP's.
+            # True if the owner's speaker is down, and its kernel replies to ARP only on other LANs than the
+            # VIP's.  The owner has kept the VIP so far, because the switch might just isolate the nodes.
             if self._peers.is_only_assumed(query.owner, query.interfaces):
-                # The replies of the owner's stand-in (proxy ARP) arrive, so the switch does not isolate the
-                # ports.  Yet the owner's kernel is silent, so it has lost that LAN.
+                # But the replies of the peer that does proxy ARP for the owner arrive, so the switch does not
+                # isolate the nodes.  The owner has therefore lost that LAN, and its VIPs must fail over.
                 effects += self._peer_protocol.report_unreachable(query.owner)
         return effects + self.own_node.evaluate(now)
 
@@ -126,8 +127,8 @@ class SelfChecks:
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
         """Query soon the VIPs that are newly listed as addresses of other hosts."""
-        before, self._claimed = self._claimed, frozenset(addresses)
-        for address in sorted(self._claimed - before):
+        before, self._of_other_hosts = self._of_other_hosts, frozenset(addresses)
+        for address in sorted(self._of_other_hosts - before):
             self._check_as_witness(address, now)
 
     def _check_moved(self, now: float) -> None:
@@ -158,8 +159,8 @@ class SelfChecks:
             return None
         entries = self._ownership.entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
-        here = [entry for entry in entries if self._ownership.me in entry.candidates]
-        interfaces = self._ownership.select_interfaces(here or entries)
+        own_entries = [entry for entry in entries if self._ownership.me in entry.candidates]
+        interfaces = self._ownership.select_interfaces(own_entries or entries)
         if not self.monitor.needs_control(address):
             return Query(address, owner, candidates, interfaces)
         others = (name for name in candidates if name != self._ownership.me)

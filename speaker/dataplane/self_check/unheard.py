@@ -65,9 +65,10 @@ class UnheardOwner:
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Without `tiers`, the VIP follows MetalLB's election, which ignores this test.  Without `in_subnet`,
-        # the nodes report no common subnet for it, so the witnesses may be on another LAN than this node and
-        # its clients.
+        # Skip two kinds of VIPs.  `tiers`, the ranking of the nodes that may own the VIP, is empty while the
+        # speakers elect owners as MetalLB does, by a hash alone; giving up would then move no VIP.
+        # `in_subnet` is False if the nodes report no common subnet for the VIP; the witnesses may then be on
+        # another LAN than this node and its clients.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
         others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
@@ -91,19 +92,19 @@ class UnheardOwner:
 
     def _list_similar(self, vip: VipState) -> tuple[str, ...]:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""
-        found = self._ownership.list_examples(vip.entry.network_id, is_ipv6=":" in vip.address)
+        found = self._ownership.pick_vip_per_owner(vip.entry.network_id, is_ipv6=":" in vip.address)
         found.pop(self._ownership.me, None)
         return tuple(found.values())[:MAX_PEERS_CONSULTED]
 
-    def decide(self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float) -> str:
+    def decide(self, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]], now: float) -> str:
         """Return the VIP because of which `network_ids` has grown; "" if it has not.
 
-        `unheard`: each node and network ID for which the node has given up its VIPs.
+        `withdrawn`: each node and network ID for which the node has given up its VIPs.
         """
         for network_id, suspicion in tuple(self._suspicions.items()):
             # The gossip metadata has room for only `MAX_UNHEARD` networks.
             has_room = len(self.network_ids) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, withdrawn)
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
             elif (
@@ -125,8 +126,11 @@ class UnheardOwner:
 
 
 def may_give_up(
-    me: str, network_id: int, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]]
+    me: str, network_id: int, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]]
 ) -> bool:
-    """Return whether most speakers remain in a network if `me` gives up.  If not, the test is suspect."""
-    given_up = {name for name, network in unheard if network == network_id and name in speakers}
+    """Return whether most speakers still serve a network if `me` gives up its VIPs there.
+
+    If half of the nodes seem faulty, the test is more likely wrong than the nodes are.
+    """
+    given_up = {name for name, network in withdrawn if network == network_id and name in speakers}
     return 2 * len(given_up | {me}) < len(speakers)

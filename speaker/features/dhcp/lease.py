@@ -162,7 +162,8 @@ class Lease:
         if not _is_host_address(offer.address, subnets) or offer.address == offer.server:
             self._attempt_problem = f"{offering}, which is no usable address of this LAN"
         elif self.grant and offer.address != self.grant.address and not self._may_move(now):
-            # The server may have started during this attempt, and would then accept the next renewal.
+            # The Service should keep its address.  The server may have started during this attempt, and so
+            # have missed the request for it.  Ignore this offer: the next renewal may succeed.
             self._has_skipped_offer = True
             self._attempt_problem = f"{offering} instead"
             self._fail_attempt(now)
@@ -175,7 +176,8 @@ class Lease:
         return self._is_refused or (self._has_skipped_offer and now >= self._expires_at)
 
     def _handle_ack(self, ack: Reply, now: float) -> None:
-        # Some servers count the lease time down.  The first one is kept, so that renewals change no report.
+        # Some servers return the remaining lease time, which differs in each ACK.  Keep the first grant,
+        # because each change of it costs a write to the Kubernetes API.
         if self.grant is None or (self.grant.address, self.grant.server) != (ack.address, ack.server):
             self.grant = Grant(ack.address, ack.server, ack.lease_time)
         self.problem, self._failures = "", 0

@@ -249,9 +249,11 @@ class ReplyEvidence:
         """
         # Servers are grouped by these networks.  A default route (prefix length 0) would group them all.
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
-        on_link = [each.network for each in doubts if each.kind != "other_interface"]
+        # Except for the kind "other_interface", a doubtful network is directly connected.  So ARP or NDP
+        # shows which of its hosts are up.
+        doubtful_lans = [each.network for each in doubts if each.kind != "other_interface"]
         history = self._histories[vip.packed]
-        doubtful_hosts = {host for host in alive if any(host in each for each in on_link)}
+        doubtful_hosts = {host for host in alive if any(host in each for each in doubtful_lans)}
         successes = history.replies | history.traffic
         networks = {
             each.server: _find_network(each.server, known) for each in (*successes, *history.failures)
@@ -351,6 +353,7 @@ class _FaultFinder:
         servers = _list_servers(each for each in failed if self._history.failures[each].since > replied_at)
         if (IPPROTO_TCP, network) in self._last_replies:
             return len(servers) >= 3  # another server has worked when it was last tried
+        # One silent server may be dead.  It suffices only if ARP or NDP shows that it is up.
         return len(servers) >= 2 or any(each in self._doubtful_hosts for each in servers)
 
     def _replied_at(self, protocol: int, network: Network | None) -> float:

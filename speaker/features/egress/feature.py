@@ -126,7 +126,9 @@ class Egress(Feature):
         self._restarting = RestartingSpeakers()
         self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
         """The interfaces that were read last, and the resulting annotation with this node's LAN addresses."""
-        self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
+        self._schedule = ScanSchedule()
+        self._stale_flows = StaleFlows()
+        self._exhausted_ports = ExhaustedPorts()
         self._built: tuple[SnatPlan, Table] | None = None
         """The cache of `_build_table`: the last plan, and its table."""
         self._written: WrittenPlan | None = None
@@ -306,8 +308,7 @@ class Egress(Feature):
         try:
             await self._count_flows(worker)
             self._due.set()  # more ports must not wait for the sweep
-            # `take_sweep` also notes the time of the sweep.
-            if self._schedule.take_sweep(trio.current_time()):
+            if self._schedule.begin_sweep_if_due(trio.current_time()):
                 await self._sweep(worker)
         except OSError as problem:
             log.warning("egress_flows_not_counted", error=problem)
@@ -315,7 +316,7 @@ class Egress(Feature):
 
     async def _sweep(self, worker: _TimedThread) -> None:
         """Delete the UDP entries of conntrack whose SNAT is outdated."""
-        if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
+        if deleted := await worker.run(partial(self._stale_flows.sweep, lambda: self._written)):
             log.info("egress_stale_flows_deleted", count=deleted)
 
     async def _count_flows(self, worker: _TimedThread) -> None:
@@ -330,7 +331,7 @@ class Egress(Feature):
         for address, each in claimers.items():
             each.end_scan(usage[address].ports, usage[address].most_to_one_destination)
         ports = {address: each.total for address, each in planner.ports.items()}
-        self._exhausted.update(usage, ports, failed_inserts, trio.current_time())
+        self._exhausted_ports.update(usage, ports, failed_inserts, trio.current_time())
         self._monitor.end_scan(scan, self._boundary_tracker.boundary)
 
     # -------------------------------------------------------------------------------------------- the reports
@@ -344,7 +345,7 @@ class Egress(Feature):
             if pods.of_services
             else {}
         )
-        await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted)
+        await self._monitor.review(boundary, self._kernel_error, doubts, self._exhausted_ports)
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)

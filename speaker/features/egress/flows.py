@@ -88,7 +88,8 @@ def scan(
         return may_stay(ip_address(pod), ip_address(address))
 
     for flow in _dump_snat(addresses):
-        # A new pod may have got the IP address during the scan, so a cached refusal does not count.
+        # `stays` caches its results, but a new pod may have got the IP address during the scan.  So ask again
+        # without the cache before deleting a flow.
         if stays(flow.pod, flow.address) or may_stay(ip_address(flow.pod), ip_address(flow.address)):
             usage[flow.address].add(flow)
             observe(flow)

@@ -123,7 +123,8 @@ class EgressMonitor:
     async def _update_verdicts(self, boundary: ClusterBoundary, doubts: set[DoubtfulNetwork]) -> None:
         """Judge the replies to each VIP for which this node claims source ports."""
         planner, alive = self._planner, list[Address]()
-        # If a directly connected server does not reply, the neighbor table shows whether it is up.
+        # A server that does not reply may simply be down.  If it is directly connected, which holds for all
+        # kinds of doubts but "other_interface", the kernel's neighbor table shows whether it is up.
         if self._evidence.has_failures_in(
             {each.network for each in doubts if each.kind != "other_interface"}
         ):

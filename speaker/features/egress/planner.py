@@ -50,8 +50,8 @@ class EgressPlanner:
         """The SNAT of each pod, by its IP address."""
         self._pods_at_last_plan: NodePods | None = None
         self._pod_generation = 0
-        """Grows when a pod appears whose IP address is not known yet.  The table holds its first packets
-        back.
+        """Grows when a pod appears whose IP address is not known yet.  The nftables table then drops the
+        packets of unknown sources for a while, so that the pod starts no flow without SNAT.
         """
 
     def set_pods(self, pods: Iterable[LocalPod]) -> None:

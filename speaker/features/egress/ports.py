@@ -234,14 +234,14 @@ class PortBlockClaimer:
             (self.claim.held & UNPRIVILEGED).bit_count(),
             (UNPRIVILEGED & ~peers.taken).bit_count(),
         )
-        # `share`: this node's even part of half of all blocks.  `within_share`: how much of that it takes
-        # now.  `maximum`: the limit for a demand beyond the share, which leaves some blocks to future nodes.
-        share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
+        # Half of all blocks are split evenly among the nodes, which gives `fair_share`.  A node exceeds it
+        # only if its flows need more, and then up to `maximum`, which leaves some blocks to future nodes.
+        fair_share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
         minimum = min(BASE_BLOCK_COUNT, max(1, available // 4))
         with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
-        within_share = min(share, max(minimum, held, with_reserve, self._demand))
+        within_fair_share = min(fair_share, max(minimum, held, with_reserve, self._demand))
         maximum = min(max(held, available - FREE_AFTER_GROWTH), available - BASE_BLOCK_COUNT)
-        return max(within_share, min(self._demand, maximum))
+        return max(within_fair_share, min(self._demand, maximum))
 
     def _choose_free(self, count: int, peers: _PeerClaims, now: float) -> Blocks:
         """Return up to `count` blocks to request, from a random start, so that nodes rarely collide."""

@@ -1,5 +1,8 @@
 """Builds the nftables table of egress SNAT, which gives pods their Service's VIP as source.  Does no I/O.
 
+All nodes SNAT to the same VIP, and a reply finds its node by its destination port.  So each node *claims* its
+own source ports (`ports.py`), and the rules assign only those.
+
 The chains, in the order in which the first packet of a flow passes them (brackets: only if needed):
 
     outgoing            accepts packets that do not leave by a LAN interface, or that are for a Service
@@ -54,17 +57,25 @@ LEASE: Final = "lease"
 """The set whose elements expire if no speaker renews them.  Then the table translates no new flow."""
 LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.nfproto])) for family in FAMILIES.values())
 _WITH_PORTS: Final = (IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP)
+_BURST_RATE_DIVISOR: Final = 8
+"""New flows count as a burst above this rate per minute: the ports outside the reserve, divided by this."""
 
 
 class SourcePorts(NamedTuple):
-    """The source ports of one VIP that this node gives to new flows."""
+    """The source ports of one VIP that this node gives to new flows.
+
+    A node that alone sends from the VIP has `preserved` ports.  A node that shares the VIP with others may
+    have a `reserve`.  No node has both.
+    """
 
     assignable: tuple[range, ...]
     """The ports that SNAT assigns to a flow whose own port it does not preserve."""
     preserved: tuple[range, ...] = ()
     """A flow keeps its own source port if that is in one of these ranges, and free."""
     reserve: tuple[range, ...] = ()
-    """The part of `assignable` that only the flows of a burst get."""
+    """The part of `assignable` that only the flows of a burst get.  These ports are usually idle, so the node
+    can release them at once when another node needs ports.
+    """
 
     @property
     def total(self) -> int:
@@ -81,7 +92,7 @@ class PodSnat(NamedTuple):
     """The networks of `crier.dev/egress-to`; empty for all."""
     udp_ports: tuple[tuple[range, range], ...] = ()
     """Ranges of the Service's UDP ports, which a flow preserves, each with the range to use if the port is
-    taken.
+    taken.  Always empty if `address` is None, so the chain `udp-SERVICE` exists whenever a rule names it.
     """
     exceptions: tuple[Network, ...] = ()
     """The networks of `crier.dev/egress-except`."""
@@ -280,12 +291,14 @@ def _list_snat_chains(address: Address, ports: SourcePorts) -> Mapping[str, tupl
         for protocol in _WITH_PORTS
         for each in ports.preserved
     )
+    # `preserved` and `reserve` exclude each other, so the chains with a reserve need no `preserving` rules.
     if not ports.reserve:
         return {name: (*preserving, *_distribute_over_ranges(address, ports.assignable))}
     steady = tuple(each for each in ports.assignable if each not in ports.reserve)
-    # conntrack keeps a closed connection for two minutes.  One burst and two minutes at this rate fill at
-    # most 3/8 of the steady ports.  Further flows get the reserve.
-    rate = max(1, sum(map(len, steady)) // 8)
+    # The limit lets `rate` flows pass at once, and `rate` more each minute.  conntrack keeps a closed
+    # connection for two minutes, so short flows occupy at most 3 * `rate` ports, 3/8 of the steady ones.
+    # That leaves enough free for the kernel, which tries only some ports.  Further flows get the reserve.
+    rate = max(1, sum(map(len, steady)) // _BURST_RATE_DIVISOR)
     overflow = nft.limit_rate_over(per_minute=rate, burst=rate) + nft.goto(f"burst-{name}")
     return {
         name: (overflow, *_distribute_over_ranges(address, steady)),

@@ -40,7 +40,7 @@ class ScanSchedule:
         self._due_at = now + min(max(MIN_INTERVAL, cpu_time / CPU_SHARE), MAX_INTERVAL)
         self._next_burst_scan_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
 
-    def take_sweep(self, now: float) -> bool:
+    def begin_sweep_if_due(self, now: float) -> bool:
         """Return whether a sweep follows the present scan, and if so, record `now` as the last sweep's time.
 
         Call it once for each scan, before `note_scan`.  Each regular scan gets a sweep.  An early scan must

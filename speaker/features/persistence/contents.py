@@ -189,9 +189,17 @@ class WantedContents:
                 self.maps["ping_ranges"] = dict(islice(facts.ping_ranges.items(), vips.MAX_PING_RANGES))
 
     async def update_vips(
-        self, routed: AbstractSet[str], balanced: Iterable[str], scope: TrafficScope | None, now: float
+        self,
+        bgp_vips: AbstractSet[str],
+        multi_node_vips: Iterable[str],
+        scope: TrafficScope | None,
+        now: float,
     ) -> None:
-        """Update the map `vips`.  This node announces `routed` by BGP; `balanced` VIPs have shares."""
+        """Update the map `vips`.
+
+        `bgp_vips`: those that this node announces by BGP.  `multi_node_vips`: those of egress SNAT or
+        `--balance`, whose flows other nodes than the owner have too.
+        """
         members, owners = self._dataplane.member_statuses, self._owners
         losers = owners.update(self._dataplane.vip_statuses)
         is_large = len(members) > SMALL_CLUSTER_SIZE
@@ -200,14 +208,14 @@ class WantedContents:
         # The VIPs with UDP ports whose packets only this node gets.  Only these can become *settled*: after
         # some time, no other node can have one of their flows.
         if exclusive := owners.owned & self._service_facts.udp_vips:
-            exclusive = exclusive.difference(routed, balanced)
+            exclusive = exclusive.difference(bgp_vips, multi_node_vips)
         # `away`: the node works, but its speaker is down.
         working = {each.name for each in members if each.reachable or each.away}
         inputs = _VipInputs(
             self._service_facts.vips,
             owners.former if is_large else {},
             self._settled.update(exclusive, working, now),
-            owners.owned | routed if routed else owners.owned,
+            owners.owned | bgp_vips if bgp_vips else owners.owned,
             scope,
         )
         if inputs != self._vip_inputs:

@@ -35,7 +35,7 @@ class ConnectionPersistence(Feature):
         self.manager = ProgramManager(
             context.settings,
             context.dataplane,
-            find_routed=lambda: chain.from_iterable(context.bgp.announced.values()),
+            list_bgp_vips=lambda: chain.from_iterable(context.bgp.announced.values()),
             send=context.send,
             record=context.record_event,
             on_ready=context.replan,

@@ -78,7 +78,11 @@ class HookWatch:
 
     @property
     def sees_replies(self) -> bool:
-        """False if another program runs later on the egress: it may give replies the VIP only then."""
+        """True if the program is the last one at the egress of all hooks.
+
+        The program recognizes a pod's reply by the VIP as its source.  A network plugin's program that runs
+        later may be the one that writes the VIP there, and then the reply goes unnoticed.
+        """
         has_later_programs = tuple(self._attachments.has_foreign_egress.values())
         return bool(has_later_programs) and not any(has_later_programs)
 
@@ -129,8 +133,8 @@ class HookWatch:
         if is_healthy and trio.current_time() < self._test_at:
             return
         self._test_at = trio.current_time() + TEST_INTERVAL
-        # The program works only until an expiry time, its lease.  This callback renews the lease for the
-        # test.
+        # The program stops working at an expiry time, which the speaker extends in this callback.  Call it
+        # before the test, because an expired program would fail the test.
         self._changed()
         reached = await self._test({hook: hooks[hook] for hook in self._attached})
         self.results = HookResults(tuple(Result(hooks[at], positions[at], at in reached) for at in hooks))

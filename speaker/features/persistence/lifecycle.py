@@ -61,12 +61,20 @@ class Lifecycle:
     # ------------------------------------------------------------------------------------------------ inputs
 
     def resume(self, mode: Mode, *, takes_new: bool) -> None:
-        """Go on from the settings that the last control plane has written into the same program."""
+        """Continue with the mode that the BPF program has now.
+
+        The control plane is a child process of the speaker.  If only that process restarts, the program stays
+        the same, and must not return to standby.
+        """
         self.mode = mode
         self.takes_new = takes_new
 
     def note_first_interface(self) -> None:
-        """Note that there is a program, and an interface for it.  Only then must readiness wait for it."""
+        """Note that there is a program, and an interface to attach it to.
+
+        From now on, the node is not ready until the program forwards.  A node without either has nothing to
+        wait for, and stays ready.
+        """
         self.is_ready = False
 
     def note_can_serve(self, can_serve: bool | None) -> None:

@@ -63,14 +63,14 @@ class ProgramManager:
         settings: Settings,
         dataplane: DataPlaneState,
         *,
-        find_routed: Callable[[], Iterable[str]],
+        list_bgp_vips: Callable[[], Iterable[str]],
         send: Callable[[ConnectionRules], None],
         record: Callable[[events.Event], None],
         on_ready: Callable[[], None],
     ) -> None:
         """Open the program that the data plane has loaded.
 
-        `find_routed` returns the VIPs that this node announces by BGP.  `send` passes a message to the data
+        `list_bgp_vips` returns the VIPs that this node announces by BGP.  `send` passes a message to the data
         plane, and `record` writes a Kubernetes Event.  `on_ready` is called when `is_ready` becomes True.
         """
         self._settings = settings
@@ -85,8 +85,8 @@ class ProgramManager:
             settings,
             dataplane,
             self._state_file,
-            find_routed=find_routed,
-            takes_new=lambda: self._lifecycle.takes_new,
+            list_bgp_vips=list_bgp_vips,
+            takes_new_flows=lambda: self._lifecycle.takes_new,
             sees_replies=lambda: self._hooks is not None and self._hooks.sees_replies,
         )
         self.paths = self._writer.paths
@@ -240,7 +240,7 @@ class ProgramManager:
         self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
         writer.wake()
         nursery.start_soon(hooks.run)
-        # It holds copies of UDP datagrams, for the case that one is lost on its way between nodes.
+        # `SpareHolder` resends a UDP datagram if it gets lost while the nodes forward it to each other.
         nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
         await self._wait_until(lambda: hooks.results.works and writer.knows_members)
 
@@ -264,7 +264,8 @@ class ProgramManager:
         """Note the ids of the programs before they are attached, so that no crash leaves an unknown one."""
         ids = frozenset(each.id for copy in program.copies for each in copy)
         is_recorded = self._state_file.update(programs=self._state_file.state.programs | ids)
-        # Without the state file, only the name of a classic filter shows the next speaker which is Crier's.
+        # The next speaker must find these programs to remove them.  tcx identifies a program only by its id,
+        # which needs the state file.  If that cannot be written, use a classic tc filter, which has a name.
         use_tcx = is_recorded and self._settings.bpf_hook is BpfHook.AUTO and has_tcx()
         return Attachments(self._installation, program.copies, use_tcx=use_tcx)
 

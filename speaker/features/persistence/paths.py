@@ -59,6 +59,8 @@ MAX_DISCOVERY_INTERVAL: Final = 300.0
 """Longest time in seconds between two attempts to find a path.  The node may be on another LAN."""
 MAX_TESTS: Final = 256
 """Number of tests after which a call of `tick` begins no more."""
+_MAX_QUICK_SYNS: Final = 10
+"""After this many test SYNs without a reply, the next ones follow at `SHORT_TEST_INTERVAL`."""
 _REPLY_TIMEOUT: Final = 2.0
 """Seconds after which a reply no longer counts."""
 _VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e0002"))
@@ -97,11 +99,13 @@ class _Path:
     listening: frozenset[bytes] = frozenset()
     """All MAC addresses of the node that have replied.  It may have several interfaces on one LAN."""
     confirms: bool = False
-    """True if the peer's program can confirm that it has a UDP flow (the signal CONFIRM)."""
+    """True if the peer's program can report that it has a UDP flow, which it does with the signal CONFIRM."""
     serves: bool = False
     """True if the peer accepts test SYNs."""
     port_index: int = 0
-    """Chooses the port for the SYN.  It grows with each miss, so that one broken Service takes no share."""
+    """Chooses the port for the test SYN.  It grows with each miss, so the next SYN tries another port.
+    Otherwise one broken Service would exclude the peer from all new connections.
+    """
     frame: _TestSchedule = field(default_factory=_TestSchedule)
     """The schedule of the test frames."""
     syn: _TestSchedule = field(default_factory=_TestSchedule)
@@ -133,7 +137,9 @@ class Paths:
         self._sent: dict[int, tuple[Probe, _Path, float]] = {}
         """Each test that waits for its reply, with its path and send time, by its number."""
         self._preferred_at: dict[bytes, float] = {}
-        """When each node has last lost a VIP or a share.  A search visits the latest ones first."""
+        """When each node has last lost a VIP, or a part of the new flows of `--balance`.  Such a node still
+        has the open connections, so a search visits the latest ones first.
+        """
         self.version = 0
         """Number that grows whenever the result of `list_entries` may have changed."""
 
@@ -298,20 +304,20 @@ class Paths:
         """
         self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _REPLY_TIMEOUT}
         tests: list[Probe] = []
-        cut_off = self._find_cut_off() if frames else set()
+        all_silent_links = self._find_all_silent_links() if frames else set()
         for (index, node), path in tuple(self._paths.items()):
             if len(tests) >= MAX_TESTS:
                 break
             frame, syn = self._find_due(node, path)
             if now >= frame:
                 if path.silent_since is not None and (received := frames.get(index)):
-                    _discount_own_outage(path, received, now, is_cut_off=index in cut_off)
+                    _discount_own_outage(path, received, now, are_all_silent=index in all_silent_links)
                 tests += self._test_path(index, node, path, now)
             if now >= syn and path.is_up:
                 tests.append(self._test_service(index, self._ports[node], path, now))
         return tests
 
-    def _find_cut_off(self) -> set[int]:
+    def _find_all_silent_links(self) -> set[int]:
         """Return the interfaces that have several paths, and all are silent."""
         known = Counter(index for (index, _), path in self._paths.items() if path.mac)
         working = {index for (index, _), path in self._paths.items() if path.is_up}
@@ -323,7 +329,8 @@ class Paths:
         if path.is_up and schedule.unanswered >= MAX_MISSES:
             path.silent_since = now
             self.version += 1
-        # The time of the last test counts, and not the clock, because this process may have been paused.
+        # The path is dead if it has been silent for `_dead_after`.  Measure that up to the last unanswered
+        # test, not up to `now`: if this process was paused, the peer had no test to reply to.
         if (
             path.silent_since is not None
             and schedule.unanswered
@@ -352,13 +359,13 @@ class Paths:
         misses = path.syn.unanswered
         if misses:
             path.port_index += 1
-        # `misses` counts the SYNs before this one.  After ten, they are repeated at the slower interval.
+        # `misses` counts the unanswered SYNs before this one.
         if path.serves and misses > MAX_MISSES:
             path.serves = False
         if misses == MAX_MISSES + 1:
             self.version += 1
         path.syn = _TestSchedule(
-            now + (RETRY_INTERVAL if misses < 10 else SHORT_TEST_INTERVAL), misses + 1, now
+            now + (RETRY_INTERVAL if misses < _MAX_QUICK_SYNS else SHORT_TEST_INTERVAL), misses + 1, now
         )
         return self._send(index, path.mac, path, now, ports[path.port_index % len(ports)])
 
@@ -484,16 +491,18 @@ def _retest_after_member_change(
         path.serves, path.syn = False, _TestSchedule()
 
 
-def _discount_own_outage(path: _Path, received: int, now: float, *, is_cut_off: bool) -> None:
-    """Do not count the part of a silence in which this node or the switch may have been down.
+def _discount_own_outage(path: _Path, received: int, now: float, *, are_all_silent: bool) -> None:
+    """Move `silent_since` forward by the time in which this node or the switch may have been down.
 
-    `received`: the number of frames that the interface has received.  `is_cut_off`: all its paths are silent.
+    A peer must not count as dead because of a local fault.  The sign of such a fault is an interface that
+    receives no frames at all.  `received`: its counter of received frames.  `are_all_silent`: all paths on
+    that interface are silent.
     """
     assert path.silent_since is not None
     # No frame at all has arrived since the path fell silent, so the silence starts anew.
     if received == path.frames:
         path.silent_since = now
-    elif is_cut_off and received == path.last_frames:  # the local outage began after the peer's
+    elif are_all_silent and received == path.last_frames:  # the local outage began after the peer's
         path.silent_since = min(now, path.silent_since + RETRY_INTERVAL)
     path.frames, path.last_frames = path.frames or received, received
 

@@ -20,7 +20,7 @@ from speaker.features.persistence.manager import ProgramManager
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
-SETS: Final = {
+MAP_OF_FLOW_SET: Final = {
     "opening": "recent",
     "mine": "connections",
     "closing": "recent",
@@ -29,7 +29,7 @@ SETS: Final = {
     "clients": "clients",
     "fragments": "fragments",
 }
-"""The values of the label `set`, and the map that has each kind of flow."""
+"""For each value of the metrics' label `set`, which is a kind of flow, the BPF map that stores such flows."""
 
 
 class Report:
@@ -43,11 +43,11 @@ class Report:
     def describe_persistence(self, connections: dict[str, int] | None = None) -> KeepingStatus:
         if not self._settings.keep_connections:
             return KeepingStatus(connections=connections)
-        problem, silent = (
+        problem, unreached_nodes = (
             (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_partial_failure()
         )
-        # True: the feature is turned on.  `silent`: the nodes to which there is no path.
-        return KeepingStatus(True, problem, connections, silent)
+        # True: the feature is turned on.
+        return KeepingStatus(True, problem, connections, unreached_nodes)
 
     def describe_balancing(self) -> BalancingStatus:
         if not self._settings.balance:
@@ -150,17 +150,17 @@ class Report:
 
     def _count_full(self) -> list[tuple[tuple[str], float]]:
         counters = self._read_counters()
-        return [((name,), getattr(counters, f"{name}_full")) for name in SETS]
+        return [((name,), getattr(counters, f"{name}_full")) for name in MAP_OF_FLOW_SET]
 
     def _list_limits(self) -> list[tuple[tuple[str], float]]:
         program, tables = self._manager.program, self._manager.tables
         if program is None or tables is None:
-            return [((name,), 0) for name in SETS]
+            return [((name,), 0) for name in MAP_OF_FLOW_SET]
         sizes = {name: each.max_entries for name, each in program.maps.items()} | {
             "connections": tables.full_size,
             "streams": tables.streams.full_size,
         }
-        return [((name,), sizes[table]) for name, table in SETS.items()]
+        return [((name,), sizes[table]) for name, table in MAP_OF_FLOW_SET.items()]
 
     def _count_by_node(self, name: str) -> list[tuple[tuple[str], float]]:
         if self._manager.program is None:

@@ -78,10 +78,10 @@ class SafeHandovers:
             if (pod_node := PodNodes.of(view.slices.get(key, ())).ready_node) not in ("", self._node):
                 self.pod_nodes[key] = pod_node
 
-    def list_possible(self, announced: Container[str], nodes: Availability) -> Iterator[Handover]:
+    def list_possible(self, announced: Container[str], availability: Availability) -> Iterator[Handover]:
         """Yield the handovers that the speakers would carry out if the controller requested them.
 
-        `announced`: the Services that this node announces.  `nodes`: the faults of all nodes, from gossip.
+        `announced`: the Services that this node announces.  `availability`: the faults of all nodes.
         """
         for key, target in self.pod_nodes.items():
             planned = self._plan.services.get(key)
@@ -100,8 +100,8 @@ class SafeHandovers:
             # only if, in addition, the target's kube-proxy works and its ARP replies reach the LAN.
             if (
                 is_preferred
-                and nodes.can_respond(target, network_id)
-                and nodes.judge(target, network_id).verdict
+                and availability.can_respond(target, network_id)
+                and availability.judge(target, network_id).verdict
             ):
                 yield Handover(key, planned.addresses, target)
 

@@ -23,8 +23,8 @@ class TrafficScope(NamedTuple):
     """The names and patterns in the L2Advertisements; None if packets can come on any interface."""
     drained: frozenset[str] = frozenset()
     """The drained VIPs, or `ALL_ADDRESSES`.  Their UDP flows leave this node if the pod does not reply."""
-    is_incomplete: bool = False
-    """True while it is unknown whether there is a BGP peer, which would add all interfaces."""
+    is_waiting_for_bgp: bool = False
+    """True until the API has shown whether this node has a BGP peer, which would add all interfaces."""
 
     def choose_interfaces(self, names: Iterable[str]) -> frozenset[str] | None:
         """Return those of these interfaces on which packets for VIPs can come; None for all."""
@@ -44,11 +44,11 @@ def find_scope(configuration: Configuration, node: Node | None, *, has_routers: 
     `has_routers` is True if the node has a BGP peer, which may send on any interface; None if that is
     unknown.
     """
-    ads = [ad for of_pool in configuration.attached.values() for ad in of_pool]
+    ads = [ad for pool_ads in configuration.attached.values() for ad in pool_ads]
     # An L2Advertisement without `interfaces` selects all of them.
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
     return TrafficScope(
         frozenset(name for ad in ads for name in ad.interfaces) if is_limited else None,
         frozenset() if node is None else node.drained,
-        is_incomplete=is_limited and has_routers is None,
+        is_waiting_for_bgp=is_limited and has_routers is None,
     )

@@ -1,12 +1,18 @@
 """Keeps the BPF maps of connection persistence up to date.  `contents.py` says what they must contain.
 
-The maps list the interfaces, the VIPs, and the *paths*: the tested MAC addresses of the peers to which the
-program may forward packets.  No failover waits for a write, because all nodes have all VIPs in their maps
+The BPF program forwards packets of open connections to the node that has them.  With `--balance`, it also
+spreads new connections over the nodes.  The maps list the interfaces, the VIPs, and the *paths*: the tested
+MAC addresses of the peers.  No failover waits for a write, because all nodes have all VIPs in their maps
 before one moves.
 
-The program forwards packets of open connections to the node that has them.  Its inputs are the *plan* (the
-Services and their VIPs), the gossip members, the *steering* (the entries for the replies of egress SNAT), and
-the *scope*: the interfaces on which packets for VIPs can arrive, and the VIPs that `crier drain` has drained.
+The inputs are the gossip members and:
+
+- the *plan*: all Services and their VIPs.  Despite the name `L2Plan`, it includes those announced by BGP;
+- the *steering*: the entries that forward the replies of egress SNAT to the node of the pod;
+- the *scope*: the interfaces on which packets for VIPs can arrive, and the VIPs drained by `crier drain`.
+
+After a restart, the previous speaker's program goes on working until the new program's maps are filled.  A
+state file on the node passes the paths and interfaces on to the new speaker.
 """
 
 from __future__ import annotations
@@ -45,20 +51,20 @@ class MapWriter:
         dataplane: DataPlaneState,
         state_file: StateFile,
         *,
-        find_routed: Callable[[], Iterable[str]],
-        takes_new: Callable[[], bool],
+        list_bgp_vips: Callable[[], Iterable[str]],
+        takes_new_flows: Callable[[], bool],
         sees_replies: Callable[[], bool],
     ) -> None:
         """Create the writer, the path tests and, with `--balance`, the balancer.
 
-        `find_routed` returns the VIPs that this node announces by BGP.  `takes_new` returns whether this node
-        may get new flows from `--balance`.  `sees_replies` returns False if a network plugin may hide the
-        pods' replies from the program.
+        `list_bgp_vips` returns the VIPs that this node announces by BGP.  `takes_new_flows` returns whether
+        this node may get new flows from `--balance`.  `sees_replies` returns False if a network plugin may
+        hide the pods' replies from the program.
         """
         self._dataplane = dataplane
         self._state_file = state_file
-        self._find_routed = find_routed
-        self._takes_new = takes_new
+        self._list_bgp_vips = list_bgp_vips
+        self._takes_new_flows = takes_new_flows
         self._sees_replies = sees_replies
         self._due = Wakeup()
         self.paths = Paths(dataplane.hello.node, settings.connection_wait, random.SystemRandom())
@@ -67,8 +73,9 @@ class MapWriter:
         self._wanted = WantedContents(self.paths, dataplane, replies_to_pings=settings.answer_pings)
         self._plan: L2Plan | None = None
         self._steering = None if settings.egress else Steering()
-        """The entries for `--egress`; None until they are known.  Without them, the program must not take
-        over from the previous speaker's.
+        """The entries for `--egress`; None until they are known.  A new program without them would lose the
+        replies of egress flows.  So no VIP is written until then, which leaves the previous speaker's program
+        in charge.
         """
         self._scope: TrafficScope | None = None
         self._members: Members | None = None
@@ -91,8 +98,9 @@ class MapWriter:
             self.wake()
 
     def set_scope(self, scope: TrafficScope) -> None:
-        if scope.interfaces == frozenset() and self._scope is not None and not self._scope.is_incomplete:
-            # The last advertisement is gone, but clients still send the packets of open connections.
+        if scope.interfaces == frozenset() and self._scope is not None and not self._scope.is_waiting_for_bgp:
+            # The last L2Advertisement is gone, so the new scope has no interface.  But clients still send the
+            # packets of open connections, so keep the earlier interfaces.
             scope = scope._replace(interfaces=self._scope.interfaces)
         if scope != self._scope:
             self._scope = scope
@@ -104,8 +112,9 @@ class MapWriter:
         if self._scope is None:
             return
         chosen = self._scope.choose_interfaces(link.name for link in self.links)
-        # While it is unknown whether a BGP peer adds interfaces, keep those of the previous speaker.
-        if chosen is not None and self._scope.is_incomplete:
+        # A BGP peer may send packets on any interface.  Until the API has shown whether this node has one,
+        # also keep the interfaces that the previous speaker used.
+        if chosen is not None and self._scope.is_waiting_for_bgp:
             chosen |= self._list_earlier_interfaces()
         self.paths.use_only(chosen)
 
@@ -115,7 +124,7 @@ class MapWriter:
         return {link.name for link in self.links if link.index in indexes}
 
     def restore_paths(self) -> None:
-        """Go on with the last control plane's paths, and with its interfaces until the scope is known."""
+        """Continue with the paths in the state file, and with their interfaces until the scope is known."""
         known = self._state_file.state.paths
         if known and self._scope is None:
             self.paths.use_only(self._list_earlier_interfaces() or None)
@@ -143,8 +152,8 @@ class MapWriter:
 
     @property
     def reaches_all(self) -> bool:
-        """True if the wanted entries name a path to each other node."""
-        if self._scope is not None and self._scope.is_incomplete:
+        """True if the wanted entries name a path to each other node, and the set of interfaces is final."""
+        if self._scope is not None and self._scope.is_waiting_for_bgp:
             return False
         return self._wanted.has_paths and not self.paths.find_unreached_nodes()
 
@@ -168,7 +177,8 @@ class MapWriter:
         """
         while True:
             try:
-                # The nodes come first, because one of them may have failed just now.
+                # Write the nodes before computing the VIPs, which can take long.  A node may have failed just
+                # now, and the program must stop forwarding to it.
                 links_written(await self._write(program))
                 if self._plan is not None and self._steering is not None:
                     await self._list_services(self._plan, self._steering)
@@ -183,22 +193,25 @@ class MapWriter:
         """Compute the wanted entries for VIPs and ports.  `_write` writes them."""
         version = self.paths.version
         await self._wanted.update_services(plan)
-        # The VIPs whose flows other nodes may have too: those of egress SNAT, and with `--balance` all.
-        balanced: Iterable[str] = (port.address for port in steering.ports)
+        # Normally only a VIP's owner gets new flows.  But all nodes send from a VIP of egress SNAT, and
+        # `--balance` spreads the flows of all layer 2 VIPs.
+        multi_node_vips: Iterable[str] = (port.address for port in steering.ports)
         if self.balancer is not None:
-            balanced = chain(balanced, (each.address for each in plan.grouped.vips))
-        routed = frozenset(self._find_routed())
+            multi_node_vips = chain(multi_node_vips, (each.address for each in plan.grouped.vips))
+        bgp_vips = frozenset(self._list_bgp_vips())
         scope = self._scope
-        # A UDP flow leaves a drained node when its pod stops replying.  If the program cannot see replies,
-        # every flow would look like that.
+        # For a drained VIP, the program lets a UDP flow leave this node once its pod stops replying.  If a
+        # network plugin hides the replies, working flows would leave too.  So mark no VIP as drained then.
         if scope is not None and not self._sees_replies():
             scope = scope._replace(drained=frozenset())
-        await self._wanted.update_vips(routed, balanced, scope, trio.current_time())
+        await self._wanted.update_vips(bgp_vips, multi_node_vips, scope, trio.current_time())
         if self.balancer is None:
+            # Without `--balance`, no port has shares: the nodes that get its new flows, and their weights.
             await self._wanted.update_ports({}, trio.current_time(), steering)
         elif self.knows_members:
-            shares = self.balancer.plan(plan, serves=self._takes_new())
+            shares = self.balancer.plan(plan, serves=self._takes_new_flows())
             await self._wanted.update_ports(shares, trio.current_time(), steering)
+        # The steps above can change the paths' state, such as the ports with which the peers are tested.
         if self.paths.version != version:
             self.path_tests.wake()
 

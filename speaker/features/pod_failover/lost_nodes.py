@@ -57,6 +57,7 @@ class ConnectResult(Enum):
     ACCEPTED = auto()
     """The kernel works, and a program has the port, but it may be stopped."""
     TIMEOUT = auto()
+    """No reply: the node is down, or a firewall drops the connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,8 @@ class Probe:
 
 @dataclass(slots=True)
 class _Node:
+    """The state of the probes to one node's gossip port."""
+
     address: str
     port: int
     reachable: bool = True
@@ -178,8 +181,8 @@ class LostNodes:
             is_new = now < node.lost_at + FAST_PERIOD
             node.due_at = now + (FAST_INTERVAL if is_new else REPEAT_INTERVAL)
         elif not node.reachable and result is ConnectResult.ACCEPTED:
-            # A stopped program leaves the connections in its queue.  Probe less and less often, so that the
-            # queue never becomes full.
+            # A speaker that hangs accepts no connections, so they stay in the kernel's listen queue.  A full
+            # queue drops SYNs, and the node would look down.  So probe less and less often.
             node.due_at = now + REPEAT_INTERVAL * 2.0**node.accepted
             node.accepted += 1
         else:

@@ -74,7 +74,8 @@ class NodeReportWriter(Writer):
         watches: Watches,
         on_error: Callable[[str], None],
     ) -> None:
-        # The dead node may have had an API server.  So each report uses a new connection.
+        # The dead node may have run the API server to which this speaker is connected, and a write would then
+        # hang.  So each report uses a new connection, with a short timeout.
         super().__init__(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings, on_error)
         self._dataplane = dataplane
         self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes

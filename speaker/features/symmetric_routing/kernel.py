@@ -82,13 +82,12 @@ class KernelRouting:
         return rule.protocol == ip.RTPROT_CRIER and rule.priority in self.installed.priorities
 
     def write(
-        self, paths: Collection[ReturnPath], own: Collection[Address], numbers: Mapping[str, int]
+        self, paths: Collection[ReturnPath], node_addresses: Collection[Address], numbers: Mapping[str, int]
     ) -> None:
-        """Install these return paths, and remove all others.  `own`: this node's addresses.
+        """Install these return paths, and remove all others.
 
-        Raises OSError, also if another program uses one of the marks, tables or priorities.
-
-        `numbers`: the number of each gateway, to be stored for the next speaker.
+        `numbers`: the number of each gateway, to be stored for the next speaker.  Raises OSError, also if
+        another program uses one of the marks, tables or priorities.
         """
         before = self.installed
         if not paths and not before.tables and not self._file.exists():
@@ -107,11 +106,13 @@ class KernelRouting:
         obsolete_rules = present_rules.difference(wanted.rules)
         obsolete_routes = present_routes.difference(wanted.routes)
 
-        # After a crash at any point, the state file lists all that is installed, and each mark has its rule.
+        # The order makes a crash at any point harmless.  The state file is written first, so it lists all
+        # that may be installed.  Routing rules exist before nftables sets their marks, and are deleted only
+        # afterwards.
         self._save(_merge(before, after))
         _add(missing_rules, missing_routes, interfaces_to_enable)
         if paths:
-            self._table.write(rules.build_table(paths, own, self._settings.marks))
+            self._table.write(rules.build_table(paths, node_addresses, self._settings.marks))
         else:
             self._table.remove()
         _undo(obsolete_rules, obsolete_routes, before.src_valid_mark - wanted.ipv4_interfaces)

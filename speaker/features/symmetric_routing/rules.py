@@ -86,16 +86,17 @@ def list_rules(path: ReturnPath, settings: RoutingSettings) -> Iterator[Rule]:
     # A packet from the gateway's network skips the gateway's table, and is routed as usual.  `lookup main`
     # would not do: the route to the pod may be in a table of the network plugin.
     yield Rule(exceptions, version, gateway, marks.mask, iif=path.uplink.interface, goto=end)
+    # MAIN_FIRST uses the main table without its default route.  The next rule supplies the gateway's.
     yield Rule(exceptions, version, main_first, marks.mask, table=RT_TABLE_MAIN, suppresses_default=True)
     yield Rule(lookup, version, gateway, marks.gateway_mask, table=settings.find_table(path))
 
 
-def build_table(paths: Iterable[ReturnPath], own: Collection[Address], marks: Marks) -> Table:
+def build_table(paths: Iterable[ReturnPath], node_addresses: Collection[Address], marks: Marks) -> Table:
     """Return the nftables table for these paths.
 
-    `own`: the node's addresses.  A pool may contain them, but their flows are not for a Service.
+    A pool may contain the `node_addresses`, but their flows are not for a Service.
     """
-    path_rules = [_PathRules(path, own, marks) for path in paths]
+    path_rules = [_PathRules(path, node_addresses, marks) for path in paths]
     unmarked_packet, unmarked_flow = nft.meta_mark(marks.gateway_mask, 0), nft.ct_mark(marks.gateway_mask, 0)
     clear = (unmarked_packet + nft.ACCEPT, *(rule for each in path_rules for rule in each.clear()))
     chains = {
@@ -129,7 +130,7 @@ def build_table(paths: Iterable[ReturnPath], own: Collection[Address], marks: Ma
 class _PathRules:
     """Builds the matches and the chains of one return path."""
 
-    def __init__(self, path: ReturnPath, own: Iterable[Address], marks: Marks) -> None:
+    def __init__(self, path: ReturnPath, node_addresses: Iterable[Address], marks: Marks) -> None:
         self._path, self._marks = path, marks
         version = path.uplink.gateway.version
         family = FAMILIES[version]
@@ -143,7 +144,7 @@ class _PathRules:
         self._is_marked = nft.ct_mark(marks.gateway_mask, marks.encode(path.number))
         self._skip_own_addresses = tuple(
             of_family + nft.daddr(family) + nft.eq(address.packed) + nft.ACCEPT
-            for address in own
+            for address in node_addresses
             if any(address in network for network in path.networks)
         )
         in_pool = nft.in_set(f"pools-{self.name}")

@@ -1,11 +1,11 @@
 """Does the work of symmetric routing, with which replies from a pool leave by the pool's gateway.
 
-In each round it finds the interface of each gateway, checks by ARP or NDP that the gateway is alive, and
-writes the routing rules for the *return paths*: the gateways that are usable.  A round also repairs what
-other programs have deleted.
+The gateways come from the annotation `crier.dev/gateways` of the pools.  An *uplink* is a gateway on one
+interface of this node.  Each usable uplink, a *return path*, gets a small number.  nftables writes that
+number into the fwmark of a flow's packets, and a routing rule selects the gateway's routing table by it.
 
-An *uplink* is a gateway on one interface of this node.  The gateways come from the annotation
-`crier.dev/gateways` of the pools.
+Each round finds the interface of each gateway, checks by ARP or NDP that the gateway is alive, and writes the
+rules and routes of the return paths.  A round also repairs what other programs have deleted.
 """
 
 from __future__ import annotations
@@ -47,13 +47,14 @@ class Worker:
     """Runs one round of symmetric routing: resolves the gateways, plans, and writes to the kernel."""
 
     def __init__(self, settings: Settings, installation: Installation) -> None:
+        first_routing_table = settings.return_path_table
         routing_settings = RoutingSettings(
-            Marks(settings.return_path_mask), settings.return_path_table, settings.return_path_priority
+            Marks(settings.return_path_mask), first_routing_table, settings.return_path_priority
         )
         self._node = settings.node_name
-        self._kernel = KernelRouting(
-            installation.return_path_table, installation.return_path_file, routing_settings
-        )
+        nftables_table = installation.return_path_table
+        self._kernel = KernelRouting(nftables_table, installation.return_path_file, routing_settings)
+        # The gateways keep the numbers that the previous speaker gave them, because open flows carry those.
         self._planner = ReturnPathPlanner(routing_settings.marks.max_gateways, self._kernel.installed.numbers)
         self._gateways: dict[str, tuple[Gateway, ...]] = {}
         self.paths: list[ReturnPath] = []
@@ -63,16 +64,21 @@ class Worker:
 
     async def remove(self) -> None:
         """Remove all rules, routes and marks.  Raises OSError."""
-        await trio.to_thread.run_sync(self._kernel.write, (), (), {})
+        await trio.to_thread.run_sync(self._kernel.write, (), (), {})  # no paths, addresses or numbers
 
     async def update(
         self, annotations: Mapping[str, str], view: ClusterView, own: NodeAddresses
     ) -> tuple[GatewayStatus, ...]:
-        """Write or repair the return paths.  `annotations`: by the name of the pool."""
+        """Write or repair the return paths, and return the status of each gateway.
+
+        `annotations`: each pool's `crier.dev/gateways`, by the name of the pool.  `view`: the cluster's
+        nodes, pools and L2Advertisements.  `own`: this node's interfaces and addresses.
+        """
         self._gateways = read_annotations(annotations, self._gateways)
         wanted, error = list(self._locate(view, own)), ""
         try:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
+            # Give no gateway a number whose fwmark another program uses.
             self._planner.avoid(await trio.to_thread.run_sync(self._kernel.read_foreign_marks))
             paths = self._planner.plan(wanted, replying, trio.current_time())
             addresses = [ip_address(each.address) for each in own.addresses]
@@ -86,24 +92,28 @@ class Worker:
         """Yield each pool's gateways with their interfaces on this node."""
         assert view.configuration is not None
         node = view.nodes.get(self._node)
-        known_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
+        # A gateway in a subnet that only other nodes have, as in another rack, is not meant for this node.
+        cluster_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
         for name, gateways in sorted(self._gateways.items()):
             if pool := view.configuration.pools.pools.get(name):
-                of_pool = view.configuration.attached[name]
-                # `of_pool`: all L2Advertisements of the pool.  `ads`: those that select this node.
-                ads = [ad for ad in of_pool if node is None or ad.selects_node(node.labels)]
-                with_named = _add_named_interfaces(own, ads or of_pool)
-                for each in locate_gateways(pool, gateways, ads or of_pool, with_named, known_subnets):
+                pool_ads = view.configuration.attached[name]
+                node_ads = [ad for ad in pool_ads if node is None or ad.selects_node(node.labels)]
+                with_named_interfaces = _add_named_interfaces(own, node_ads or pool_ads)
+                for each in locate_gateways(
+                    pool, gateways, node_ads or pool_ads, with_named_interfaces, cluster_subnets
+                ):
                     # A gateway without an interface is reported as a fault, unless the pool's
                     # L2Advertisements select only other nodes.  Then this node need not be on that network.
-                    if each.uplink or ads or not of_pool:
+                    if each.uplink or node_ads or not pool_ads:
                         yield each
 
 
 def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) -> NodeAddresses:
-    """Add the interfaces that the L2Advertisements name without a pattern.
+    """Return `own` with the interfaces added that the L2Advertisements name without a pattern.
 
-    The data plane takes a veth without an address for the link to a pod, but the user knows better.
+    `own.links` omits a veth without an address, because such a veth usually leads to a pod.  If a user names
+    it in an L2Advertisement, it does lead to a LAN, and the gateway may be there.  Routing needs no MAC
+    address, so that field stays empty.
     """
     links = list(own.links)
     for name in sorted({name for ad in ads for name in ad.interfaces} - {link.name for link in links}):
@@ -113,7 +123,10 @@ def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) ->
 
 
 async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:
-    """Return the uplinks whose gateway replies.  The first look makes the kernel send ARP or NDP."""
+    """Return the uplinks whose gateway replies to ARP or NDP.
+
+    Looking up an unresolved gateway makes the kernel send a request.  So wait for the reply, and look again.
+    """
     replying = await trio.to_thread.run_sync(_resolve, uplinks)
     if replying != uplinks:
         await trio.sleep(REPLY_TIMEOUT)

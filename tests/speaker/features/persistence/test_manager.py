@@ -75,7 +75,7 @@ class Speaker:
         self.manager = ProgramManager(
             chosen,
             self.state,
-            find_routed=tuple,
+            list_bgp_vips=tuple,
             send=self.told.append,
             record=self.events.append,
             on_ready=list,

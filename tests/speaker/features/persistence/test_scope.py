@@ -48,7 +48,7 @@ def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, ha
     state_file.update(paths=(path,))
     dataplane = DataPlaneState(Hello(PROTOCOL, "a", 0, True, 1), addresses=NodeAddresses((), links=(link,)))
     writer = MapWriter(
-        settings(), dataplane, state_file, find_routed=tuple, takes_new=bool, sees_replies=bool
+        settings(), dataplane, state_file, list_bgp_vips=tuple, takes_new_flows=bool, sees_replies=bool
     )
     writer.update_links()
     writer.restore_paths()
