@@ -32,5 +32,7 @@ async def test_a_speaker_pod_that_waits_for_a_node_stops_no_drain(autojump_clock
     command: Any = SimpleNamespace(pods=SimpleNamespace(fetch=fetch), options=SimpleNamespace(lan=None))
     speakers = (Speaker(pod(""), error="it has no address"), Speaker(pod("iris2")))
     group = AddressGroup((WEB,), ("default/web",))
-    result = await steps.wait_for_check(partial(steps.check_owner, command, speakers, group, off="iris1"), 9)
+    result = await steps.wait_for_check(
+        partial(steps.check_owner, command, speakers, group, not_on="iris1"), 9
+    )
     assert (result.names, result.fault) == ("iris2", "")
