@@ -26,9 +26,11 @@ class Nodes(Protocol):
     has a working interface.  `judge`: the result of its health checks, of kube-proxy and of the LAN.
     """
 
-    def works(self, node: str, network_id: int) -> bool: ...
+    def works(self, node: str, network_id: int) -> bool:
+        """Return whether the node can get the packets for a VIP, even if its speaker is restarting."""
 
-    def can_respond(self, node: str, network_id: int) -> bool: ...
+    def can_respond(self, node: str, network_id: int) -> bool:
+        """Return whether the node's speaker runs, and can reply to ARP and NDP on this LAN."""
 
     def judge(self, node: str, network_id: int) -> _Judgement: ...
 
@@ -51,7 +53,8 @@ def find_owner(
     `prefer_first`: True if the first candidate shall replace an owner of the same tier.
     """
     owner = recorded_owner if recorded_owner and nodes.works(recorded_owner, network_id) else None
-    # Without a record, a node may own the VIP although its speaker is down.
+    # A node whose speaker is restarting still gets packets, but cannot send gratuitous ARP.  So it cannot
+    # take a VIP over.  Without a record, however, it may already be the owner, and stays eligible.
     is_eligible = nodes.works if recorded_owner is None else nodes.can_respond
     if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
         return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
