@@ -79,6 +79,9 @@ class Allocator:
         self._lb_class = lb_class
         self._namespaces: NamespaceLabels = {}
         self._former = self._state.former
+        """Runs the grace period of Services whose pool is gone or faulty, and the timers of reservations.  It
+        also provides the annotation in which a reservation survives a restart.
+        """
         self._existing = ExistingAddresses(self._state)
         self._new = NewAddresses(self._state)
         self._pending = PendingServices(namespace)
@@ -88,6 +91,7 @@ class Allocator:
         """
         self._lease_problems: Mapping[str, str] = {}
         self._is_first_pass = True
+        """The first pass also restores reservations and trials from the Services' annotations."""
 
     @property
     def pending(self) -> Collection[str]:
@@ -147,6 +151,8 @@ class Allocator:
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
         """Replace the nodes' addresses that the present pools offer on purpose, so that Services get them."""
+        # An address that its node no longer reports stays in the list, marked as dangerous.  Otherwise it
+        # would become an ordinary VIP, although another host may have it now.
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
         for address in self.table.set_node_entries(entries):
             self._to_recheck.update(self.table.holders(address))
@@ -290,11 +296,11 @@ class Allocator:
         assignment = self.table.release(key)
         if assignment is not None:
             self._former.reserve_released(key, assignment.addresses)
-        self._state.note_change(assignment, None)
+        self._state.note_change(assignment, None)  # sets `has_new_capacity` if it had an address
         self.confirm_write(key)
         self._pending.forget(key)
         self.reported.replace(key, ())
-        self._state.forget_sequence_number(key)
+        self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
         self._state.has_new_capacity |= self._former.forget(key)
@@ -305,6 +311,8 @@ class Allocator:
         new_events: list[ServiceEvent] = []
         for review in sorted(reviews, key=lambda review: most_addresses_first(review.service)):
             key = review.service.key
+            # During the grace period after its pool's removal, a Service is not in the table.  A write would
+            # therefore clear the status that it shall keep.
             if not isinstance(review.decision, KeepWithoutPool):
                 if write := self._plan_write(review):
                     writes.append(write)

@@ -9,10 +9,13 @@ that are down.  `owner.py` elects the owner among the candidates.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
 
-A *tier* is a group of equally preferred candidates.  A *zone* is the set of the nodes' subnets that contain
-an address, given by its index in `SubnetNodes.zones`: 0 for none, and `NO_ZONE6` (negative) for an IPv6
-address in none.  A *network ID* is a hash of the interface lists and subnets of a VIP; with it, a node tells
-its peers that it has lost that LAN.  A `Reason` has MetalLB's name for it, and a text for users.
+A *tier* is a group of equally preferred candidates.  A *network ID* is a hash of the interface lists and
+subnets of a VIP; with it, a node tells its peers that it has lost that LAN.  A `Reason` has MetalLB's name
+for it, and a text for users.
+
+Nodes may use different netmasks, so several subnets can contain one VIP.  A *zone* is a number for such a set
+of subnets, and `SubnetNodes.zones[zone]` lists them.  Zone 0 and the negative `NO_ZONE6` (for IPv6) mean that
+no subnet contains the VIP.  `Zones` has one zone for each VIP of a Service.
 """
 
 from __future__ import annotations
@@ -121,7 +124,7 @@ class NodeSelection:
     """For each node that is drained of only some VIPs, these VIPs."""
     subnets: SubnetNodes = field(default_factory=SubnetNodes)
     lan: tuple[str, ...] = ()
-    """All subnets on the LAN of the Service's addresses, the best ones first."""
+    """All subnets on the LAN of the Service's addresses, those with the most nodes first."""
     _within: dict[Zones, NodeSelection] = field(default_factory=dict, init=False, compare=False, repr=False)
     """Cache for the results of `within`."""
 
@@ -244,6 +247,8 @@ def elect(
     `crier.dev/node`.  That node comes first in its tier.  "", or a name that no node has, has no effect.
     """
     texts = canonical_texts(addresses)
+    # A subnet that only one node reports may be a network of its containers.  It must not take a working VIP
+    # from another node, so the zones depend on where the Service is placed.
     zones = selection.subnets.locate(addresses, placed_on)
     selection = selection.within(zones)
     nodes = frozenset(chain(*selection.tiers))
@@ -338,10 +343,11 @@ def _find_subnets(
         if node is None or (node.excluded and not node.drained and not options.ignore_exclude_lb):
             continue
         reports[name] = _select_subnets(ads, node, connected)
+    # A node's internal IP also shows that it is in a subnet, even if it reports only other subnets.
     addresses = {name: nodes[name].internal_ips for name in reports if reports[name] or name in selected}
-    return combine_reports(
-        reports, addresses, frozenset(nodes.keys() - subnets.keys()), selected, lan_prefixes
-    )
+    # A node without a report may be in any subnet, so no subnet excludes it.
+    without_report = frozenset(nodes.keys() - subnets.keys())
+    return combine_reports(reports, addresses, without_report, selected, lan_prefixes)
 
 
 def _select_subnets(

@@ -62,7 +62,8 @@ def _group_verdicts_by_cause(survey: Survey) -> Iterator[Finding]:
 def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
     """Return one finding for all VIPs that have the same cause.
 
-    A cause with an `about` (its printed heading) names the faulty node or host, and keeps that heading.
+    A single VIP becomes the finding's `about`, its printed heading.  For several VIPs, a cause that has a
+    heading keeps it, because it names the faulty node or host.
     """
     first, cause = group[0]
     vips = [vip for vip, _ in group]

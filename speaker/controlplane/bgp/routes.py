@@ -74,7 +74,7 @@ class RouteDecision:
     overruled: tuple[str, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
     is_local: bool = field(default=False, compare=False)
-    """True if the Service has the policy Local, and an endpoint on this node."""
+    """True if this node announces no route, although the Service is `Local` and has an endpoint here."""
     root: Obstacle | NotRouted | None = field(default=None, compare=False)
     """The root cause to fix if no node announces the Service; None if only other nodes can know it."""
 
