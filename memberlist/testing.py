@@ -408,7 +408,8 @@ class Simulation:
         # The request or the reply can be lost.
         if network.loss and (self._random() < network.loss or self._random() < network.loss):
             return
-        at = max(self.now, other.paused_until) + 2 * network.latency[1]
+        mean_round_trip = sum(network.latency)
+        at = max(self.now, other.paused_until) + mean_round_trip
         slow = network.slow.get(name, 0.0) + network.slow.get(host.name, 0.0)
         host.echo_replies.append((at + slow, address))
 

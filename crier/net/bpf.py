@@ -62,9 +62,14 @@ def ranges(blocks: Iterable[int]) -> Ranges:
 
 
 def arp(interface: int, addresses: Ranges) -> bytes:
-    """Return a program that accepts ARP messages with one of these addresses as target or sender."""
+    """Return a program that accepts ARP messages with one of these addresses as target or sender.
+
+    It also accepts the replies to ARP probes, whose target is 0.0.0.0.  So a probe for any address needs no
+    new program, which would take half a millisecond to attach.
+    """
     # The operation is at offset 20, the target address at 38, and the sender address at 28.
-    return _program(interface, [(LOAD_HALF, 20, (1, 2))], [38, 28], addresses)
+    words = [(38, ((0, 0),)), (38, addresses), (28, addresses)]
+    return _program(interface, [(LOAD_HALF, 20, (1, 2))], words)
 
 
 def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
@@ -72,7 +77,7 @@ def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
     # The next header must be ICMPv6, and its type a solicitation or advertisement.  The last 32 bits of the
     # target are at offset 74, and those of the source at 34.
     tests = [(LOAD_BYTE, 20, (58,)), (LOAD_BYTE, 54, (135, 136))]
-    return _program(interface, tests, [74, 34], addresses)
+    return _program(interface, tests, [(74, addresses), (34, addresses)])
 
 
 def tcp_from(interface: int, address: bytes) -> bytes:
@@ -83,14 +88,14 @@ def tcp_from(interface: int, address: bytes) -> bytes:
     last = int.from_bytes(address[-4:], "big")
     # The offsets of the protocol and of the source's last 32 bits, in IPv4 and in IPv6.  Protocol 6 is TCP.
     protocol, source = (23, 26) if len(address) == 4 else (20, 34)
-    return _program(interface, [(LOAD_BYTE, protocol, (6,))], [source], ((last, last),))
+    return _program(interface, [(LOAD_BYTE, protocol, (6,))], [(source, ((last, last),))])
 
 
 def udp_to(interface: int, port: int) -> bytes:
     """Return a program for a socket of IPv4 that accepts UDP datagrams to this port, without IP options."""
     # Version 4 with a header of 20 bytes, protocol 17 (UDP), and the destination port.
     tests = [(LOAD_BYTE, 14, (0x45,)), (LOAD_BYTE, 23, (17,)), (LOAD_HALF, 36, (port,))]
-    return _program(interface, tests, [26], ((0, 0xFFFFFFFF),))  # from any address
+    return _program(interface, tests, [(26, ((0, 0xFFFFFFFF),))])  # from any address
 
 
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
@@ -122,13 +127,12 @@ def _native(number: int) -> int:
 def _program(
     interface: int,
     tests: Sequence[tuple[int, int, tuple[int, ...]]],
-    words: Sequence[int],
-    addresses: Ranges,
+    words: Sequence[tuple[int, Ranges]],
 ) -> bytes:
     """Return a program that accepts a frame if all `tests` succeed and one of the `words` is in a range.
 
     `tests`: for each test the load instruction, the offset and the allowed values.
-    `words`: the offsets of 32-bit values, which are compared with the ranges in `addresses`.
+    `words`: the offsets of 32-bit values, each with the ranges that it is compared with.
 
     The program drops frames of other interfaces, because a socket also gets frames of VLAN and macvlan
     interfaces on top of its own interface.  It drops frames for other hosts.  The kernel marks a frame of an
@@ -148,12 +152,12 @@ def _program(
         code += [(EQUAL, value, matched, None) for value in values[:-1]]
         code.append((EQUAL, values[-1], matched, "drop"))
         labels[matched] = len(code)
-    for offset in words:
-        over = f"word {offset} is in no range"
+    for number, (offset, addresses) in enumerate(words):
+        over = f"word {number} is in no range"
         code.append((LOAD_WORD, offset, None, None))
         for first, last in addresses:
             code.append((NOT_LESS, first, None, over))
-            next_range = f"word {offset} is beyond {last}"
+            next_range = f"word {number} is beyond {last}"
             code.append((GREATER, last, next_range, "take"))
             labels[next_range] = len(code)
         labels[over] = len(code)

@@ -36,6 +36,8 @@ JITTER_INTERVAL: Final = 0.1
 """Shortest time in seconds between two silences that count as jitter.  More frequent ones indicate a rate
 limit.
 """
+ROUNDING: Final = 1e-6
+"""Seconds that make up for rounding errors.  Otherwise a timeout of exactly four retries may take five."""
 
 
 class HostState(Enum):
@@ -122,7 +124,7 @@ class _Host:
 
     def _classify_silence(self, since: float, now: float) -> HostReport | None:
         """Report a responsive host that has timed out, and start a probation unless this is jitter."""
-        if now - since < self.timing.silent_after:
+        if now - since < self.timing.silent_after - ROUNDING:
             return None
         is_jitter = now - since < MAX_JITTER
         report = None

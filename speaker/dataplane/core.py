@@ -169,10 +169,11 @@ class DataPlaneCore:
 
     def _ping_nodes(self, now: float) -> Effects:
         """Send the ARP pings that are due to nodes whose speaker is silent, and act on the results."""
-        yield from self._apply_member_changes(now)
         if now >= self.peers.away_nodes.next_deadline():
-            yield from map(ResolveNode, self.peers.tick(now))
-            yield from self._apply_member_changes(now)
+            targets = self.peers.tick(now)
+            yield from self._update_pinged_nodes()  # first, or the replies would be dropped
+            yield from map(ResolveNode, targets)
+        yield from self._apply_member_changes(now)
 
     def _run_self_checks(self, now: float) -> Effects:
         """Evaluate the replies to the last round of self-checks, and send the next round."""

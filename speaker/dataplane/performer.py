@@ -24,6 +24,7 @@ from speaker.dataplane.effects import (
     Snapshot,
 )
 from speaker.dataplane.feature import DataPlaneFeature
+from speaker.dataplane.l2.carrier import IPV6
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter
@@ -119,12 +120,14 @@ class Performer(msgspec.Struct, frozen=True):
                 self._set_filter(effect)
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
-        """Let the kernel pass only frames about VIPs and about the nodes that get ARP pings.
+        """Let the kernel pass only frames about VIPs, and the replies to ARP pings.
 
         The filter works with *blocks*: small, aligned ranges of addresses, by the address length in bytes.
         """
         blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
+        # With IPv4, the pings are ARP probes, whose replies always pass.
         for address in effect.pinged_nodes:
-            blocks.setdefault(len(address), set()).add(block(address))
+            if len(address) == IPV6:
+                blocks.setdefault(IPV6, set()).add(block(address))
         self.l2.layer2.set_pinged_nodes(effect.pinged_nodes)
         self.l2.set_filter(AddressFilter.of(blocks))

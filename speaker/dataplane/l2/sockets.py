@@ -53,6 +53,7 @@ class PacketSockets:
     def __init__(self, link: Link, addresses: AddressFilter) -> None:
         """Open the sockets.  If one fails, close all and raise OSError."""
         self.link = link
+        self._addresses = addresses
         self.arp: socket.socket | None = None
         self.ndp: socket.socket | None = None
         self._groups: MulticastGroups | None = None
@@ -70,9 +71,10 @@ class PacketSockets:
 
     def set_filter(self, addresses: AddressFilter) -> None:
         """Replace the filter.  Raises OSError if the kernel refuses it."""
-        if self.arp is not None:
+        before, self._addresses = self._addresses, addresses
+        if self.arp is not None and addresses.ipv4 != before.ipv4:
             bpf.attach(self.arp, bpf.arp(self.link.index, addresses.ipv4))
-        if self.ndp is not None:
+        if self.ndp is not None and addresses.ipv6 != before.ipv6:
             bpf.attach(self.ndp, bpf.neighbour_discovery(self.link.index, addresses.ipv6))
 
     def send(self, frame: bytes) -> None:

@@ -78,7 +78,7 @@ class PeerProtocol:
                 # take its VIPs start to ping its kernel by ARP now, to know by then whether only the speaker
                 # has failed.
                 effects = self.apply_member_changes(now)
-                if self._check_silent_node(node.name, now):
+                if self._peers.away_nodes.handle_silent_speaker(node.name, now):
                     successors = self._ownership.list_successors(node.name) - {self._me}
                     effects.append(_send(sorted(successors), messages.SilentSpeaker(node.name)))
                 return effects
@@ -96,12 +96,6 @@ class PeerProtocol:
         if not self._peers.is_outdated:
             return []
         return self._ownership.update_members(self._peers.refresh(now), now)
-
-    def _check_silent_node(self, name: str, now: float) -> bool:
-        """Start ARP pings to a node whose speaker is silent.  Return True if peers should do the same."""
-        is_new = self._peers.away_nodes.handle_silent_speaker(name, now)
-        self._peers.is_outdated |= is_new
-        return is_new
 
     def _receive(self, message: messages.PeerMessage | None, now: float, unix_time: float) -> list[Effect]:
         match message:
@@ -125,7 +119,7 @@ class PeerProtocol:
             case messages.AwayNodeUnreachable(owner):
                 self._peers.give_up(owner)
             case messages.SilentSpeaker(name):
-                self._check_silent_node(name, now)
+                self._peers.away_nodes.handle_silent_speaker(name, now)
             case messages.VipRepliesMissing(sender, address):
                 return [CheckVipReplies(vip, sender) for vip in self._to_texts([address])]
             case messages.VipRepliesArrive(address):

@@ -84,10 +84,10 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         question("10.77.0.90"),
         question("10.77.0.112"),
         question("192.0.2.8"),
-        question("0.0.0.0"),
         question("192.0.2.1", op=3),
         question("192.0.2.1")[:40],
     ]
+    probe_reply = question("0.0.0.0", op=2)  # from any host
     wanted6 = [kind(text) for text in OURS6 for kind in (solicitation, advertisement)]
     wanted6.append(solicitation("2001:db8::8", source="2001:db8::1"))
     foreign6 = [
@@ -98,9 +98,9 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     with lan(["client", "a"]) as (client, a):
         index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
         for protocol, program, wanted, foreign in (
-            (ETH_P_ARP, bpf.arp(index, narrow4), wanted4, foreign4),
+            (ETH_P_ARP, bpf.arp(index, narrow4), [*wanted4, probe_reply], foreign4),
             (ETH_P_ARP, bpf.arp(index, ranges4), wanted4, []),
-            (ETH_P_ARP, bpf.arp(index, ()), [], [*wanted4, *foreign4]),
+            (ETH_P_ARP, bpf.arp(index, ()), [probe_reply], [*wanted4, *foreign4]),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ranges6), wanted6, foreign6),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ()), [], [*wanted6, *foreign6]),
         ):

@@ -48,6 +48,15 @@ def test_a_host_is_reported_when_it_falls_silent_and_when_it_answers_again() -> 
     assert SILENT_AFTER <= at - silent.since < 2 * SILENT_AFTER
 
 
+@pytest.mark.parametrize("fails_at", [1.0, 1.3, 2.7, 5.1, 8.9])
+def test_rounding_errors_do_not_delay_the_report_by_one_more_ping(fails_at: float) -> None:
+    timing = HostTiming.derive(0.01)
+    monitor = HostMonitor()
+    monitor.set_hosts({"a": timing}, 0.0)
+    at, silent = run(monitor, fails_at + 0.1, lambda _, now: now < fails_at)[-1]
+    assert (silent.state, at - silent.since) == (HostState.SILENT, pytest.approx(timing.silent_after))
+
+
 def test_only_a_lost_ping_is_repeated_soon() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(usual("a", "b"), 0.0)

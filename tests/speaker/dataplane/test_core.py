@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from memberlist import State
-from speaker.dataplane.effects import Snapshot
+from speaker.dataplane.effects import MarkNodesLost, ResolveNode, Snapshot
 from speaker.dataplane.ownership.core import BPF_READY_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.speaker_simulation import SpeakerSimulation
@@ -79,6 +79,16 @@ def test_the_outage_after_a_power_loss_follows_the_failover_time(
     lan.run(2.0)
     ((_, since, until),) = lan.outages
     assert at_least < until - since < 1.2 * failover_time
+
+
+def test_the_pings_to_a_silent_node_wait_for_no_new_view_of_the_peers() -> None:
+    lan = Cluster(failover_time=0.01)
+    lan.run(6.0)
+    lan.effects.clear()
+    lan.power_off(lan.owner)
+    lan.run(0.02)
+    kinds = [type(effect) for effect in lan.effects]
+    assert kinds.index(ResolveNode) < kinds.index(MarkNodesLost)  # which follows each new view
 
 
 def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> None:
