@@ -34,6 +34,7 @@ from lab.errors import LabError, NotPermitted, NotPossible
 from lab.frames import ARP_SOURCE_MAC, list_ndp_sources
 from lab.host import netns
 from lab.host.privileges import Privileges, find_privileges
+from lab.host.realtime import drop_realtime_priority
 from lab.host.run_directory import Run
 
 NETWORK4: Final = IPv4Network("172.30.0.0/24")
@@ -398,6 +399,10 @@ class Lan:
         """Simulate a power failure: no more frames are sent, and processes and kernel state are lost."""
         host = self.host(name)
         ports = _ports(host)
+        # A dead machine takes no CPU time from the others.  But a killed process needs about 10 ms to exit,
+        # and with real-time priority it would keep a surviving speaker from its CPU for that long.
+        for pid in netns.members(host.netns):
+            drop_realtime_priority(pid)
         for port in ports:
             netns.set_link(self.switch, port, up=False)  # first, so that no process can send a last frame
         netns.signal_members(host.netns, signal.SIGKILL)

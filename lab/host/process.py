@@ -170,9 +170,12 @@ def descendants(pid: int) -> list[int]:
     queue = [pid]
     while queue:
         parent = queue.pop()
-        for children in Path(f"/proc/{parent}/task").glob("*/children"):
+        threads: list[Path] = []
+        with suppress(OSError):  # the process has just ended
+            threads = list(Path(f"/proc/{parent}/task").iterdir())
+        for thread in threads:
             with suppress(OSError):
-                below = [int(text) for text in children.read_text(encoding="ascii").split()]
+                below = [int(text) for text in (thread / "children").read_text(encoding="ascii").split()]
                 processes.extend(below)
                 queue.extend(below)
     return processes

@@ -38,6 +38,13 @@ def use_realtime_priority() -> None:
         os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(PRIORITY))
 
 
+def drop_realtime_priority(pid: int) -> None:
+    """Give all threads of a process normal priority.  Do nothing if it has ended."""
+    with suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            os.sched_setscheduler(int(thread), os.SCHED_OTHER, os.sched_param(0))
+
+
 class Arrivals:
     """Reads datagrams together with the time at which the kernel received them.
 
