@@ -6,14 +6,12 @@ counts.  A number is text, and an empty element is an empty expression, which ma
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
 from datetime import date
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
+from crier.ops.forks import call_in_fork
 from crier.ops.settings import go_regexp
 from crier.ops.settings.flags import SettingsError
 
@@ -30,9 +28,7 @@ def read_patterns(file: Path) -> list[str]:
 
 
 def read_patterns_in_child(file: Path) -> list[str]:
-    """Do the same as `read_patterns` in a child process, so that PyYAML takes no memory here.  May take a
-    second.
-    """
+    """Do the same as `read_patterns` in a child process, so that PyYAML takes no memory here."""
     result = _parse_in_child(file, text) if (text := _read(file)) else []
     if isinstance(result, str):
         raise SettingsError(result)
@@ -51,15 +47,11 @@ def _read(file: Path) -> bytes:
 
 @lru_cache(maxsize=1)
 def _parse_in_child(file: Path, text: bytes) -> list[str] | str:
-    """Return the expressions, or the error as a text.  The child runs this module, and prints the same as
-    JSON.
-    """
-    command = [sys.executable, "-P", "-m", __name__, str(file)]
+    """Return the expressions, or the error as a text."""
     try:
-        done = subprocess.run(command, input=text, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):  # for example, the node has no free process ids
+        result: list[str] | str = call_in_fork(partial(_try_parse, file, text))
+    except OSError:  # for example, the node has no free process ids
         return _try_parse(file, text)
-    result: list[str] | str = json.loads(done.stdout)
     return result
 
 
@@ -116,7 +108,3 @@ def _text(element: object, where: str) -> str:
             raise SettingsError(
                 f"{where}: {str(element)[:80]!r} is not a regular expression; put it in quotes"
             )
-
-
-if __name__ == "__main__":
-    json.dump(_try_parse(Path(sys.argv[1]), sys.stdin.buffer.read()), sys.stdout)
