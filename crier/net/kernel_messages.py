@@ -9,8 +9,6 @@ The classes here are those that pyroute2 defines only in modules with such impor
 
 from __future__ import annotations
 
-import errno
-import socket
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -19,10 +17,6 @@ from pyroute2.netlink import nla, nlmsg
 
 from crier.net import netlink
 
-ROUTING, SOCK_DIAG = 0, 4
-"""Protocols of netlink sockets."""
-_SOL_NETLINK, _STRICT_CHECK = 270, 12
-"""The socket option NETLINK_GET_STRICT_CHK, without which the kernel ignores the filter of a dump."""
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
 """A lock, because pyroute2 prepares each class when it is first used, and several threads may do that at
@@ -81,29 +75,18 @@ def dump(
     keep: Callable[[bytes], bool],
     most: int | None = None,
 ) -> list[Any]:
-    """Return at most `most` entries of a kernel table, decoded as `message_class`.
-
-    The kernel filters by the fields in `body`, and `keep` then filters by each entry's undecoded bytes.
-    """
-    with _open(protocol) as kernel:
-        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
-        found = netlink.dump(kernel, request, body, lambda each: keep(each.body), most)
-    return [_decode(message_class, each) for each in found]
+    """Do the same as `netlink.read_table`, and decode the entries as `message_class`."""
+    return [decode(message_class, each) for each in netlink.read_table(protocol, request, body, keep, most)]
 
 
 def change(request: int, flags: int, body: bytes) -> None:
     """Add or delete an object over rtnetlink, such as a filter, and wait for the acknowledgement."""
-    with _open(ROUTING) as kernel:
+    with netlink.open_socket(netlink.ROUTING) as kernel:
         netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
 
 
-def _open(protocol: int) -> socket.socket:
-    if not hasattr(socket, "AF_NETLINK"):  # the command also runs on macOS
-        raise OSError(errno.EAFNOSUPPORT, "only Linux has netlink")
-    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
-
-
-def _decode(kind: Any, found: netlink.Message) -> Any:
+def decode(kind: Any, found: netlink.Message) -> Any:
+    """Decode a message of the kernel.  `kind` is its pyroute2 class."""
     with _CODEC:
         message = kind(netlink.encode(found.kind, found.flags, found.body))
         message.decode()

@@ -10,6 +10,8 @@ import socket
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any, Final, NamedTuple
 
+from crier.net.netlink import ROUTING, SOCK_DIAG
+
 MAX_ENTRIES: Final = 4000
 """Largest number of entries that are read from a table for each IP version.  A node may have all routes of
 the Internet."""
@@ -64,7 +66,7 @@ def list_neighbours() -> dict[str, str]:
 
 def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:
     """Return the hosts whose SYN has arrived at a TCP port of this machine, but not their ACK."""
-    from crier.net.kernel_messages import SOCK_DIAG, Socket, SocketsWanted, dump, encode
+    from crier.net.kernel_messages import Socket, SocketsWanted, dump, encode
 
     hosts = set()
     for family in _FAMILIES:
@@ -84,7 +86,7 @@ def _unmap(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
 
 def _dump(request: int, kind: Any, **wanted: int) -> list[Any]:
     """Return the first `MAX_ENTRIES` entries of a table.  The kernel selects by the `wanted` fields."""
-    from crier.net.kernel_messages import ROUTING, dump, encode
+    from crier.net.kernel_messages import dump, encode
 
     def has_family(body: bytes) -> bool:
         return body[0] == wanted["family"]  # a kernel without IPv6 returns all other families

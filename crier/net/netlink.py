@@ -1,5 +1,8 @@
-"""Encodes and decodes netlink(7) messages.  The code is in the library `bgp_lite`, which needs it, too."""
+"""Sends and receives netlink(7) messages.  The codec is in the library `bgp_lite`, which needs it, too."""
 
+import errno
+import socket
+from collections.abc import Callable
 from typing import Final
 
 from bgp_lite.host.netlink import (
@@ -26,6 +29,8 @@ __all__ = [
     "ERROR",
     "MAX_DATAGRAM",
     "NETFILTER",
+    "ROUTING",
+    "SOCK_DIAG",
     "BadNetlink",
     "Message",
     "attributes",
@@ -34,8 +39,32 @@ __all__ = [
     "encode",
     "encode_attribute",
     "messages",
+    "open_socket",
     "read_error",
+    "read_table",
 ]
 
-NETFILTER: Final = 12
-"""The protocol of sockets for nftables and conntrack (NETLINK_NETFILTER).  Python has no name for it."""
+ROUTING, SOCK_DIAG, NETFILTER = 0, 4, 12
+"""Protocols of netlink sockets.  NETFILTER is for nftables and conntrack."""
+_SOL_NETLINK: Final = 270
+_STRICT_CHECK: Final = 12
+"""The socket option NETLINK_GET_STRICT_CHK, without which the kernel ignores the filter of a dump."""
+
+
+def open_socket(protocol: int) -> socket.socket:
+    """Open a blocking netlink socket.  Raises OSError."""
+    if not hasattr(socket, "AF_NETLINK"):  # the command also runs on macOS
+        raise OSError(errno.EAFNOSUPPORT, "only Linux has netlink")
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+
+
+def read_table(
+    protocol: int, request: int, body: bytes, keep: Callable[[bytes], bool], most: int | None = None
+) -> list[Message]:
+    """Return at most `most` entries of a kernel table.  Raises OSError.
+
+    The kernel filters by the fields in `body`, and `keep` then filters by each entry's bytes.
+    """
+    with open_socket(protocol) as kernel:
+        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
+        return dump(kernel, request, body, lambda each: keep(each.body), most)

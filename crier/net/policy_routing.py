@@ -19,7 +19,8 @@ from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from crier.net import netlink
-from crier.net.kernel_messages import ROUTING, change, dump, encode
+from crier.net.kernel_messages import change, dump, encode
+from crier.net.netlink import ROUTING
 
 RTPROT_CRIER: Final = 199
 """The `proto` of Crier's rules and routes.  Neither iproute2 nor FRR uses this number."""

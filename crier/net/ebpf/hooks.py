@@ -14,6 +14,7 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
+from crier.net import netlink
 from crier.net.ebpf.calls import Command, Program, call, make_attributes
 
 _LOOPBACK: Final = 1
@@ -32,6 +33,8 @@ _CREATE_NEW: Final = 0x600
 """NLM_F_CREATE and NLM_F_EXCL."""
 _CLSACT_HANDLE, _CLSACT_PARENT = 0xFFFF_0000, 0xFFFF_FFF1
 _DIRECT_ACTION: Final = 1
+_TC_REQUEST: Final = struct.Struct("=4xi4xI4x")
+"""`struct tcmsg` with only the interface and the parent."""
 _INDEX: Final = slice(4, 8)
 """The bytes of `struct tcmsg` that have the interface."""
 
@@ -126,12 +129,17 @@ class ClassicTc:
         self._interface = interface
         self._direction = direction
 
-    def _read(self, request: int, **fields: int) -> list[Any]:
-        from crier.net.kernel_messages import ROUTING, TcMessage, dump, encode
-
-        body = encode(TcMessage, (), index=self._interface, **fields)
+    def _read(self, request: int, parent: int = 0) -> list[Any]:
+        """Return the interface's qdiscs, or its filters under `parent`."""
+        body = _TC_REQUEST.pack(self._interface, parent)
         # the kernel lists the qdiscs of all interfaces
-        return dump(ROUTING, request, body, TcMessage, lambda found: found[_INDEX] == body[_INDEX])
+        found = netlink.read_table(netlink.ROUTING, request, body, lambda each: each[_INDEX] == body[_INDEX])
+        # With tcx, most nodes have no classic filter.  They need no decoder, which takes 0.6 MiB.
+        if not found:
+            return []
+        from crier.net.kernel_messages import TcMessage, decode
+
+        return [decode(TcMessage, each) for each in found]
 
     def _change(self, request: int, attributes: Sequence[tuple[str, object]], **fields: int) -> None:
         from crier.net.kernel_messages import TcMessage, change, encode

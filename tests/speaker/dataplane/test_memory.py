@@ -47,6 +47,7 @@ subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 flags = "--node-name=a --pod-name=a --namespace=a --exclude-l2-file=excluded.yaml --state-dir=. --bpffs-dir=."
 chosen = settings.parse(flags.split(), {})
 leftovers.remove_all(Installation.of(chosen))
+assert "pyroute2" not in sys.modules  # as long as the node has no classic tc filter
 path_check.list_half_open_clients(7946)
 members = [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)]
 document = trio.run(lambda: host.document(chosen, members, ping=ping))
