@@ -1,12 +1,13 @@
 """Measures the memory of a speaker as its pod's cgroup counts it: Crier's from the image, and MetalLB's.
 
     python bench/pod_memory.py [--systems crier,metallb] [--services 100] [--nodes 3] [--seconds 20]
-                               [--starts 5]
+                               [--starts 5 [--against IMAGE]]
 
 Needs root.  One speaker runs in a memory cgroup, from files that are not in the page cache, as after a boot.
 It is measured with one VIP, after `crier status`, `why` and `doctor`, and with more VIPs.  `CRIER_IMAGE`
 names an unpacked image; without it, hack/rootfs.py makes one.  `--starts` then restarts Crier's speaker, and
-measures the CPU time of all its processes until it responds for a VIP again.
+measures the CPU time of all its processes until it responds for a VIP again.  With `--against`, the speaker
+of another unpacked image takes turns with it, because a machine's speed varies between two runs.
 """
 
 from __future__ import annotations
@@ -103,12 +104,14 @@ class MeasuredProcesses(Processes):
 
     def __init__(self, run: Run, group: Path, files: Path, copy: Path) -> None:
         super().__init__(run)
-        self._group, self._files, self._copy = group, files, copy
+        self._group, self._files = group, files
+        self.copy = copy
+        """The program or image that the next speaker runs."""
 
     def start(self, name: str, argv: Sequence[str], **options: Any) -> LabProcess:
         if name == f"speaker-{NODE}":
             enter = "/bin/sh", "-c", 'echo $$ > "$0"; exec "$@"', str(self._group / "cgroup.procs")
-            argv = [*enter, *(str(self._copy) if each == str(self._files) else each for each in argv)]
+            argv = [*enter, *(str(self.copy) if each == str(self._files) else each for each in argv)]
         return super().start(name, argv, **options)
 
 
@@ -129,6 +132,26 @@ async def measure_start(cluster: Cluster) -> float:
         while b"took_over" not in speaker.log.read_bytes()[speaker.log_start :]:  # noqa: ASYNC110
             await trio.sleep(0.01)
     return read_cpu(speaker.pid)
+
+
+async def compare_starts(cluster: Cluster, count: int, against: Path | None) -> None:
+    """Print the median CPU time of `count` starts, and compare it with that of the image `against`."""
+    processes = cluster.processes
+    assert isinstance(processes, MeasuredProcesses)
+    own = processes.copy
+    seconds: dict[Path, list[float]] = {each: [] for each in (against, own) if each is not None}
+    for _ in range(count):
+        for files, measured in seconds.items():
+            processes.copy = files
+            measured.append(await measure_start(cluster))
+    print(f"crier: {statistics.median(seconds[own]):.2f} s of CPU until it responds to ARP", flush=True)
+    if against is not None:
+        shares = [ours / theirs for ours, theirs in zip(seconds[own], seconds[against], strict=True)]
+        print(
+            f"{against}: {statistics.median(seconds[against]):.2f} s; the median pair needs "
+            f"{statistics.median(shares):.0%} of that ({min(shares):.0%} to {max(shares):.0%})",
+            flush=True,
+        )
 
 
 async def play(cluster: Cluster, name: str, group: Path, options: argparse.Namespace) -> None:
@@ -153,8 +176,8 @@ async def play(cluster: Cluster, name: str, group: Path, options: argparse.Names
             done = await trio.run_process(command, capture_stdout=True, check=False)
             print(f"{name}: crier {words[0]} has the exit status {done.returncode}", file=sys.stderr)
         await measure("after crier status, why and doctor")
-        if starts := [await measure_start(cluster) for _ in range(options.starts)]:
-            print(f"{name}: {statistics.median(starts):.2f} s of CPU until it responds to ARP", flush=True)
+        if options.starts:
+            await compare_starts(cluster, options.starts, options.against)
     if (services := options.services) > 1:
         await trio.to_thread.run_sync(speaker_cost.fill, api, cluster, services - 1)
         with trio.fail_after(speaker_cost.PATIENCE):
@@ -185,6 +208,7 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=20.0, help="the rest before each measurement")
     parser.add_argument("--starts", type=int, default=0)
+    parser.add_argument("--against", type=Path, help="an unpacked image whose starts are compared")
     options = parser.parse_args()
     for name in options.systems.split(","):
         try:
