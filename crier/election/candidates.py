@@ -70,8 +70,7 @@ Exclusions: TypeAlias = Mapping[str, Exclusion]
 """For each node that is not a candidate, the reason."""
 
 
-@dataclass(frozen=True, slots=True)
-class ServiceOptions:
+class ServiceOptions(msgspec.Struct, frozen=True):
     """Command line flags of the speaker that decide which Services and nodes it considers."""
 
     lb_class: str = ""

@@ -11,6 +11,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, Self, TypeVar
 
+from msgspec import Struct
+
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.endpoints import EndpointSlice
@@ -21,8 +23,7 @@ from crier.kube.model.pool import Pool, PoolIndex, PoolObject, ResolvePools, rea
 from crier.kube.model.service import Service
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class Configuration:
+class Configuration(Struct, frozen=True, eq=False):
     """Pools and L2Advertisements that were checked together.  `==` is only true for the same object."""
 
     pools: PoolIndex
@@ -58,8 +59,7 @@ class Configuration:
         return tuple(ad for ad in self.attached.get(pool.name, ()) if ad.selects_service(service.labels))
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeSet:
+class ChangeSet(Struct, frozen=True):
     """The Services that changed between the previous `ClusterView` and this one."""
 
     number: int

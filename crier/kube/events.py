@@ -16,6 +16,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal, TypeAlias
 
 import trio
+from msgspec import Struct
 
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, NotFound, TooManyRequests, Unavailable
@@ -45,8 +46,7 @@ BATCH: Final = 16
 EventType: TypeAlias = Literal["Normal", "Warning"]
 
 
-@dataclass(frozen=True, slots=True)
-class Reference:
+class Reference(Struct, frozen=True):
     """Identifies the object that an event is about."""
 
     api_version: str

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -32,8 +31,7 @@ class _ListWire(msgspec.Struct, frozen=True):
 _LIST: Final = msgspec.json.Decoder(_ListWire)
 
 
-@dataclass(frozen=True, slots=True)
-class Page:
+class Page(msgspec.Struct, frozen=True):
     """One page of a list."""
 
     items: tuple[msgspec.Raw, ...]

@@ -11,10 +11,10 @@ import ipaddress
 import random
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 import trio
+from msgspec import Struct, field
 
 from bgp_lite.bfd.driver import Driver, Peer, Running
 from bgp_lite.bfd.packet import Diagnostic, State
@@ -56,8 +56,7 @@ _DIAGNOSTICS: Final = {
 }
 
 
-@dataclass(slots=True, eq=False)
-class _Session:
+class _Session(Struct, eq=False):
     peer: BfdPeer
     running: Running | None = None
     problem: str = ""

@@ -60,8 +60,7 @@ class L2AdvertisementObject(SpecObject[_SpecWire], spec=_SpecWire):
     __slots__ = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Preference:
+class Preference(msgspec.Struct, frozen=True):
     """Makes the nodes that match a selector the preferred owners of VIPs."""
 
     weight: int

@@ -8,8 +8,9 @@ same form.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 BEGAN: Final = "nodeAssigned"
 """The Event's reason when a node starts to announce a Service.  It is the same as MetalLB's."""
@@ -22,8 +23,7 @@ LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000}
 """The annotations, and the largest number of characters that is read of each."""
 
 
-@dataclass(frozen=True, slots=True)
-class Announcement:
+class Announcement(Struct, frozen=True):
     """The fact that a node has begun to announce a Service."""
 
     node: str

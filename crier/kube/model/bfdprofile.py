@@ -7,7 +7,6 @@ validates the values.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 
 import msgspec
 
@@ -31,8 +30,7 @@ class BfdProfileObject(SpecObject[_SpecWire], spec=_SpecWire):
     __slots__ = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BfdProfile:
+class BfdProfile(msgspec.Struct, frozen=True, kw_only=True):
     """A BFDProfile whose values are valid. The defaults are those of FRR, as in MetalLB."""
 
     name: str

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -20,13 +19,12 @@ class _ConfigMapWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(_ConfigMapWire)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ConfigMap:
+class ConfigMap(msgspec.Struct, frozen=True, kw_only=True):
     """The fields of a ConfigMap that Crier uses."""
 
     namespace: str
     name: str
-    data: Mapping[str, str] = field(default_factory=dict)
+    data: Mapping[str, str] = msgspec.field(default_factory=dict)
 
     @classmethod
     def decode(cls, data: bytes) -> ConfigMap:

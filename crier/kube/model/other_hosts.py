@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from crier.kube.model.addresses import Address, parse_address, valid_addresses
 from crier.kube.model.bgppeer import BgpPeerObject
@@ -39,8 +40,7 @@ class Role(Enum):
     BGP_PEER = "peer"
 
 
-@dataclass(frozen=True, slots=True)
-class OtherHost:
+class OtherHost(Struct, frozen=True):
     """A host that is no node.  `str()` returns it for a message."""
 
     role: Role

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
@@ -40,8 +39,7 @@ class SelectorWire(msgspec.Struct, frozen=True, rename="camel"):
     match_expressions: tuple[ExpressionWire, ...] | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Requirement:
+class Requirement(msgspec.Struct, frozen=True):
     """A condition for one label."""
 
     key: str
@@ -75,8 +73,7 @@ class Requirement:
                 return f"!{self.key}"
 
 
-@dataclass(frozen=True, slots=True)
-class Selector:
+class Selector(msgspec.Struct, frozen=True):
     """Matches labels that meet all requirements. `str()` returns it in kubectl's format."""
 
     requirements: tuple[Requirement, ...] = ()

@@ -13,8 +13,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.timestamps import format_time, parse_time
@@ -30,8 +31,7 @@ _NODE_NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
 _MAC: Final = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
-@dataclass(frozen=True, slots=True)
-class Taken:
+class Taken(Struct, frozen=True):
     """The reply of another host to the ARP probe for an address."""
 
     mac: str

@@ -119,8 +119,7 @@ Handler: TypeAlias = Callable[[], Response | Awaitable[Response]]
 """A function that returns the page for one path."""
 
 
-@dataclass(frozen=True, slots=True)
-class Queried:
+class Queried(msgspec.Struct, frozen=True):
     """The handler of a path that also takes a query.  `page` gets the requests without one, `answer` the
     rest.
     """

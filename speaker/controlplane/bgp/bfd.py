@@ -9,8 +9,9 @@ An *unnumbered* peer is configured by its interface, and its link-local address 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import TypeAlias
+
+from msgspec import Struct, field
 
 from bgp_lite.errors import Explanation
 from bgp_lite.host.addresses import addresses, on_link
@@ -21,8 +22,7 @@ Key: TypeAlias = tuple[str, str, bool]
 """Address, device and multihop, which identify a BFD session."""
 
 
-@dataclass(frozen=True, slots=True)
-class BfdChange:
+class BfdChange(Struct, frozen=True):
     """The BFD state of one BGPPeer."""
 
     peer: str

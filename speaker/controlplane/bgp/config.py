@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
+from msgspec import Struct
+
 from crier.kube import resources
 from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import (
@@ -66,8 +68,7 @@ class BgpObjects:
     """The Secrets with the passwords of peers, by `namespace/name`.  None if FRR-K8s reads them itself."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class BgpConfiguration:
+class BgpConfiguration(Struct, frozen=True, eq=False):
     """The valid BGP configuration of one node.  `==` is only true for the same object."""
 
     peers: tuple[BgpPeer, ...]

@@ -11,8 +11,10 @@ setting costs the session of one node only.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
+
+from msgspec import Struct
 
 from crier.kube.model.bgppeer import BgpPeer
 
@@ -68,8 +70,7 @@ def _apply_in_place(old: BgpPeer, new: BgpPeer) -> BgpPeer:
     return replace(changed, keepalive_time=new.keepalive_time) if old.hold_time == new.hold_time else changed
 
 
-@dataclass(slots=True)
-class _Renewal:
+class _Renewal(Struct):
     """A session that is being renewed."""
 
     started_at: float

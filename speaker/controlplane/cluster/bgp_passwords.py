@@ -7,11 +7,12 @@ controller grants it access to the Secrets that BGPPeers refer to (`allocator/se
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import trio
+from msgspec import Struct, field
 
 from crier.kube.client import Api
 from crier.kube.model.bgppeer import BASIC_AUTH
@@ -31,8 +32,7 @@ def decode_password(data: bytes) -> Secret:
     return replace(secret, data={"password": secret.data["password"]} if has_password else {})
 
 
-@dataclass(slots=True, eq=False)
-class _WatchedSecret:
+class _WatchedSecret(Struct, eq=False):
     mirror: Mirror[Secret] = field(default_factory=lambda: Mirror(decode_password))
     """The local copy that the watch keeps up to date.  It is `synced` after the first successful read."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)

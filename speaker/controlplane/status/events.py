@@ -9,8 +9,9 @@ The *BPF program* does connection persistence: it keeps connections alive when a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec import Struct, field
 
 from crier.election.reasons import UsedByNode
 from crier.inspect.speaker_documents import GatewayStatus
@@ -25,8 +26,7 @@ from crier.kube.model.service import Service
 COMPONENT: Final = "metallb-speaker"
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
+class Event(Struct, frozen=True):
     """A Kubernetes Event to write, about a Service, a Node or an object of the configuration."""
 
     about: Reference

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct, field
 
 from crier.net import arp, ndp
 from crier.net.ethernet import BROADCAST, BadFrame, is_group
@@ -71,8 +72,7 @@ class NodeReplied(NamedTuple):
 Response: TypeAlias = Reply | UsedByOther | NodeReplied | Drop
 
 
-@dataclass(slots=True)
-class ReplyTables:
+class ReplyTables(Struct):
     """The prepared replies of one interface.  The tables change with the desired state and the interfaces."""
 
     mac: bytes

@@ -14,10 +14,9 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from crier.net import arp, ndp
 from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
@@ -72,8 +71,7 @@ class VipCounters(Struct):
     gratuitous_sent: int = 0
 
 
-@dataclass(slots=True)
-class _Interface:
+class _Interface(Struct):
     """One interface in use."""
 
     link: Link

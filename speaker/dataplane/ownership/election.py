@@ -12,9 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from typing import Final
+
+from msgspec import Struct
 
 from crier.election.owner import find_owner, find_speaker
 from crier.ops.text import some
@@ -34,8 +36,7 @@ WITNESSES: Final = 10
 """
 
 
-@dataclass(frozen=True, slots=True)
-class MembershipChange:
+class MembershipChange(Struct, frozen=True):
     """The difference between two states of the gossip members, as sets of names."""
 
     lost: AbstractSet[str]

@@ -32,10 +32,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
@@ -130,8 +130,7 @@ class Peer:
         return self.stopping
 
 
-@dataclass(slots=True)
-class _ArpPinger:
+class _ArpPinger(Struct):
     """The ARP pings to one node, and its replies."""
 
     targets: tuple[Target, ...]
@@ -206,8 +205,7 @@ class _Unknown(Struct, frozen=True):
 _State: TypeAlias = _Running | _Suspected | _Away | _Failed | _Unknown
 
 
-@dataclass(slots=True)
-class _Node:
+class _Node(Struct):
     """Another node."""
 
     name: str

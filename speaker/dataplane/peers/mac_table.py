@@ -7,11 +7,10 @@ they are on the same network as this node, the kernel's ARP table has their MAC 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from crier.net.ethernet import render_mac
 from speaker.dataplane.peers.sender import Sender
@@ -38,8 +37,7 @@ class MemberMacs(Struct, frozen=True):
     has_left: bool = False
 
 
-@dataclass(slots=True)
-class MacTable:
+class MacTable(Struct):
     """Maps MAC addresses to speakers, to tell a peer's frame from the frame of a foreign host."""
 
     path: Path = ARP_TABLE

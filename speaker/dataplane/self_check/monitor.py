@@ -17,11 +17,10 @@ import random
 from collections import deque
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
@@ -85,8 +84,7 @@ class Finding(Struct, frozen=True):
     """MAC address of a host that should not have replied."""
 
 
-@dataclass(slots=True)
-class _OpenQuery:
+class _OpenQuery(Struct):
     query: Query
     until: float
     replies: list[Sender] = field(default_factory=list)

@@ -18,8 +18,9 @@ A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it id
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from typing import Final
+
+from msgspec import Struct, field
 
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.state import VipState
@@ -37,8 +38,7 @@ ADVICE: Final = (
 )
 
 
-@dataclass(slots=True)
-class _Suspicion:
+class _Suspicion(Struct):
     """The evidence so far that this node's replies for the VIP `address` get lost."""
 
     address: str

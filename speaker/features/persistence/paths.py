@@ -28,11 +28,10 @@ import zlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from speaker.features.persistence.kernel.keys import Contents, number
 from speaker.features.persistence.kernel.layout import Bound, Order, Peer, PeerKey
@@ -85,8 +84,7 @@ class _TestSchedule(Struct):
     sent_at: float = -math.inf
 
 
-@dataclass(slots=True)
-class _Path:
+class _Path(Struct):
     """The state of the path from one interface to one peer."""
 
     mac: bytes = b""

@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Final, TypeVar
+
+from msgspec import Struct, field
 
 from crier.election.candidates import L2Objection
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
@@ -36,8 +37,7 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 
-@dataclass(slots=True)
-class ServiceFacts:
+class ServiceFacts(Struct):
     """The facts about the Services that the program needs."""
 
     vips: dict[str, VipFlag] = field(default_factory=dict)
