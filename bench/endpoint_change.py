@@ -3,15 +3,17 @@
     python bench/endpoint_change.py [--services 10000] [--changes 10] [--flag=--balance]
 
 Needs root.  One real speaker runs with the embedded API server in a network namespace, and owns all VIPs.
-The result is the time of both its processes, without what they use at rest.
+The result is the time of both its processes, without what they use at rest.  Both are medians, so they omit
+the work that a speaker does once a minute.
 """
 
 from __future__ import annotations
 
 import argparse
+import statistics
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -28,9 +30,13 @@ from lab.host.process import descendants
 OWNER: Final = name_node(0)
 OTHER: Final = name_node(1)
 """A node without a speaker."""
-CHANGE_INTERVAL: Final = 1.5
+START_TIME: Final = 20.0
+STEP_TIME: Final = 1.5
 """Seconds in which the speaker finishes the work for one change."""
-REST_TIME: Final = 10.0
+REST_STEPS: Final = 7
+MAX_REST_LOAD: Final = 0.03
+"""A speaker that uses a larger share of a core is still starting."""
+MAX_REST_ATTEMPTS: Final = 18
 
 
 class Case(NamedTuple):
@@ -53,7 +59,7 @@ def read_cpu(pid: int) -> float:
 
 
 def start_speaker(stage: Stage, flags: Sequence[str]) -> int:
-    """Start the speaker on a LAN of its own, wait until it is at rest, and return its process id."""
+    """Start the speaker on a LAN of its own, and return its process id."""
     netns.run("ip", "link", "add", "eth0", "up", "type", "veth", "peer", "name", "vethlan")
     netns.run("ip", "link", "set", "vethlan", "up")
     netns.run("ip", "address", "add", f"{address_node(0)}/8", "dev", "eth0")
@@ -67,29 +73,45 @@ def start_speaker(stage: Stage, flags: Sequence[str]) -> int:
         "CRIER_BPFFS_DIR": str(stage.directory),
     }
     speaker = stage.start("speaker", *flags, env=environment)
-    time.sleep(2 * REST_TIME)
-    for pid in (*descendants(speaker.pid), speaker.pid):
-        objects.wait_for_rest(pid)
+    time.sleep(START_TIME)
     if speaker.poll() is not None:
         raise LabError("the speaker has ended")
     return speaker.pid
 
 
+def measure_step(pid: int, act: Callable[[], object] = lambda: None) -> float:
+    """Call `act`, and return the CPU seconds that a speaker uses in the `STEP_TIME` from then on."""
+    before = read_cpu(pid)
+    act()
+    time.sleep(STEP_TIME)
+    return read_cpu(pid) - before
+
+
+def measure_rest(pid: int) -> float:
+    """Wait until the work of the start is done.  Return the CPU seconds of a step without a change."""
+    for _ in range(MAX_REST_ATTEMPTS):
+        seconds = statistics.median(measure_step(pid) for _ in range(REST_STEPS))
+        if seconds < MAX_REST_LOAD * STEP_TIME:
+            return statistics.median(measure_step(pid) for _ in range(REST_STEPS))
+    raise LabError(f"the speaker does not come to rest: it uses {seconds / STEP_TIME:.0%} of a core")
+
+
+def set_endpoints(stage: Stage, service: str, nodes: Sequence[str]) -> None:
+    endpoints = [{"addresses": [f"10.50.0.{at}"], "nodeName": node} for at, node in enumerate(nodes, 1)]
+    stage.api.merge(resources.ENDPOINT_SLICES.path("default", service), {"endpoints": endpoints})
+
+
 def measure(changes: int, flags: Sequence[str], stage: Stage) -> None:
     pid = start_speaker(stage, flags)
-    before = read_cpu(pid)
-    time.sleep(REST_TIME)
-    rest_rate = (read_cpu(pid) - before) / REST_TIME
-    print(f"at rest: {rest_rate:.2%} of a core", flush=True)
+    at_rest = measure_rest(pid)
+    print(f"at rest: {at_rest / STEP_TIME:.2%} of a core", flush=True)
     for case in CASES:
-        began, before = time.monotonic(), read_cpu(pid)
-        for number in range(changes):
-            nodes = enumerate(case.states[number % 2], 1)
-            endpoints = [{"addresses": [f"10.50.0.{at}"], "nodeName": node} for at, node in nodes]
-            stage.api.merge(resources.ENDPOINT_SLICES.path("default", case.service), {"endpoints": endpoints})
-            time.sleep(CHANGE_INTERVAL)
-        used = read_cpu(pid) - before - rest_rate * (time.monotonic() - began)
-        print(f"{case.label}: {1000 * used / changes:.1f} ms", flush=True)
+        there_and_back = [partial(set_endpoints, stage, case.service, nodes) for nodes in case.states]
+        rounds = [
+            statistics.mean(measure_step(pid, change) for change in there_and_back)
+            for _ in range(changes // 2)
+        ]
+        print(f"{case.label}: {1000 * (statistics.median(rounds) - at_rest):.1f} ms", flush=True)
 
 
 def main() -> None:
@@ -98,8 +120,8 @@ def main() -> None:
     parser.add_argument("--changes", type=int, default=10)
     parser.add_argument("--flag", action="append", default=[], help="a further flag of the speaker")
     options = parser.parse_args()
-    if options.services < 10:
-        parser.error("use at least 10 Services")
+    if options.services < 10 or options.changes < 2:
+        parser.error("use at least 10 Services and 2 changes")
     objects.play(1, options.services, partial(measure, options.changes, options.flag))
 
 
