@@ -44,16 +44,21 @@ class Admission:
     def blocks_some_clients(self) -> bool:
         """True if the policies may admit some addresses outside the cluster, but not all."""
         all_policies = (*self.policies, *self.possible_policies)
-        return (
-            bool(all_policies)
-            and not self.blocks_all_clients
-            and not any(each.admits_all(self.ports) for each in all_policies)
-        )
+        return bool(all_policies) and not self.blocks_all_clients and not self.is_open_by(all_policies)
 
     @property
     def networks(self) -> tuple[str, ...]:
         """The networks that the policies admit."""
         return tuple(network for policy in self.policies for network in policy.find_networks(self.ports))
+
+    def is_open_by(self, policies: Sequence[NetworkPolicy]) -> bool:
+        """Return whether these policies admit every client, in each IP family of the Service."""
+        of_vips = {"IPv6" if ":" in vip else "IPv4" for vip in self.service.ingress_ips if vip}
+        families = of_vips or self.service.ip_families or ("IPv4",)
+        return all(
+            any(policy.admits_all(self.ports, is_ipv6=family == "IPv6") for policy in policies)
+            for family in families
+        )
 
     def may_admit(self, address: str) -> bool:
         """Return False if the policies certainly block packets from this address to the pods."""
@@ -80,7 +85,7 @@ class Admission:
         for policy in relevant_policies:
             if sources and all(policy.admits(source, self.ports) for source in sources):
                 return ""
-            if policy.admits_all(self.ports):
+            if policy.admits_all(self.ports, is_ipv6=":" in target):
                 return ""
         return f"NetworkPolicy {name_policies(relevant_policies)}" if relevant_policies else ""
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from crier.diagnosis.admission import Admissions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import Connection, WhyDocument
@@ -40,6 +41,17 @@ def test_source_ranges_without_the_nodes() -> None:
     skipped = [step.text for step in found.steps if step.state == "skipped"]
     assert len(skipped) == 2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
+
+
+def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
+    def find(*networks):
+        state = limited(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
+        admission = Admissions(state).of(state.services["default/web"])
+        blocking = [admission.find_blocking_policy([each], each) for each in (VIP, "fd00::1")]
+        return admission.blocks_some_clients, blocking
+
+    assert find("0.0.0.0/0") == (True, ["", "NetworkPolicy default/closed"])
+    assert find("0.0.0.0/0", "::/0") == (False, ["", ""])
 
 
 def test_source_ranges_with_the_nodes() -> None:

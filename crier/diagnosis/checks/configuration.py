@@ -209,7 +209,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     """
     # `admission.policies` are those that certainly select the Service's pods.
     admission = admissions.of(survey.cluster.services[key])
-    if not admission.policies or any(each.admits_all(admission.ports) for each in admission.policies):
+    if not admission.policies or admission.is_open_by(admission.policies):
         return None
     policies = f"NetworkPolicy {name_policies(admission.policies)}"
     command = edit("networkpolicy", admission.service.namespace, admission.policies[0].metadata.name)

@@ -90,9 +90,12 @@ class NetworkPolicy(msgspec.Struct, frozen=True):
             for block in self._find_blocks(ports)
         )
 
-    def admits_all(self, ports: Sequence[EndpointPort]) -> bool:
-        """Return whether a rule admits every address of at least one IP family."""
-        return any(block.cidr.endswith("/0") and not block.without for block in self._find_blocks(ports))
+    def admits_all(self, ports: Sequence[EndpointPort], *, is_ipv6: bool) -> bool:
+        """Return whether a rule admits every address of an IP family."""
+        return any(
+            block.cidr.endswith("/0") and (":" in block.cidr) == is_ipv6 and not block.without
+            for block in self._find_blocks(ports)
+        )
 
     def _find_blocks(self, ports: Sequence[EndpointPort]) -> Iterator[_BlockWire]:
         for rule in self.spec.ingress or ():
