@@ -20,6 +20,7 @@ from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import parse_time
 from crier.ops.remedies import Remedy
+from crier.ops.text import some
 from crier_cli.verify.client import PORT
 from crier_cli.why.steps import StepName
 
@@ -87,8 +88,13 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
 
 def _check_pools(cluster: ClusterState, only: Collection[str]) -> list[Finding]:
     _, problems = read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)
-    remedy = Remedy("correct this IPAddressPool")
-    return [step(StepName.POOLS, "error", problem, remedy, grade="follows") for problem in problems]
+    correct = Remedy("correct this IPAddressPool")
+    checks = [step(StepName.POOLS, "error", problem, correct, grade="follows") for problem in problems]
+    names = {pool.name for pool in cluster.pools.values()}
+    if names and (unknown := sorted(set(only) - names)):
+        text, choose = f"there is no pool {some(unknown)}", Remedy(f"choose from {some(sorted(names))}")
+        checks.append(step(StepName.POOLS, "error", f"--pool: {text}", choose, grade="follows"))
+    return checks
 
 
 def choose_name() -> str:

@@ -41,8 +41,6 @@ class Stage:
         """True if the namespace may exist because of this run."""
         self._clients: tuple[str, ...] = ()
         """The nodes that have a client pod; empty until `start_pods` has succeeded."""
-        self.lan_refused = ""
-        """Why the cluster refuses pods that use the node's network; "" if it allows them."""
 
     async def create(self) -> None:
         """Delete the leftovers of earlier runs, and create the namespace.  Raises ApiError."""
@@ -132,15 +130,17 @@ class Stage:
             await self._create(NETWORK_POLICIES, objects.network_policy())
         await self._create_pod(objects.backend_pod(first, image))
         interval = objects.request_interval(len(images), len(addresses))
+        may_use_lan = True
         for node, image in images.items():
             # Try a pod with hostNetwork, which can also test over the LAN.  After one refusal, use normal
             # pods.
-            if not self.lan_refused:
+            if may_use_lan:
                 try:
                     await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=True))
                     continue
                 except Forbidden as problem:
-                    self.lan_refused = problem.message
+                    may_use_lan = False
+                    self._say(f"no test over the LAN, because hostNetwork is refused: {problem.message}")
             await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=False))
         self._clients = tuple(images)
 

@@ -11,7 +11,7 @@ import pytest
 
 from crier.inspect.speaker_documents import BgpPlacement, DataPlaneStatus, ServicePlacement, WhyDocument
 from crier.kube.client import Api
-from crier.kube.errors import AlreadyExists
+from crier.kube.errors import AlreadyExists, Forbidden
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS
 from crier_cli.drain.routes import Announcement, Announcements
@@ -161,7 +161,9 @@ def test_one_target_for_each_pool_and_address_family() -> None:
     targets, checks = objects.choose_targets(cluster(pools=pools), ())
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6")]
     assert [(check.state, "red" in check.text) for check in checks] == [("skipped", True)]
-    assert objects.choose_targets(cluster(pools=pools), ["none"])[1][0].state == "fail"
+    for only in (["none"], ["both", "none"]):
+        (check,) = objects.choose_targets(cluster(pools=pools), only)[1]
+        assert (check.state, check.text) == ("fail", "--pool: there is no pool none")
     pools["red"] = pool_object("red", "10.0.0.0/24")
     targets, (check,) = objects.choose_targets(cluster(pools=pools), ())
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6"), Target("red", "IPv4")]
@@ -212,6 +214,21 @@ async def test_the_reason_why_the_tests_own_server_does_not_run() -> None:
             assert await stage.explain_backend() == reason
         api.close()
     assert "ImagePullBackOff" in findings.check_backend("ImagePullBackOff").text
+
+
+async def test_a_refused_host_network_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    said, created = [], []
+
+    async def create(resource, body):
+        if body["spec"].get("hostNetwork"):
+            raise Forbidden(403, "Forbidden", "violates PodSecurity")
+        created.append(resource)
+
+    stage = VerifyStage(None, said.append)
+    monkeypatch.setattr(stage, "_create", create)
+    await stage.start_pods({"iris1": "crier", "iris2": "crier"}, (ADDRESS,))
+    assert said == ["no test over the LAN, because hostNetwork is refused: violates PodSecurity"]
+    assert created.count(PODS) == 3
 
 
 async def test_only_namespaces_of_earlier_runs_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
