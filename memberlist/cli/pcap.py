@@ -248,6 +248,7 @@ def _ipv6(time: float, packet: bytes, wanted: int) -> Datagram | None:
     if len(packet) < 40 or packet[0] >> 4 != 6:
         return None
     (length,) = struct.unpack_from("!H", packet, 4)
+    length = length or len(packet) - 40  # as with IPv4, segmentation offload can leave it at 0
     following, at = packet[6], 40
     ends = f"[{ipaddress.IPv6Address(packet[8:24])}]", f"[{ipaddress.IPv6Address(packet[24:40])}]"
     while following in _IPV6_OPTIONS and at + 2 <= len(packet):

@@ -57,6 +57,7 @@ def test_both_orders_and_both_fractions(order: str, nanoseconds: bool) -> None:
         (ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / SPEECH, 1, NAMES_V6),
         (ETHER / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / SPEECH, 1, NAMES_V6),
         (ETHER / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / SPEECH, 1, NAMES_V4),
+        (ETHER / IPv6(src="fd00::1", dst="fd00::2", plen=0) / SPEECH, 1, NAMES_V6),
         (V4 / SPEECH, 101, NAMES_V4),
         (V6 / SPEECH, 101, NAMES_V6),
         (CookedLinux(proto=0x800) / V4 / SPEECH, 113, NAMES_V4),
