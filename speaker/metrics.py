@@ -248,7 +248,7 @@ def _dataplane_families(dataplane: DataPlaneState) -> Iterable[Family]:
 
     yield health(
         "dataplane_loop_late_max_seconds",
-        "Longest delay of the data plane's event loop in the last second.",
+        "Longest delay of the data plane's event loop in the last two seconds.",
         lambda status: status.loop_late_max,
     )
     yield health(
