@@ -399,8 +399,8 @@ class Lan:
         """Simulate a power failure: no more frames are sent, and processes and kernel state are lost."""
         host = self.host(name)
         ports = _ports(host)
-        # A dead machine takes no CPU time from the others.  But a killed process needs about 10 ms to exit,
-        # and with real-time priority it would keep a surviving speaker from its CPU for that long.
+        # A dead machine takes no CPU time from the others.  But a killed process needs milliseconds to exit,
+        # and with real-time priority it would keep a surviving speaker from its CPU meanwhile.
         for pid in netns.members(host.netns):
             drop_realtime_priority(pid)
         for port in ports:
