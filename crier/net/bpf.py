@@ -24,6 +24,7 @@ _PACKET_TYPE: Final = _ANCILLARY + 4
 _INTERFACE: Final = _ANCILLARY + 8
 
 _PACKET_OTHERHOST, _PACKET_OUTGOING = 3, 4
+_ARP_REQUEST, _ARP_REPLY = 1, 2
 _SO_ATTACH_FILTER: Final = 26
 _MULTIPART: Final = 2
 """Flag of each netlink message that is a part of a dump (NLM_F_MULTI)."""
@@ -61,15 +62,25 @@ def ranges(blocks: Iterable[int]) -> Ranges:
     return tuple((a * BLOCK, z * BLOCK + BLOCK - 1) for a, z in zip(firsts, lasts, strict=True))
 
 
-def arp(interface: int, addresses: Ranges) -> bytes:
+def arp(interface: int, addresses: Ranges, *, probe_replies: bool = False) -> bytes:
     """Return a program that accepts ARP messages with one of these addresses as target or sender.
 
-    It also accepts the replies to ARP probes, whose target is 0.0.0.0.  So a probe for any address needs no
-    new program, which would take half a millisecond to attach.
+    With `probe_replies`, it also accepts all replies to ARP probes, whose target is 0.0.0.0.  So a probe for
+    any address needs no new program, which would take half a millisecond to attach.
     """
-    # The operation is at offset 20, the target address at 38, and the sender address at 28.
-    words = [(38, ((0, 0),)), (38, addresses), (28, addresses)]
-    return _program(interface, [(LOAD_HALF, 20, (1, 2))], words)
+    operation, sender, target = 20, 28, 38  # the offsets
+    probe_reply: list[Instruction] = [
+        (LOAD_HALF, operation, None, None),
+        (EQUAL, _ARP_REPLY, None, "tests"),
+        (LOAD_WORD, target, None, None),
+        (EQUAL, 0, "take", None),
+    ]
+    return _program(
+        interface,
+        [(LOAD_HALF, operation, (_ARP_REQUEST, _ARP_REPLY))],
+        [(target, addresses), (sender, addresses)],
+        exception=probe_reply if probe_replies else (),
+    )
 
 
 def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
@@ -128,11 +139,13 @@ def _program(
     interface: int,
     tests: Sequence[tuple[int, int, tuple[int, ...]]],
     words: Sequence[tuple[int, Ranges]],
+    exception: Sequence[Instruction] = (),
 ) -> bytes:
     """Return a program that accepts a frame if all `tests` succeed and one of the `words` is in a range.
 
     `tests`: for each test the load instruction, the offset and the allowed values.
     `words`: the offsets of 32-bit values, each with the ranges that it is compared with.
+    `exception`: code that runs before the tests.  It may jump to the labels "take" and "tests".
 
     The program drops frames of other interfaces, because a socket also gets frames of VLAN and macvlan
     interfaces on top of its own interface.  It drops frames for other hosts.  The kernel marks a frame of an
@@ -144,8 +157,9 @@ def _program(
         (LOAD_WORD, _PACKET_TYPE, None, None),
         (EQUAL, _PACKET_OTHERHOST, "drop", None),
         (EQUAL, _PACKET_OUTGOING, "drop", None),
+        *exception,
     ]
-    labels: dict[str, int] = {}
+    labels = {"tests": len(code)}
     for number, (load, offset, values) in enumerate(tests):
         code.append((load, offset, None, None))
         matched = f"matched {number}"

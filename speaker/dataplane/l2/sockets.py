@@ -59,11 +59,9 @@ class PacketSockets:
         self._groups: MulticastGroups | None = None
         try:
             if link.arp:
-                self.arp = bpf.open_socket(link.name, ETH_P_ARP, bpf.arp(link.index, addresses.ipv4))
+                self.arp = bpf.open_socket(link.name, ETH_P_ARP, self._arp_program)
             if link.ndp:
-                self.ndp = bpf.open_socket(
-                    link.name, ETH_P_IPV6, bpf.neighbour_discovery(link.index, addresses.ipv6)
-                )
+                self.ndp = bpf.open_socket(link.name, ETH_P_IPV6, self._ndp_program)
                 self._groups = MulticastGroups(link.index, self.ndp)
         except OSError:
             self.close()
@@ -73,9 +71,17 @@ class PacketSockets:
         """Replace the filter.  Raises OSError if the kernel refuses it."""
         before, self._addresses = self._addresses, addresses
         if self.arp is not None and addresses.ipv4 != before.ipv4:
-            bpf.attach(self.arp, bpf.arp(self.link.index, addresses.ipv4))
+            bpf.attach(self.arp, self._arp_program)
         if self.ndp is not None and addresses.ipv6 != before.ipv6:
-            bpf.attach(self.ndp, bpf.neighbour_discovery(self.link.index, addresses.ipv6))
+            bpf.attach(self.ndp, self._ndp_program)
+
+    @property
+    def _arp_program(self) -> bytes:
+        return bpf.arp(self.link.index, self._addresses.ipv4, probe_replies=True)
+
+    @property
+    def _ndp_program(self) -> bytes:
+        return bpf.neighbour_discovery(self.link.index, self._addresses.ipv6)
 
     def send(self, frame: bytes) -> None:
         """Send one whole frame.  Raises Full, or OSError if the interface is down or gone."""

@@ -81,6 +81,7 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         question("192.0.2.1", sender="0.0.0.0"),  # a probe
     ]
     foreign4 = [
+        question("0.0.0.0"),
         question("10.77.0.90"),
         question("10.77.0.112"),
         question("192.0.2.8"),
@@ -98,9 +99,10 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     with lan(["client", "a"]) as (client, a):
         index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
         for protocol, program, wanted, foreign in (
-            (ETH_P_ARP, bpf.arp(index, narrow4), [*wanted4, probe_reply], foreign4),
-            (ETH_P_ARP, bpf.arp(index, ranges4), wanted4, []),
-            (ETH_P_ARP, bpf.arp(index, ()), [probe_reply], [*wanted4, *foreign4]),
+            (ETH_P_ARP, bpf.arp(index, narrow4), wanted4, [*foreign4, probe_reply]),
+            (ETH_P_ARP, bpf.arp(index, narrow4, probe_replies=True), [*wanted4, probe_reply], foreign4),
+            (ETH_P_ARP, bpf.arp(index, ranges4, probe_replies=True), wanted4, []),
+            (ETH_P_ARP, bpf.arp(index, (), probe_replies=True), [probe_reply], [*wanted4, *foreign4]),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ranges6), wanted6, foreign6),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ()), [], [*wanted6, *foreign6]),
         ):
