@@ -17,9 +17,11 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
@@ -103,9 +105,12 @@ class Controller:
     """The reason if `document` is None."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ClusterState:
-    """The state of a cluster at one moment."""
+    """The state of a cluster at one moment.
+
+    The derived views are computed once, so checks may use them in a loop over all nodes or VIPs.
+    """
 
     namespace: str
     """Crier's namespace."""
@@ -148,33 +153,33 @@ class ClusterState:
     forbidden: bool = False
     """True if at least one of the `read_errors` is a missing permission."""
 
-    @property
-    def documents(self) -> dict[str, SpeakerDocument]:
+    @cached_property
+    def documents(self) -> Mapping[str, SpeakerDocument]:
         """The `/status` documents of the speakers that responded, by node."""
         return {speaker.node: speaker.document for speaker in self.speakers if speaker.document}
 
-    @property
-    def hosts(self) -> dict[str, HostDocument]:
+    @cached_property
+    def hosts(self) -> Mapping[str, HostDocument]:
         """The `/host` documents by node."""
         return {speaker.node: speaker.host for speaker in self.speakers if speaker.host}
 
-    @property
-    def macs(self) -> set[str]:
+    @cached_property
+    def macs(self) -> AbstractSet[str]:
         """The MAC addresses of the nodes."""
         return {each.mac for host in self.hosts.values() for each in host.interfaces if each.mac}
 
-    @property
-    def nodes_without_speaker(self) -> dict[str, str]:
+    @cached_property
+    def nodes_without_speaker(self) -> Mapping[str, str]:
         """The nodes that have no speaker but have replied to ARP or NDP for a VIP, by MAC address."""
         return {mac: node for lease in self.leases for mac, node in lease.node_macs.items()}
 
-    @property
-    def routers(self) -> dict[str, str]:
+    @cached_property
+    def routers(self) -> Mapping[str, str]:
         """The addresses of the nodes' routers, by MAC address."""
         return {route.gateway_mac: route.gateway for host in self.hosts.values() for route in host.routes}
 
-    @property
-    def arp_proxies(self) -> set[str]:
+    @cached_property
+    def arp_proxies(self) -> AbstractSet[str]:
         """The MAC addresses of routers that reply to ARP even for the nodes, as in a private VLAN (RFC 3069).
 
         Such a router forwards the packets, so its reply for a VIP is no address conflict.
@@ -187,15 +192,15 @@ class ClusterState:
         }
         return (node_macs_seen & self.routers.keys()) - self.macs - {""}
 
-    @property
-    def gateway_subnets(self) -> set[str]:
+    @cached_property
+    def gateway_subnets(self) -> AbstractSet[str]:
         """The subnets of the routers in the pools' annotation `crier.dev/gateways`, as `ROUTER/PREFIX`.
         Nodes send replies to these routers, and need no address of their own in these subnets.
         """
         gateways = (each for document in self.documents.values() for each in document.gateways)
         return {each.gateway for each in gateways if each.interface}
 
-    @property
+    @cached_property
     def has_kube_proxy(self) -> bool:
         """True if kube-proxy itself has told a speaker its mode.
 
@@ -204,8 +209,8 @@ class ClusterState:
         """
         return any(host.kube_proxy for host in self.hosts.values())
 
-    @property
-    def members(self) -> list[tuple[str, SpeakerMember]]:
+    @cached_property
+    def members(self) -> Sequence[tuple[str, SpeakerMember]]:
         """The members of the gossip cluster, each with the node whose speaker reports it.
 
         Speakers with a short view leave out the members that they reach.  To count speakers, use
@@ -213,8 +218,8 @@ class ClusterState:
         """
         return [(node, member) for node, document in self.documents.items() for member in document.members]
 
-    @property
-    def member_reports(self) -> dict[str, Counter[SpeakerMember]]:
+    @cached_property
+    def member_reports(self) -> Mapping[str, Counter[SpeakerMember]]:
         """For each gossip member, how many of the other speakers see it in which state.
 
         A speaker with a short view lists only unusual members, and says that it reaches the rest.
@@ -264,21 +269,21 @@ class ClusterState:
         plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}
         return {node: services[service] for node, services in plans.items() if service in services}
 
-    @property
+    @cached_property
     def node_leases(self) -> tuple[NodeFacts, ...]:
         """What speakers publish about their nodes, such as addresses and subnets.  Older speakers use their
         ConfigurationState for that instead of a Lease, so both are combined.
         """
         return combine(self.leases, self.states)
 
-    @property
-    def down_nodes(self) -> dict[str, str]:
+    @cached_property
+    def down_nodes(self) -> Mapping[str, str]:
         """The nodes that most speakers report as down, each with the controller's reaction, sorted."""
         documents = [controller.document for controller in self.controllers if controller.document]
         return dict(sorted(pair for document in documents for pair in document.down_nodes.items()))
 
-    @property
-    def vips(self) -> dict[str, list[str]]:
+    @cached_property
+    def vips(self) -> Mapping[str, Sequence[str]]:
         """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
         for key, service in sorted(self.services.items()):

@@ -217,7 +217,7 @@ def read_availability(cluster: ClusterState) -> Availability:
 
     If no speaker responded to `crier`, the speakers whose pods are ready count as reachable.
     """
-    member_reports = cluster.member_reports
+    member_reports = {name: Counter(reports) for name, reports in cluster.member_reports.items()}
     # `member_reports` counts only what other speakers see.  Add each speaker's view of itself.
     for node, member in cluster.members:
         if member.name == node:

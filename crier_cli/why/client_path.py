@@ -364,7 +364,7 @@ class ClientPath:
         address, nodes = resolution.address, sorted(set(filter(None, resolution.nodes)))
         if resolution.problem:
             return step(StepName.LAN, "skipped", f"{address}: {resolution.problem}")
-        if foreign_macs and self._cluster.arp_proxies.issuperset(foreign_macs):
+        if foreign_macs and self._cluster.arp_proxies >= set(foreign_macs):
             return step(
                 StepName.LAN,
                 "ok",

@@ -19,7 +19,7 @@ from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from speaker.controlplane.bgp.backend import with_error
 from tests.crier.diagnosis.builders import UP, with_sessions
-from tests.crier_cli.builders import NODES, cluster, event
+from tests.crier_cli.builders import NODES, cluster, event, pod
 from tests.speaker.controlplane.builders import ad_object, service
 
 VIP = "10.20.30.1"
@@ -332,3 +332,34 @@ def test_the_service_of_another_load_balancer_is_no_problem() -> None:
     other = service("theirs", "192.0.2.9", lb_class="other")
     summary = overview(replace(state, services={**state.services, other.key: other}))
     assert (summary.problems, [vip.address for vip in summary.vips]) == ((), ["10.20.30.1"])
+
+
+def count_passes_over_speakers(nodes):
+    """Return how often `overview` reads all speakers of a cluster in which each node has a VIP."""
+    passes = 0
+
+    class Speakers(tuple):
+        def __iter__(self):
+            nonlocal passes
+            passes += 1
+            return super().__iter__()
+
+    state = cluster({f"web-{number}": (f"10.20.30.{number + 1}",) for number in range(nodes)})
+    owners = {f"10.20.30.{number + 1}": f"node-{number}" for number in range(nodes)}
+    template = state.speakers[0]
+
+    def build_speaker(name):
+        vips = tuple(
+            msgspec.structs.replace(vip, owner=owners[vip.address], answering=owners[vip.address] == name)
+            for vip in template.document.vips
+        )
+        document = msgspec.structs.replace(template.document, node=name, vips=vips)
+        return replace(template, pod=pod(name), document=document)
+
+    summary = overview(replace(state, speakers=Speakers(map(build_speaker, owners.values()))))
+    assert {vip.address: vip.owner for vip in summary.vips} == owners
+    return passes
+
+
+def test_more_nodes_and_vips_cause_no_more_passes_over_the_speakers():
+    assert count_passes_over_speakers(20) == count_passes_over_speakers(5)
