@@ -194,7 +194,7 @@ def count_failed_inserts() -> int:
 
 
 def _open() -> socket.socket:
-    kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
+    kernel = netlink.open_socket(netlink.NETFILTER)
     kernel.settimeout(_RECEIVE_TIMEOUT)
     return kernel
 

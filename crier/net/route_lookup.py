@@ -34,7 +34,7 @@ def find_next_hop(destination: _Address, source: _Address | None = None) -> Next
     `source` is the host for which this machine forwards the packet.  Policy routing may depend on it.
     """
     query = {RTA_DST: destination.packed}
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
+    with netlink.open_socket(netlink.ROUTING) as kernel:
         # The kernel routes a forwarded packet only with an input interface.  Use that of the route back.
         if source is not None and (back := _get_route(kernel, {RTA_DST: source.packed})):
             query |= {RTA_SRC: source.packed, RTA_IIF: back[RTA_OIF]}

@@ -50,7 +50,7 @@ _ARP_SYSCTLS: Final = {"arp_announce": (18, 2), "arp_ignore": (19, 1)}
 """For each sysctl its number, and the value that keeps addresses of other interfaces out of ARP messages."""
 
 # linux/inet_diag.h, linux/sock_diag.h
-_NETLINK_SOCK_DIAG, _DIAG_BY_FAMILY, _DIAG_DESTROY = 4, 20, 21
+_DIAG_BY_FAMILY, _DIAG_DESTROY = 20, 21
 _DIAG_REQUEST: Final = struct.Struct("=BBBxI48s")
 """struct inet_diag_req_v2: family, protocol, extensions, mask of TCP states, and the socket's identity."""
 _DIAG_SOCKET: Final = struct.Struct("=BBxx48s")
@@ -108,7 +108,7 @@ def close_connections(address: Address) -> int:
         return identity[4:20] in wanted or identity[20:36] in wanted
 
     closed = 0
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as sock:
+    with netlink.open_socket(netlink.SOCK_DIAG) as sock:
         for family in (socket.AF_INET, socket.AF_INET6):
             query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, _ALL_BUT_LISTENING, bytes(48))
             found = netlink.dump(sock, _DIAG_BY_FAMILY, query, is_wanted)  # a server may have very many
@@ -142,7 +142,7 @@ def _read(sysctl: str, interface: str) -> int:
 
 
 def _request(kind: int, flags: int, body: bytes) -> None:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock:
+    with netlink.open_socket(netlink.ROUTING) as sock:
         sock.send(netlink.encode(kind, flags | netlink.ACK, body))
         check_ack(sock)
 

@@ -84,7 +84,7 @@ class KernelTable:
 
     def _open(self) -> socket.socket:
         if self._socket is None:
-            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
+            self._socket = netlink.open_socket(netlink.NETFILTER)
         return self._socket
 
     def _commit(self, requests: Iterable[bytes]) -> None:

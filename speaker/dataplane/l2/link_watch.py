@@ -11,7 +11,7 @@ import trio
 
 from crier.net import bpf
 from crier.net import rtnetlink as netlink
-from crier.net.netlink import MAX_DATAGRAM, BadNetlink
+from crier.net.netlink import MAX_DATAGRAM, ROUTING, BadNetlink, open_socket
 from crier.net.rtnetlink import DumpDone, DumpInterrupted
 from crier.ops import logs
 from crier.ops.pacing import yield_after
@@ -143,7 +143,7 @@ def read_links() -> LinkTable:
     """Return all interfaces and addresses that this machine has now.  Raises OSError if netlink fails."""
     table = LinkTable(Excluded([]))
     follower = LinkFollower(table)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock:
+    with open_socket(ROUTING) as sock:
         sock.send(follower.ask())
         while not follower.synced:
             if (request := follower.handle(sock.recv(MAX_DATAGRAM))) is not None:

@@ -16,7 +16,7 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from crier.net import bpf
-from crier.net.netlink import BadNetlink, Message, attributes, dump
+from crier.net.netlink import ROUTING, BadNetlink, Message, attributes, dump, open_socket
 from crier.net.rtnetlink import DELROUTE, GETROUTE, NEWROUTE
 from speaker.dataplane.l2.links import Subnet
 
@@ -67,7 +67,7 @@ def read_routes() -> KernelRoutes:
     gateways: set[Gateway] = set()
     with (
         suppress(OSError, BadNetlink),
-        socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock,
+        open_socket(ROUTING) as sock,
     ):
         sock.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)  # Linux 4.20
         for family, protocol in product((socket.AF_INET, socket.AF_INET6), _PROTOCOLS):

@@ -41,7 +41,7 @@ class InterfacePrefixes:
 
 def read_prefixes() -> defaultdict[int, InterfacePrefixes]:
     """Return the prefixes of all interfaces, by index.  Raises OSError and BadNetlink."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
+    with netlink.open_socket(netlink.ROUTING) as kernel:
         messages = netlink.dump(
             kernel, _RTM_GETADDR, _IFADDRMSG.pack(socket.AF_INET6, 0, 0, 0), _is_preferred
         )
