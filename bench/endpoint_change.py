@@ -25,7 +25,7 @@ from bench.large.objects import Stage, address_node, name_node
 from crier.kube import resources
 from lab.errors import LabError
 from lab.host import netns
-from lab.host.process import descendants
+from lab.host.process import descendants, read_cpu_seconds
 
 OWNER: Final = name_node(0)
 OTHER: Final = name_node(1)
@@ -53,11 +53,6 @@ CASES: Final = (
 )
 
 
-def read_cpu(pid: int) -> float:
-    """Return the CPU seconds of a process and its children, more exactly than /proc has them."""
-    return sum(time.clock_gettime(~each << 3 | 2) for each in (pid, *descendants(pid)))
-
-
 def start_speaker(stage: Stage, flags: Sequence[str]) -> int:
     """Start the speaker on a LAN of its own, and return its process id."""
     netns.run("ip", "link", "add", "eth0", "up", "type", "veth", "peer", "name", "vethlan")
@@ -81,10 +76,10 @@ def start_speaker(stage: Stage, flags: Sequence[str]) -> int:
 
 def measure_step(pid: int, act: Callable[[], object] = lambda: None) -> float:
     """Call `act`, and return the CPU seconds that a speaker uses in the `STEP_TIME` from then on."""
-    before = read_cpu(pid)
+    before = read_cpu_seconds(pid, *descendants(pid))
     act()
     time.sleep(STEP_TIME)
-    return read_cpu(pid) - before
+    return read_cpu_seconds(pid, *descendants(pid)) - before
 
 
 def measure_rest(pid: int) -> float:

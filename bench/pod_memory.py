@@ -19,7 +19,6 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -36,7 +35,7 @@ from lab.cluster import Cluster, ClusterSettings
 from lab.comparison import metallb
 from lab.errors import LabError
 from lab.host import run_directory
-from lab.host.process import LabProcess, Processes, descendants
+from lab.host.process import LabProcess, Processes, descendants, read_cpu_seconds
 from lab.host.run_directory import Run
 from lab.kube import programs as kube_programs
 from lab.node.pods import Workloads
@@ -115,11 +114,11 @@ class MeasuredProcesses(Processes):
         return super().start(name, argv, **options)
 
 
-def read_cpu(pid: int) -> float:
+def read_total_cpu(pid: int) -> float:
     """Return the CPU seconds of a process and its children, including those that have ended."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     of_ended = (int(fields[13]) + int(fields[14])) / speaker_cost.TICKS
-    return of_ended + sum(time.clock_gettime(~each << 3 | 2) for each in (pid, *descendants(pid)))
+    return of_ended + read_cpu_seconds(pid, *descendants(pid))
 
 
 async def measure_start(cluster: Cluster) -> float:
@@ -131,7 +130,7 @@ async def measure_start(cluster: Cluster) -> float:
     with trio.fail_after(60):
         while b"took_over" not in speaker.log.read_bytes()[speaker.log_start :]:  # noqa: ASYNC110
             await trio.sleep(0.01)
-    return read_cpu(speaker.pid)
+    return read_total_cpu(speaker.pid)
 
 
 async def compare_starts(cluster: Cluster, count: int, against: Path | None) -> None:

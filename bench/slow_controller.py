@@ -20,6 +20,7 @@ from typing import Final
 from bench.large import objects
 from bench.large.objects import SYSTEM, Stage
 from lab.errors import LabError
+from lab.host.process import read_cpu_seconds
 
 PERIOD: Final = 0.1
 """Seconds, as in the kernel's CPU controller."""
@@ -61,7 +62,7 @@ def _check(share: float, limit: float, stage: Stage) -> bool:
                 f"after {cause}: a new Service has {'an' if is_served else 'no'} address after "
                 f"{time.monotonic() - began:.0f} s; the Lease was {'LOST' if losses else 'kept'}; "
                 f"slowest probe {slowest_probe:.1f} s; {objects.read_peak(controller.pid):.0f} MiB at most, "
-                f"{objects.read_cpu(controller.pid):.1f} CPU s so far",
+                f"{read_cpu_seconds(controller.pid):.1f} CPU s so far",
                 flush=True,
             )
             if losses or not is_served:

@@ -26,6 +26,7 @@ from bench.large.figure import Figure
 from bench.large.objects import MEMORY_LIMIT, SUBNET, SYSTEM, Stage, address_node, name_node
 from crier.net.ebpf.calls import Map
 from lab.errors import LabError
+from lab.host.process import read_cpu_seconds
 from speaker import settings
 from speaker.controlplane import main as control_plane
 from speaker.features.persistence.kernel import loader
@@ -138,19 +139,19 @@ def _run(nodes: int, balance: bool, stage: Stage) -> list[Figure]:
         if not dataplane.has_plan.wait(90.0):
             raise TimeoutError("the control plane has sent no desired state")
         objects.wait_for_rest(pid)
-        figures = [Figure(f"{name}, CPU time to start", objects.read_cpu(pid), "s")]
+        figures = [Figure(f"{name}, CPU time to start", read_cpu_seconds(pid), "s")]
         events: dict[str, Callable[[], None]] = {
             "a speaker is updated": partial(_update_speaker, stage, dataplane),
             "a node dies": partial(_kill_node, stage, dataplane),
             "users look": _read_documents,
         }
         for event, happen in events.items():
-            start, used = blocks.stat().st_size, objects.read_cpu(pid)
+            start, used = blocks.stat().st_size, read_cpu_seconds(pid)
             happen()
             objects.wait_for_rest(pid)
             longest = max(map(float, blocks.read_bytes()[start:].split()), default=0.0)
             figures.append(Figure(f"{name}, {event}: longest block", 1000 * longest, "ms", LONGEST_BLOCK))
-            figures.append(Figure(f"{name}, {event}: CPU time", objects.read_cpu(pid) - used, "s"))
+            figures.append(Figure(f"{name}, {event}: CPU time", read_cpu_seconds(pid) - used, "s"))
         return [
             *figures,
             Figure(f"{name}, memory", objects.read_peak(pid), "MiB", MEMORY_LIMIT - FOR_DATAPLANE),

@@ -31,7 +31,7 @@ from lab import frames
 from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
 from lab.host import netns, run_directory
-from lab.host.process import descendants
+from lab.host.process import descendants, read_cpu_seconds
 from lab.host.realtime import PRIORITY, Arrivals
 from lab.lan import Host
 from lab.rest import Object, Rest
@@ -261,7 +261,7 @@ async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) ->
 
     def read(name: str) -> float:
         pid = cluster.speaker(name).pid
-        return sum(map(objects.read_cpu, (pid, *descendants(pid))))
+        return read_cpu_seconds(pid, *descendants(pid))
 
     before = [-1.0] * len(names)
     with trio.move_on_after(PATIENCE):

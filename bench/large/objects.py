@@ -27,6 +27,7 @@ from lab.api.cluster import new_cluster
 from lab.api.server import HttpServer
 from lab.errors import LabError
 from lab.host import netns, run_directory
+from lab.host.process import read_cpu_seconds
 from lab.kubeconfig import write_kubeconfig
 from lab.node.kubelet import pod_manifest
 from lab.rest import Object, Rest
@@ -172,12 +173,6 @@ def play(nodes: int, vips: int, work: Callable[[Stage], T], *, on_loopback: bool
                     process.kill()
 
 
-def read_cpu(pid: int) -> float:
-    """Return the seconds of CPU time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text("utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def read_peak(pid: int) -> float:
     """Return the most memory that a process has used, in MiB."""
     return int(Path(f"/proc/{pid}/status").read_text("utf-8").partition("VmHWM:")[2].split()[0]) / 1024
@@ -186,7 +181,7 @@ def read_peak(pid: int) -> float:
 def wait_for_rest(pid: int, longest: float = 60.0) -> None:
     """Wait until a process is nearly idle for a second."""
     end, before = time.monotonic() + longest, -1.0
-    while (used := read_cpu(pid)) - before > 0.05 and time.monotonic() < end:
+    while (used := read_cpu_seconds(pid)) - before > 0.05 and time.monotonic() < end:
         before = used
         time.sleep(1.0)
 

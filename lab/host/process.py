@@ -164,6 +164,12 @@ class Processes:
             process.popen.poll()
 
 
+def read_cpu_seconds(*pids: int) -> float:
+    """Return the CPU time that these processes have used, more exactly than /proc has it."""
+    # The argument is the id of a process's CPU clock, as clock_getcpuclockid(3) computes it.
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+
 def descendants(pid: int) -> list[int]:
     """Return the process ids of all descendants of a process."""
     processes: list[int] = []
