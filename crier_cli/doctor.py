@@ -20,8 +20,9 @@ import trio
 from crier.diagnosis.checks.nodes import without_pod_failover
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, State
-from crier.inspect.cluster import SOURCES, ClusterState, ReadOptions
+from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import VIEWER
+from crier.inspect.reader import SOURCES, ReadOptions
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.ops.remedies import Remedy

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from crier.inspect.cluster import ReadOptions
 from crier.inspect.objects import Event
+from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser

@@ -13,7 +13,8 @@ from typing import Final
 from crier.diagnosis.lines import PoolLine, pool_lines
 from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import pool_index, read_node_entries, vip_lines
-from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.inspect.cluster import ClusterState
+from crier.inspect.reader import ReadOptions
 from crier.kube.model.taken_addresses import find_taken
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from crier.diagnosis.overview import Overview, Problem, overview
-from crier.inspect.cluster import ReadOptions
+from crier.inspect.reader import ReadOptions
 from crier_cli.common import tables
 from crier_cli.common.cluster import is_partial, read_cluster
 from crier_cli.common.command import Command, Exit, run_subcommand, subcommand_parser

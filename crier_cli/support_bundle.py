@@ -24,8 +24,8 @@ import msgspec
 import trio
 
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import POD_SELECTORS, SOURCES, ReadOptions
 from crier.inspect.objects import ProgramPod
+from crier.inspect.reader import POD_SELECTORS, SOURCES, ReadOptions
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time

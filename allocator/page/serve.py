@@ -18,8 +18,9 @@ import trio
 
 from allocator.page import html
 from crier.diagnosis.overview import Overview, overview
-from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
+from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import PodClient, Unreachable, Via
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import MAX_LISTED
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api

@@ -22,8 +22,8 @@ import trio
 from bench.large import objects
 from bench.large.figure import Figure
 from bench.large.objects import FIRST_PORT, MEMORY_LIMIT, SYSTEM, Stage, address_node, name_node
-from crier.inspect.cluster import ClusterReader, ReadOptions
 from crier.inspect.pod_client import PodClient
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier.inspect.speaker_documents import (
     HostDocument,
@@ -36,6 +36,7 @@ from crier.kube.client import Api
 from crier.ops.http.server import OPTIONAL_QUERY, Request, Response, Server
 from crier.ops.http.tls import Tls
 from crier_cli.common.election import elect
+from lab.host.process import read_cpu_seconds
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages.build import Snapshot
 from speaker.features.persistence.kernel.shares import weigh
@@ -59,7 +60,7 @@ def _look(nodes: int, vips: int, stage: Stage) -> list[Figure]:
     text = command.stdout.read().decode() if command.stdout else ""
     usage, seconds = os.wait4(command.pid, 0)[2], time.monotonic() - began
 
-    began, used = time.monotonic(), objects.read_cpu(controller.pid)
+    began, used = time.monotonic(), read_cpu_seconds(controller.pid)
     with closing(http.client.HTTPConnection("127.0.0.1", 17472)) as connection:
         connection.request("GET", "/")
         answer = connection.getresponse()
@@ -71,7 +72,7 @@ def _look(nodes: int, vips: int, stage: Stage) -> list[Figure]:
         Figure("crier status, memory", usage.ru_maxrss / 1024, "MiB"),
         Figure("crier status, wrong results", "No problems" not in text, "", 0),
         Figure("status page", took, "s", limit),
-        Figure("status page, CPU time", objects.read_cpu(controller.pid) - used, "s"),
+        Figure("status page, CPU time", read_cpu_seconds(controller.pid) - used, "s"),
         Figure("status page, wrong results", not is_right, "", 0),
         Figure("controller, memory", at_rest, "MiB", MEMORY_LIMIT),
         Figure("controller with the page, memory", objects.read_peak(controller.pid), "MiB", MEMORY_LIMIT),

@@ -1,5 +1,6 @@
 """Reads the state of a running cluster, for the command `crier` and the controller's status page.
 
-`cluster.py` reads objects from the Kubernetes API, and JSON documents from Crier's pods: the controller, and
-a speaker on each node.  `speaker_documents.py` defines these documents.  `crier.diagnosis` judges the result.
+`reader.py` reads objects from the Kubernetes API, and JSON documents from Crier's pods: the controller, and a
+speaker on each node.  `speaker_documents.py` defines these documents, and `cluster.py` the result, which
+`crier.diagnosis` judges.
 """

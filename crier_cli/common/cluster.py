@@ -12,8 +12,9 @@ from urllib.parse import urlencode
 
 import trio
 
-from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
+from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.pod_client import Unreachable
+from crier.inspect.reader import ClusterReader, ReadOptions
 from crier.inspect.short_documents import FULL_VIEW_SPEAKERS
 from crier_cli.common.command import CliError, Command, Exit
 

@@ -17,7 +17,7 @@ from typing import Final
 import trio
 
 from crier.diagnosis.finding import Finding, step
-from crier.inspect.cluster import ReadOptions
+from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
 from crier_cli.common.cluster import read_cluster

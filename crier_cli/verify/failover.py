@@ -16,7 +16,8 @@ import trio
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.finding import Finding, step
-from crier.inspect.cluster import ReadOptions, Speaker
+from crier.inspect.cluster import Speaker
+from crier.inspect.reader import ReadOptions
 from crier.kube.resources import PODS
 from crier.ops.remedies import Remedy, kubectl, shell
 from crier_cli.common.cluster import read_cluster_best_effort

@@ -18,8 +18,9 @@ from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding, Grade, State
 from crier.diagnosis.vips import VipLine
-from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
+from crier.inspect.reader import ReadOptions
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell
 from crier_cli.common import tables

@@ -15,8 +15,8 @@ import pytest
 import yaml
 
 from allocator import settings as controller_settings
-from crier.inspect.cluster import POD_SELECTORS
 from crier.inspect.objects import ProgramPod
+from crier.inspect.reader import POD_SELECTORS
 from lab.api.selectors import label_predicate
 from lab.kube import Kube
 from lab.kube.install import MANIFESTS, Accounts

@@ -22,9 +22,10 @@ from crier.diagnosis.history import Move, Outage
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.diagnosis.vips import VipLine
-from crier.inspect import cluster as reader
-from crier.inspect.cluster import ClusterReader
+from crier.inspect import reader
+from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.reader import ClusterReader
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.service import Service
@@ -304,11 +305,11 @@ async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
 async def test_the_page_waits_as_long_as_speakers_answer(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
-    async def read_many() -> reader.ClusterState:
+    async def read_many() -> ClusterState:
         for _ in range(20):
             await trio.sleep(1.0)
             page._pods.on_progress()
-        return reader.ClusterState(namespace="metallb-system", at=0.0)
+        return ClusterState(namespace="metallb-system", at=0.0)
 
     async def at_once(work: Any) -> Any:
         return work()

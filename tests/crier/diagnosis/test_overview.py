@@ -339,6 +339,8 @@ def count_passes_over_speakers(nodes):
     passes = 0
 
     class Speakers(tuple):
+        __slots__ = ()
+
         def __iter__(self):
             nonlocal passes
             passes += 1

@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.cluster`."""
+"""Tests `crier.inspect.reader` and the state that it returns."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from crier.diagnosis.overview import overview
-from crier.inspect.cluster import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.pod_client import Unreachable
+from crier.inspect.reader import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.speaker_documents import SpeakerDocument
 from tests.crier.diagnosis.builders import with_ports
 from tests.crier_cli.builders import cluster, host, pod

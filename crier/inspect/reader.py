@@ -1,0 +1,425 @@
+"""Reads the state of a cluster (`ClusterState`) from the Kubernetes API and from Crier's pods.
+
+Data that cannot be read is listed in `read_errors`, and the rest is still returned.  So `crier` also helps
+when a part of the cluster is broken.
+
+To keep the documents of a large cluster small, a few speakers return the view `all`, which covers the whole
+cluster.  The rest return the short view `own`, with only their own part, and `DocumentCompleter` fills in
+what that leaves out.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+import trio
+
+from crier.inspect.cluster import ClusterState, Controller, Speaker
+from crier.inspect.objects import Event, ProgramPod
+from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
+from crier.inspect.short_documents import FULL_VIEW_SPEAKERS, MAX_LISTED, DocumentCompleter
+from crier.inspect.speaker_documents import (
+    ControllerDocument,
+    HostDocument,
+    SpeakerDocument,
+    WhyDocument,
+)
+from crier.inspect.surroundings import NOT_NEEDED, NOT_READ, ObjectName, Surroundings, read_surroundings
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
+from crier.kube.model.advertisement import L2AdvertisementObject
+from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.dynamic_pools import STATE_LEASE, DynamicState, StateLease
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NodeFacts
+from crier.kube.model.pool import PoolObject
+from crier.kube.model.service import Service
+from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
+from crier.kube.resources import Resource
+
+POD_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component in (controller,speaker)")
+"""Label selectors that find the pods of the controller and the speakers, of Crier or MetalLB.  The first one
+fits an installation from the manifests, the second one an installation with Helm."""
+EVENT_SOURCES: Final = ("metallb-speaker", "metallb-controller")
+EVENTS_TIMEOUT: Final = 1.5
+"""Seconds for which the status page waits for the Events of each source.  It is useful without them."""
+MAX_EVENTS: Final = 32 * 1024 * 1024
+"""Bytes of Events after which no more are read.  Any user can create Events of a MiB that name Crier as
+source.
+"""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class ReadOptions:
+    """Selects the data that `ClusterReader` reads."""
+
+    kinds: frozenset[str] = frozenset()
+    """Plural names of resources; empty means all."""
+    speakers: bool = True
+    """Fetch `/status` from the pods of speakers and controllers."""
+    why: bool = False
+    """Also fetch each speaker's `/why`, which says for each Service which nodes may announce it."""
+    why_only: str = ""
+    """Limits `/why` to `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without a limit, `/why` is large, so it is
+    fetched only from a few speakers, and only in a small cluster.
+    """
+    host: bool = False
+    """Also fetch each speaker's `/host` (interfaces, routes, sysctls and tests of gossip ports), and read
+    other programs' objects that can break Crier, such as NetworkPolicies.
+    """
+    recheck_lan: bool = False
+    """Let a few speakers send new ARP or NDP requests for the VIPs first.
+
+    Every host on the LAN gets them.
+    """
+    summary: bool = False
+    """For the status page: read only the Events of Services, and drop most annotations and labels."""
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """A kind of API object, and how to read it."""
+
+    resource: Resource
+    decode: Callable[[bytes], Any]
+    in_own_namespace: bool = True
+    """True if only the objects in Crier's namespace are read."""
+    labels: str = ""
+    """Label selector of the objects."""
+    optional: bool = False
+    """True if a missing permission is no error, because the roles of older versions do not grant it."""
+
+
+SOURCES: Final = (
+    Source(resources.SERVICES, Service.decode, in_own_namespace=False),
+    Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, in_own_namespace=False),
+    Source(resources.NODES, Node.decode, in_own_namespace=False),
+    Source(resources.EVENTS, Event.decode, in_own_namespace=False),
+    Source(resources.IP_ADDRESS_POOLS, PoolObject.decode),
+    Source(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
+    Source(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
+    Source(resources.BGP_PEERS, BgpPeerObject.decode),
+    Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
+    Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
+    Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
+    Source(resources.LEASES, NodeFacts.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
+)
+
+
+class ClusterReader:
+    """Reads one `ClusterState`, with all requests in parallel.  Use a new reader for each reading."""
+
+    def __init__(self, api: Api, namespace: str, pods: PodClient) -> None:
+        self._api = api
+        self._namespace = namespace
+        self._pods = pods
+        self._objects: dict[str, tuple[Any, ...]] = {}
+        self._read_errors: dict[str, str] = {}
+        self._unknown_kinds: list[str] = []
+        self._invalid_objects: dict[ObjectName, str] = {}
+        self._forbidden = False
+        self._speakers: dict[str, Speaker] = {}
+        self._completer = DocumentCompleter()
+        self._controllers: list[Controller] = []
+
+    async def read(self, options: ReadOptions = ReadOptions()) -> ClusterState:
+        """Read the cluster.
+
+        Raises Unavailable if the API server does not respond.  Other errors go into `read_errors`.
+        """
+        async with trio.open_nursery() as nursery:
+            for source in SOURCES:
+                if options.kinds and source.resource.plural not in options.kinds:
+                    continue
+                if source.resource is resources.EVENTS:
+                    nursery.start_soon(self._list_events, source, options)
+                elif source.resource is resources.SERVICES and options.summary:
+                    nursery.start_soon(self._list, replace(source, decode=_decode_service_summary))
+                else:
+                    nursery.start_soon(self._list, source)
+            if options.speakers:
+                nursery.start_soon(self._read_pods, options)
+            surroundings = await read_surroundings(self._api, self._namespace) if options.host else NOT_READ
+        return replace(
+            self._make_state(options, surroundings), dynamic_pools=await self._read_dynamic_pools()
+        )
+
+    async def _read_dynamic_pools(self) -> DynamicState:
+        """Read the addresses that pools have from the LAN, if there is such a pool."""
+        if not any(pool.is_dynamic for pool in self._objects.get("ipaddresspools", ())):
+            return DynamicState()
+        try:
+            document = await self._api.get(resources.LEASES, STATE_LEASE, namespace=self._namespace)
+            return StateLease.decode(document).state or DynamicState()
+        except Unavailable:
+            raise
+        except (NotFound, DecodeError):
+            pass
+        except ApiError as problem:
+            self._forbidden |= isinstance(problem, Forbidden)
+            self._read_errors[resources.LEASES.plural] = problem.message
+        return DynamicState()
+
+    def _make_state(self, options: ReadOptions, surroundings: Surroundings) -> ClusterState:
+        """Put together all that was read."""
+        # The Services never count as unread: the status page does not list them here, but adds the
+        # controller's copy later with `with_services`.
+        left_out = {each.resource.plural for each in SOURCES} - {*self._objects, "services"}
+        if options.summary:
+            left_out.add("annotations")
+        objects = self._objects
+        return ClusterState(
+            namespace=self._namespace,
+            at=time.time(),
+            slices=objects.get("endpointslices", ()),
+            nodes={node.name: node for node in objects.get("nodes", ())},
+            pools={pool.name: pool for pool in objects.get("ipaddresspools", ())},
+            l2_advertisements=objects.get("l2advertisements", ()),
+            bgp_advertisements=objects.get("bgpadvertisements", ()),
+            peers=objects.get("bgppeers", ()),
+            l2_statuses=objects.get("servicel2statuses", ()),
+            bgp_statuses=objects.get("servicebgpstatuses", ()),
+            states=objects.get("configurationstates", ()),
+            leases=objects.get("leases", ()),
+            events=tuple(
+                event
+                for event in sorted(objects.get("events", ()), key=lambda event: event.last)
+                if event.component in EVENT_SOURCES
+            ),
+            speakers=tuple(sorted(self._speakers.values(), key=lambda each: (each.node, each.pod.name))),
+            controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
+            read_errors=dict(sorted(self._read_errors.items())),
+            unknown_kinds=tuple(sorted(self._unknown_kinds)),
+            unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
+            surroundings=surroundings,
+            invalid_objects=dict(sorted(self._invalid_objects.items())),
+            forbidden=self._forbidden,
+        ).with_services({service.key: service for service in objects.get("services", ())})
+
+    async def _list_events(self, source: Source, options: ReadOptions) -> None:
+        about = ",involvedObject.kind=Service" if options.summary else ""
+        timeout = EVENTS_TIMEOUT if options.summary else math.inf
+        for name in EVENT_SOURCES:
+            await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, timeout=timeout)
+
+    async def _list(
+        self,
+        source: Source,
+        fields: str = "",
+        max_size: float = math.inf,
+        timeout: float = math.inf,
+    ) -> None:
+        """Read the objects of one kind, but stop after `max_size` bytes or `timeout` seconds."""
+        kind, size = source.resource, 0
+        objects: list[Any] = []
+        pages = self._api.list_pages(
+            kind,
+            namespace=self._namespace if source.in_own_namespace else None,
+            label_selector=source.labels,
+            field_selector=fields,
+        )
+        try:
+            with trio.move_on_after(timeout) as time_limit:
+                async with aclosing(pages):
+                    async for page in pages:
+                        for item in map(bytes, page.items):
+                            size += len(item)
+                            try:
+                                objects.append(source.decode(item))
+                            except DecodeError as problem:
+                                self._invalid_objects[ObjectName.read(kind, item)] = str(problem)
+                        if size > max_size:
+                            self._read_errors[kind.plural] = (
+                                f"only the first {len(objects)} were read, because they are large"
+                            )
+                            break
+            if time_limit.cancelled_caught:
+                self._read_errors[kind.plural] = (
+                    f"only the first {len(objects)} were read within {timeout:g} s"
+                )
+        except Unavailable:
+            raise
+        except NotFound:
+            self._unknown_kinds.append(kind.plural)
+            self._read_errors[kind.plural] = (
+                f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
+            )
+        except ApiError as problem:
+            if not (source.optional and isinstance(problem, Forbidden)):
+                self._forbidden |= isinstance(problem, Forbidden)
+                self._read_errors[kind.plural] = problem.message
+        self._objects[kind.plural] = (*self._objects.get(kind.plural, ()), *objects)
+
+    async def _read_pods(self, options: ReadOptions) -> None:
+        for labels in POD_SELECTORS:
+            await self._list(Source(resources.PODS, ProgramPod.decode, labels=labels))
+        pods = {pod.name: pod for pod in self._objects["pods"] if pod.phase not in ("Succeeded", "Failed")}
+        async with trio.open_nursery() as nursery:
+            for pod in pods.values():
+                if pod.component == "controller":
+                    nursery.start_soon(self._read_controller, pod)
+            await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
+
+    async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
+        """Fetch the documents of all speakers: the view `all` from the first few, and the view `own` from the
+        rest.
+
+        If most of the first few do not respond, other speakers return the view `all` instead.
+        """
+        pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
+        waiting = enumerate(pods)
+
+        async def read_next() -> None:  # one speaker after the other, so that its requests share a connection
+            for number, pod in waiting:
+                await self._read_speaker(pod, options, "all" if number < FULL_VIEW_SPEAKERS else "own")
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(MAX_AT_ONCE):
+                nursery.start_soon(read_next)
+        responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
+        with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
+        full_reports = len(responding) - len(with_own_view)
+        # At least half of the usual number of full views is wanted.
+        missing = max(0, FULL_VIEW_SPEAKERS // 2 - full_reports)
+        async with trio.open_nursery() as nursery:
+            for pod in with_own_view[:missing]:
+                nursery.start_soon(self._read_speaker, pod, options, "all")
+        await self._mark_replaced_pods()
+        for name, speaker in self._speakers.items():
+            if speaker.document is not None:
+                document = speaker.document
+                self._speakers[name] = replace(
+                    speaker,
+                    document=self._completer.complete(document) if document.view == "own" else document,
+                    why=speaker.why and self._completer.complete_why(speaker.why),
+                )
+
+    async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
+        """Fetch one speaker's documents, or note why that has failed.  A deleted pod is left out."""
+        try:
+            document = await self._fetch_status(pod, options, view)
+            why = await self._fetch_why(pod, options, view, document)
+        except Unreachable as problem:
+            if (newest := await self._reread_pod(pod)) is not None:
+                newest = replace(newest, terminating=newest.terminating or newest != pod)  # it was replaced
+                self._speakers[pod.name] = Speaker(newest, error=str(problem))
+            return
+        speaker = Speaker(pod, document, why=why)
+        if options.host:
+            speaker = await self._add_host_document(
+                speaker, away={each.name for each in document.members if each.away}
+            )
+        self._speakers[pod.name] = speaker
+
+    async def _fetch_status(self, pod: ProgramPod, options: ReadOptions, view: str) -> SpeakerDocument:
+        path = "/status?lan=now" if options.recheck_lan and view == "all" else "/status"
+        document = await self._pods.fetch(pod, f"{path}#view={view}", SpeakerDocument)
+        # A short view is completed later, after all full views have arrived.
+        return document if document.view == "own" else self._completer.complete(document)
+
+    async def _fetch_why(
+        self, pod: ProgramPod, options: ReadOptions, view: str, status: SpeakerDocument
+    ) -> WhyDocument | None:
+        """Return the speaker's `/why`; None if it is not wanted.  See `ReadOptions.why_only`."""
+        is_small = len(status.vips) * len(status.members) <= MAX_LISTED
+        is_affordable = bool(options.why_only) or (view == "all" and is_small)
+        if not options.why or not is_affordable:
+            return None
+        query = urlencode({"view": view, "only": options.why_only})
+        return self._completer.complete_why(await self._pods.fetch(pod, f"/why#{query}", WhyDocument))
+
+    async def _add_host_document(self, speaker: Speaker, away: set[str]) -> Speaker:
+        """Return the speaker with its `/host`.
+
+        `away` has the nodes that work, but whose speakers are down.
+        """
+        sent_at = time.time()
+        try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
+            host = await self._pods.fetch(speaker.pod, "/host", HostDocument)
+        except Unreachable as problem:
+            newest = await self._reread_pod(speaker.pod)  # an update may just have ended it
+            should_answer = newest is not None and newest.ready and not newest.terminating
+            return replace(speaker, host_error=str(problem)) if should_answer else speaker
+        skew = clock_skew(sent_at, host.time, time.time())
+        return replace(speaker, host=await self._retest_ports(speaker.pod, host, away), skew=skew)
+
+    async def _mark_replaced_pods(self) -> None:
+        """Mark as terminating the speakers that a rolling update has ended during this reading.
+
+        Such a speaker has still responded, but its peers have then found its gossip port closed.  Without the
+        mark, that would be reported as a fault.
+        """
+        ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
+        closed = {port.name for port in ports if port.is_faulty}
+        suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
+        for speaker in suspects[:FULL_VIEW_SPEAKERS]:
+            if await self._reread_pod(speaker.pod) != speaker.pod:
+                self._speakers[speaker.pod.name] = replace(
+                    speaker, pod=replace(speaker.pod, terminating=True)
+                )
+
+    async def _retest_ports(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
+        """Let a speaker repeat its failed tests of other speakers' gossip ports, because a busy node replies
+        late.
+        """
+        failed = {port.name for port in host.gossip if port.is_faulty} - away
+        with suppress(Unreachable):
+            again = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()
+            second = {port.name: port for port in again if port.name in failed}
+            host = msgspec.structs.replace(
+                host, gossip=tuple(second.get(each.name, each) for each in host.gossip)
+            )
+        return host
+
+    async def _reread_pod(self, pod: ProgramPod) -> ProgramPod | None:
+        """Return the present state of a pod that did not respond; None if it was deleted after it was listed.
+
+        Without this, a rolling update of the speakers would look like a fault.
+        """
+        pages = self._api.list_pages(
+            resources.PODS, namespace=self._namespace, field_selector=f"metadata.name={pod.name}"
+        )
+        try:
+            async with aclosing(pages):
+                async for page in pages:
+                    return next(map(ProgramPod.decode, map(bytes, page.items)), None)
+        except (ApiError, DecodeError):
+            pass
+        return pod
+
+    async def _read_controller(self, pod: ProgramPod) -> None:
+        try:
+            document = await self._pods.fetch(pod, "/status", ControllerDocument)
+        except Unreachable as problem:
+            self._controllers.append(Controller(pod, error=str(problem)))
+        else:
+            self._controllers.append(Controller(pod, document))
+
+
+def _decode_service_summary(data: bytes) -> Service:
+    """Decode a Service without most of its annotations and labels, which saves memory."""
+    return Service.decode_for_speaker(data, frozenset())
+
+
+def clock_skew(sent_at: float, node_time: float, received_at: float) -> float:
+    """Return the least number of seconds by which the node's clock is ahead of this machine's clock.
+
+    A negative number means that the node's clock is behind.  The node read its clock at an unknown moment
+    between `sent_at` and `received_at`, so a time between them counts as no difference.
+    """
+    if node_time < sent_at:
+        return node_time - sent_at
+    return max(0.0, node_time - received_at)
