@@ -72,6 +72,10 @@ prefix differs, because older controllers would warn of an unknown name that beg
 """
 NODE_ANNOTATION: Final = _declare("crier.dev/node")
 """The node that should own the addresses.  The controller writes it, and users may change it."""
+CHOSEN_NODE_ANNOTATION: Final = _declare("placement.crier.dev/chosen-node", set_by_users=False)
+"""Repeats `NODE_ANNOTATION` if Crier has chosen that node.  See `field_managers.py`."""
+AVOIDED_NODES_ANNOTATION: Final = _declare("placement.crier.dev/avoided-nodes", set_by_users=False)
+"""The controller lists the nodes on which the Service has failed after a move.  See `avoided_nodes.py`."""
 BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "true"))
 """With "false", the node that has an address serves all new connections, in spite of `--balance`."""
 SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))

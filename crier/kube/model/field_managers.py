@@ -4,17 +4,22 @@ The annotation names the node of the Service's VIPs.  Both the controller and us
 controller must not move a VIP that a user has *pinned*.  The API server records which client, or *field
 manager*, has written each field.  That also covers the annotations of earlier releases.
 
+That record is lost when a Service is restored from a backup or copied: the client that creates it manages all
+its annotations.  So Crier repeats its own choice in a second annotation, `placement.crier.dev/chosen-node`.
+A client that has written both, with the same node, has only copied Crier's choice.
+
 A VIP is an address of a Service.  In `fieldsV1`, the key `f:NAME` says that the manager has written the field
 NAME.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
-from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 
 OWN_MANAGER: Final = "crier"
 """The field manager of the controller and of the command `crier`.  The API server takes it from the
@@ -23,6 +28,7 @@ User-Agent header."""
 
 class _AnnotationsWire(msgspec.Struct, frozen=True):
     node: msgspec.Raw = msgspec.field(default=msgspec.Raw(), name=f"f:{NODE_ANNOTATION}")
+    chosen_node: msgspec.Raw = msgspec.field(default=msgspec.Raw(), name=f"f:{CHOSEN_NODE_ANNOTATION}")
 
 
 class _MetadataWire(msgspec.Struct, frozen=True):
@@ -41,10 +47,16 @@ class _EntryWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(list[_EntryWire])
 
 
-def is_pinned(managed_fields: msgspec.Raw) -> bool:
-    """Return False only if the JSON of managedFields shows that Crier alone has written the annotation."""
+def is_pinned(annotations: Mapping[str, str], managed_fields: msgspec.Raw) -> bool:
+    """Return whether a user has chosen the Service's node.  In doubt, the choice is a user's."""
+    if not (node := annotations.get(NODE_ANNOTATION)):
+        return False
     try:
         entries = _DECODER.decode(managed_fields)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return True
-    return {entry.manager for entry in entries if entry.fields.metadata.annotations.node} != {OWN_MANAGER}
+        entries = []
+    writers = {entry.manager for entry in entries if entry.fields.metadata.annotations.node}
+    if annotations.get(CHOSEN_NODE_ANNOTATION) != node:
+        return writers != {OWN_MANAGER}
+    copiers = {entry.manager for entry in entries if entry.fields.metadata.annotations.chosen_node}
+    return bool(writers - copiers - {OWN_MANAGER})

@@ -87,6 +87,8 @@ class Node:
     """The reason why some entries of the drain annotation are ignored. Empty if all are valid."""
     ready: bool = True
     """The condition Ready. True if the API has no value for it."""
+    cordoned: bool = False
+    """True if the node is cordoned or being deleted, and so may go soon."""
     leaving: bool = False
     """True if the node is cordoned, being deleted, or not ready, as during a shutdown or without a
     kubelet."""
@@ -119,6 +121,7 @@ class Node:
         meta, spec, status = _DECODER.decode(data)
         conditions = {condition.type: condition.status for condition in status.conditions or ()}
         is_ready = conditions.get("Ready", "True") == "True"
+        is_cordoned = bool(spec.unschedulable) or meta.deletion_timestamp is not None
         drained, fault = parse_drain((meta.annotations or {}).get(DRAIN_ANNOTATION, ""))
         kubelet = status.daemon_endpoints.kubelet_endpoint if status.daemon_endpoints else None
         return cls(
@@ -136,7 +139,8 @@ class Node:
             pod_ranges=spec.pod_ranges or (),
             kubelet_port=kubelet.port if kubelet else 0,
             pod_next_hops=_read_next_hops(meta.annotations or {}),
-            leaving=bool(spec.unschedulable) or meta.deletion_timestamp is not None or not is_ready,
+            cordoned=is_cordoned,
+            leaving=is_cordoned or not is_ready,
         )
 
 

@@ -23,6 +23,7 @@ import msgspec
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model import wire
 from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.avoided_nodes import AvoidedNode, parse_avoided
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.field_managers import is_pinned
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
@@ -197,6 +198,15 @@ class Service(Namespaced):
         # A Service has at most one address of each IP family.
         return tuple(valid_addresses(text.split(",")[:2])) if text else ()
 
+    @property
+    def avoided_nodes(self) -> tuple[AvoidedNode, ...]:
+        """The nodes on which the Service has failed after a move, including those that it may try again."""
+        return parse_avoided(self.annotations.get(known_annotations.AVOIDED_NODES_ANNOTATION, ""))
+
+    def list_avoided_nodes(self, now: float) -> tuple[str, ...]:
+        """Return the nodes to which Crier does not move the Service at this Unix time."""
+        return tuple(each.name for each in self.avoided_nodes if now < each.until)
+
     def annotation(self, name: str) -> str:
         """Return the value of one of MetalLB's annotations, or "" if it is not set. `name` has no prefix."""
         return known_annotations.read(self.annotations, name)
@@ -312,8 +322,7 @@ def _decode_bounded_fields(meta: _MetaWire, spec: _SpecWire, status: _StatusWire
         # decoded.
         has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
-        is_pinned=bool((meta.annotations or {}).get(known_annotations.NODE_ANNOTATION))
-        and is_pinned(meta.managed_fields),
+        is_pinned=is_pinned(meta.annotations or {}, meta.managed_fields),
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,
     )

@@ -52,8 +52,16 @@ SERVICE_NAMESPACE_LABEL: Final = "metallb.io/service-namespace"
 SAFE_HANDOVER_ANNOTATION: Final = "crier.dev/safe-handover-to"
 IDLE_AT_ANNOTATION: Final = "crier.dev/idle-at"
 """With these two annotations of a ServiceL2Status, a speaker tells the controller that a Service's VIPs can
-move to the node of its pods without harm.  See the fields `safe_handover_to` and `idle_at`.
+move to another node without harm.  See the fields `safe_handover_to` and `idle_at`.
 """
+FAILED_TARGETS_ANNOTATION: Final = "crier.dev/failed-targets"
+UNANSWERED_ANNOTATION: Final = "crier.dev/unanswered-clients"
+ANSWERED_BEFORE_ANNOTATION: Final = "crier.dev/answered-before-by"
+"""With these three, speakers report a move that would fail, or has failed.  See the fields `failed_targets`,
+`unanswered` and `answered_before_by`.
+"""
+MAX_LISTED: Final = 16
+"""Limit for the nodes or clients in one of these annotations."""
 
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
@@ -248,19 +256,29 @@ class ServiceL2Status(ServiceStatus):
 
     interfaces: tuple[str, ...] = ()
     safe_handover_to: str = ""
-    """The other node that has all ready pods, if moving the Service's VIPs there resets no connection."""
+    """The node to which the Service's VIPs should move, if that resets no connection."""
     idle_at: str = ""
     """Set if that move is harmless only because the VIPs had no connections: the time of that check."""
+    failed_targets: tuple[str, ...] = ()
+    """The nodes to which the VIPs should move, but through which a test connection has failed."""
+    unanswered: tuple[str, ...] = ()
+    """The clients that have had no reply since the VIPs moved here, each as `PROTOCOL/PORT/ADDRESS`."""
+    answered_before_by: str = ""
+    """The node that had the VIPs before, if one of these clients got replies from it.  It writes this."""
 
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
         """Decode the JSON of a ServiceL2Status. Raises DecodeError if it is invalid."""
         meta, _, status = _L2_DECODER.decode(data)
+        annotations = meta.annotations or {}
         return cls(
             **_common(meta, status),
             interfaces=tuple(entry.name for entry in status.interfaces or ()),
-            safe_handover_to=(meta.annotations or {}).get(SAFE_HANDOVER_ANNOTATION, ""),
-            idle_at=(meta.annotations or {}).get(IDLE_AT_ANNOTATION, ""),
+            safe_handover_to=annotations.get(SAFE_HANDOVER_ANNOTATION, ""),
+            idle_at=annotations.get(IDLE_AT_ANNOTATION, ""),
+            failed_targets=_split(annotations.get(FAILED_TARGETS_ANNOTATION, "")),
+            unanswered=_split(annotations.get(UNANSWERED_ANNOTATION, "")),
+            answered_before_by=annotations.get(ANSWERED_BEFORE_ANNOTATION, ""),
         )
 
 
@@ -288,6 +306,10 @@ def _read_node(meta: MetaWire, label: str) -> str:
     """Return the node that a label names.  A long name is shortened there, and whole in an annotation."""
     value = (meta.labels or {}).get(label, "")
     return find_node(value, meta.annotations, fit_label) or value
+
+
+def _split(text: str) -> tuple[str, ...]:
+    return tuple(text.split(",", MAX_LISTED)[:MAX_LISTED]) if text else ()
 
 
 def _key(namespace: str | None, name: str | None) -> str:

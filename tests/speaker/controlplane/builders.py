@@ -27,6 +27,10 @@ def node(
     return Node(name=name, labels=found, network_unavailable=unavailable, drained=parse_drain(drain)[0])
 
 
+def cordoned(name: str, **labels: str) -> Node:
+    return replace(node(name, **labels), cordoned=True, leaving=True)
+
+
 def nodes(*names: str) -> list[Node]:
     return [node(name) for name in names]
 

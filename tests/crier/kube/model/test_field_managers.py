@@ -31,3 +31,22 @@ def test_the_annotation_is_a_user_s_unless_only_crier_has_written_it(managed_fie
     assert not Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned
     metadata["annotations"] = {"crier.dev/node": "a"}
     assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned is is_pinned
+
+
+CHOSEN = "placement.crier.dev/chosen-node"
+
+
+@pytest.mark.parametrize(
+    ("chosen", "managed_fields", "is_pinned"),
+    [
+        pytest.param("a", [owning("velero"), owning("velero", CHOSEN)], False, id="restored"),
+        pytest.param("a", None, False, id="restored without managedFields"),
+        pytest.param("b", [owning("kubectl"), owning("kubectl", CHOSEN)], True, id="edited in the file"),
+        pytest.param("a", [owning("kubectl"), owning("crier", CHOSEN)], True, id="removed and set again"),
+        pytest.param("b", [owning("crier"), owning("crier", CHOSEN)], False, id="by an earlier release"),
+    ],
+)
+def test_a_copy_of_both_annotations_is_still_the_choice_of_crier(chosen, managed_fields, is_pinned) -> None:
+    annotations = {"crier.dev/node": "a", CHOSEN: chosen}
+    metadata = {"name": "web", "namespace": "x", "annotations": annotations, "managedFields": managed_fields}
+    assert Service.decode(json.dumps({"metadata": metadata}).encode()).is_pinned is is_pinned

@@ -1,0 +1,117 @@
+"""Says when a VIP should leave a node that works, and for which nodes.  docs/placement.md has this table.
+
+Such a move only optimizes, so it happens only if it resets no connection, and if a test has shown that the
+target serves clients.  The speaker that has the VIP checks both (`speaker/features/persistence/`), and the
+controller then moves the VIP (`allocator/placement/`).  `--balance` and BGP take a node's share of the new
+connections away for the same reasons, and the command `crier` explains and predicts moves with this module.
+
+For example, `kubectl drain a` evicts the only pod of a Service with the policy Cluster, whose VIP is on a:
+
+    a is cordoned, and the pod is ready      None          the pod needs node a anyway
+    the pod terminates                       CORDON        the VIP goes to b, which has the fewest VIPs
+    a new pod is ready on c                  PODS          the VIP follows it, after a delay
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from enum import Enum
+from typing import NamedTuple
+
+from crier.election.candidates import find_only_nodes
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.node import Node
+from crier.kube.model.service import Service
+
+
+class MoveReason(Enum):
+    """Why a VIP should leave its node.  The values are the texts that users read."""
+
+    CORDON = "its node is cordoned"
+    TERMINATING_POD = "its pods on that node are terminating, and a ready one runs elsewhere"
+    PODS = "all its ready pods are on another node"
+
+    @property
+    def is_urgent(self) -> bool:
+        """True if new connections would be lost on the present node, so that no delay applies."""
+        return self is not MoveReason.PODS
+
+
+def find_reason(node: Node, ready_nodes: Collection[str], *, is_local: bool) -> MoveReason | None:
+    """Return why a VIP should leave this node; None if it should stay.
+
+    `ready_nodes`: the nodes with ready pods of the VIP's Services.  `is_local`: a node can serve the VIP only
+    with a pod of its own (externalTrafficPolicy Local).
+    """
+    has_ready_pod = node.name in ready_nodes
+    if has_ready_pod and len(ready_nodes) == 1:
+        return None  # each connection needs this node anyway
+    if is_local and not ready_nodes:
+        return None  # a terminating pod is the last resort
+    if node.cordoned:
+        return MoveReason.CORDON
+    if is_local and not has_ready_pod:
+        return MoveReason.TERMINATING_POD
+    # An endpoint outside the cluster has the node "".
+    return MoveReason.PODS if len(ready_nodes) == 1 and "" not in ready_nodes else None
+
+
+def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
+    """Return the nodes of the pods that are ready, and do not terminate."""
+    return frozenset(
+        pod.node_name for each in slices for pod in each.endpoints if pod.ready and not pod.terminating
+    )
+
+
+class GroupMember(NamedTuple):
+    """One of the Services that share a VIP, and so move together."""
+
+    service: Service
+    slices: Sequence[EndpointSlice]
+    preferred: AbstractSet[str] | None
+    """Its most preferred candidates, the only ones to which the controller can move it.  None if no node
+    announces it, so that it does not restrict the move."""
+
+
+class Move(NamedTuple):
+    """A move that should happen."""
+
+    reason: MoveReason
+    targets: frozenset[str]
+    """The nodes that may get the VIP.  If there are none, it stays."""
+    ready_nodes: frozenset[str]
+
+    def rank_targets(self, vip_counts: Mapping[str, int]) -> list[str]:
+        """Return the targets, best first: those with a ready pod, and then those with the fewest VIPs."""
+        return sorted(
+            self.targets, key=lambda name: (name not in self.ready_nodes, vip_counts.get(name, 0), name)
+        )
+
+
+def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float) -> Move | None:
+    """Return the move that the VIPs of these Services should make from their owner; None if they should stay.
+
+    `now` is the Unix time.  A user's choice of a node is not considered: see `Service.is_pinned`.
+    """
+    if owner not in nodes:
+        return None
+    ready_of_each = [find_ready_nodes(member.slices) for member in group]
+    ready_nodes = frozenset[str]().union(*ready_of_each)
+    # The target needs a ready pod of each Service with the policy Local that any node announces.
+    local_needs = [
+        ready
+        for member, ready in zip(group, ready_of_each, strict=True)
+        if member.preferred is not None and find_only_nodes(member.service, member.slices) is not None
+    ]
+    if local_needs:
+        ready_nodes = ready_nodes.intersection(*local_needs)
+    reason = find_reason(nodes[owner], ready_nodes, is_local=bool(local_needs))
+    if reason is None:
+        return None
+    needs_ready_pod = bool(local_needs) or reason is MoveReason.PODS
+    limits = [member.preferred for member in group if member.preferred is not None]
+    allowed = (ready_nodes if needs_ready_pod else frozenset(nodes)).intersection(nodes, *limits)
+    avoided = {node for member in group for node in member.service.list_avoided_nodes(now)}
+    targets = frozenset(name for name in allowed - avoided - {owner} if not nodes[name].leaving)
+    return Move(reason, targets, ready_nodes)

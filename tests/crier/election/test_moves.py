@@ -1,0 +1,78 @@
+"""Tests the table of docs/placement.md: when a VIP should leave node a, and where it may go."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crier.election.moves import GroupMember, MoveReason, find_move
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
+from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided, parse_avoided
+from tests.speaker.controlplane.builders import cordoned, endpoint, node, service, slice_of
+
+CORDON, TERMINATING_POD, PODS = MoveReason.CORDON, MoveReason.TERMINATING_POD, MoveReason.PODS
+
+
+def member(ready: str, terminating: str = "", *, local: bool = False, preferred: str = "abcd") -> GroupMember:
+    """Return a Service with pods on these nodes, one letter for each."""
+    pods = [*map(endpoint, ready), *(endpoint(on, ready=False, serving=True) for on in terminating)]
+    return GroupMember(service(local=local), [slice_of("web", *pods)], frozenset(preferred))
+
+
+def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveReason, str] | None:
+    """Return the reason, and the targets in their order.  Of the others, node b has the most VIPs."""
+    nodes = {name: cordoned(name) if name in cordon else node(name) for name in "abcd"}
+    found = find_move("a", group, nodes, now)
+    return found and (found.reason, "".join(found.rank_targets({"b": 2, "c": 1})))
+
+
+@pytest.mark.parametrize(
+    ("pods", "cordon", "expected"),
+    [
+        (member("a"), "", None),
+        (member("bc"), "", None),
+        (member("", "a"), "", None),
+        (member("b"), "", (PODS, "b")),
+        (member("b"), "b", (PODS, "")),
+        (member("aa"), "a", None),
+        (member("", "a"), "a", (CORDON, "dcb")),
+        (member("ab"), "a", (CORDON, "bdc")),
+        (member("b"), "ab", (CORDON, "dc")),
+        (member("bc"), "abcd", (CORDON, "")),
+        (member("bc", preferred="a"), "a", (CORDON, "")),
+        (member("ab", local=True), "", None),
+        (member("ab", local=True), "a", (CORDON, "b")),
+        (member("", "ab", local=True), "a", None),
+        (member("bc", "ad", local=True), "", (TERMINATING_POD, "cb")),
+        (member("ab", "a", local=True), "", None),
+    ],
+)
+def test_a_vip_leaves_its_node_only_for_a_reason(pods, cordon, expected) -> None:
+    assert move(pods, cordon=cordon) == expected
+
+
+def test_endpoints_outside_the_cluster_draw_no_vip_and_keep_none_on_a_cordoned_node() -> None:
+    outside = GroupMember(service(local=True), [slice_of("web", endpoint())], frozenset("abc"))
+    assert move(outside) is None
+    assert move(outside, cordon="a") == (CORDON, "cb")
+
+
+def test_services_that_share_an_address_move_only_where_all_of_them_work() -> None:
+    assert move(member("b"), member("c")) is None
+    assert move(member("a"), member("c", preferred="abc"), cordon="a") == (CORDON, "cb")
+    assert move(member("abc", local=True), member("ab", local=True), member("d"), cordon="a") == (CORDON, "b")
+    assert move(member("a", local=True), member("d"), cordon="a") is None
+
+
+def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:
+    avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", 600.0, 1)])}
+    pods = member("b")._replace(service=replace(service(), annotations=avoided))
+    assert [move(pods, now=599.0), move(pods, now=600.0)] == [(PODS, ""), (PODS, "b")]
+
+
+def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> None:
+    nodes = [AvoidedNode(letter * 200, 600.0, 2) for letter in "abc"]
+    assert parse_avoided(format_avoided(nodes)) == tuple(nodes[:2])
+    edited = "a,b=soon/1,c=1970-01-01T00:10:00Z/1000,d=1970-01-01T00:10:00Z"
+    assert parse_avoided(edited) == (AvoidedNode("c", 600.0, 99),)
