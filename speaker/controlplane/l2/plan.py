@@ -97,6 +97,8 @@ class L2Plan:
     object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
+    cordoned: tuple[Node, ...] = ()
+    """The nodes that may go soon.  They remain candidates, but `--balance` avoids them."""
     identity: object = field(default_factory=object)
     """A token that identifies this plan in the history of later plans, without keeping the plan in memory."""
     history: tuple[_Step, ...] = ()
@@ -270,6 +272,7 @@ class L2Planner:
             grouped,
             services if updates else self._plan.services,
             tuple(self._selections),
+            cordoned=tuple(node for node in self._nodes.values() if node.cordoned),
             history=(step, *self._plan.history[: HISTORY_LENGTH - 1]),
         )
 

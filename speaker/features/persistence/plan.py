@@ -3,7 +3,8 @@
 With `--balance`, a VIP's *owner*, the node that responds to ARP and NDP for it, forwards new connections to
 other nodes.  A node is *eligible* for a VIP if the L2Advertisements and the Service's traffic policy allow
 it.  It gets a *share* of the flows if it is also *serving*: tests have shown that it accepts forwarded
-connections.
+connections.  A cordoned node gets no share while its VIPs should leave it (`crier/election/moves.py`), unless
+no other node serves.  Shares apply only to new flows, so its open connections continue.
 
 The input is the `L2Plan`, the speaker's list of Services and VIPs.  Its `grouped.groups` are the sets of
 nodes that L2Advertisements select, which many VIPs have in common.  Does no I/O.
@@ -19,7 +20,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
+from crier.election.moves import find_ready_nodes, find_reason
 from crier.kube.model.endpoints import Endpoint
+from crier.kube.model.node import Node
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.features.persistence.kernel.keys import PROTOCOLS
 from speaker.features.persistence.kernel.shares import Port, Share, Shares, Weights, weigh
@@ -57,6 +60,8 @@ class _VipClass(NamedTuple):
     """The nodes that are excluded for this VIP."""
     endpoints: frozenset[tuple[str, int]]
     """The number of endpoints on each node, if they decide about the shares."""
+    ready_nodes: frozenset[str]
+    """Those of these nodes that have a ready pod."""
     is_local: bool
 
 
@@ -83,7 +88,7 @@ class SharePlanner:
 
     def read_plan(self, plan: L2Plan) -> bool:
         """Read the Services that have changed.  Return whether that can change the shares."""
-        has_changed = plan.grouped.groups != self._plan.grouped.groups
+        has_changed = plan.grouped.groups != self._plan.grouped.groups or plan.cordoned != self._plan.cordoned
         for key, before, after in plan.list_changes(self._plan):
             known = self._known.get(key)
             if after is None:
@@ -109,7 +114,11 @@ class SharePlanner:
         # Most ports have the same arguments, and then get one `Share`.  `new`: the nodes that must wait.
         @cache
         def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
-            weights = _divide(self._eligible[vip_class], serving, dict(vip_class.endpoints), new)
+            nodes = self._eligible[vip_class].intersection(serving)
+            # A cordoned node keeps its share until a new endpoint on another node can replace it.
+            if (staying := nodes - _find_nodes_to_leave(vip_class, plan.cordoned)) - new:
+                nodes = staying
+            weights = _divide(nodes, dict(vip_class.endpoints), new)
             return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky)
 
         new: dict[str, frozenset[str]] = defaultdict(frozenset)
@@ -183,10 +192,11 @@ class SharePlanner:
             # hop.
             counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
+        ready = find_ready_nodes(planned.slices).intersection(counts)
         ports = tuple(
             (Port(vip.address, each.protocol, each.port), vip_class)
             for vip in planned.vips
-            for vip_class in [_VipClass(vip.group, vip.only_on, vip.not_on, numbers, service.is_local)]
+            for vip_class in [_VipClass(vip.group, vip.only_on, vip.not_on, numbers, ready, service.is_local)]
             for each in service.ports
             if each.protocol in PROTOCOLS
         )
@@ -211,11 +221,15 @@ def _find_eligible(vip_class: _VipClass, cluster: GroupedVips) -> frozenset[str]
     return nodes.intersection(dict(vip_class.endpoints)) if vip_class.is_local else nodes
 
 
-def _divide(
-    nodes: frozenset[str], serving: AbstractSet[str], endpoints: Mapping[str, int], new: AbstractSet[str]
-) -> Weights:
-    """Return the weights of the serving nodes.  Those in `new` get none, unless no other node remains."""
-    weights = {node: count for node, count in endpoints.items() if node in nodes and node in serving}
+def _find_nodes_to_leave(vip_class: _VipClass, cordoned: Iterable[Node]) -> set[str]:
+    """Return the cordoned nodes on which new connections to a class of VIPs should not depend."""
+    ready_nodes, is_local = vip_class.ready_nodes, vip_class.is_local
+    return {node.name for node in cordoned if find_reason(node, ready_nodes, is_local=is_local)}
+
+
+def _divide(nodes: frozenset[str], endpoints: Mapping[str, int], new: AbstractSet[str]) -> Weights:
+    """Return the weights of these nodes.  Those in `new` get none, unless no other node remains."""
+    weights = {node: count for node, count in endpoints.items() if node in nodes}
     # Without counts, or if no node with endpoints serves, all serving nodes get the same weight.
-    weights = weights or dict.fromkeys(nodes.intersection(serving), 1)
+    weights = weights or dict.fromkeys(nodes, 1)
     return weigh({node: weight for node, weight in weights.items() if node not in new} or weights)

@@ -8,7 +8,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.service import ServicePort
-from speaker.controlplane.l2.plan import plan
+from speaker.controlplane.l2.plan import L2Planner, plan
 from speaker.features.persistence import vips
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import PingRange, PortFlag, VipFlag
@@ -20,6 +20,7 @@ from speaker.ipc.messages import VipStatus
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
+    cordoned,
     endpoint,
     node,
     nodes,
@@ -103,6 +104,49 @@ def test_nodes_that_may_not_announce_the_address_do_not_serve():
     assert shares(only_two)[HTTP].weights == (("a", 1), ("b", 1))
     drained = make_plan(*SPREAD, found=[node("a", drain="*"), node("b"), node("c")])
     assert shares(drained)[HTTP].weights == (("b", 1), ("c", 1))
+
+
+def terminating(name):
+    return replace(endpoint(name, ready=False, serving=True), terminating=True)
+
+
+@pytest.mark.parametrize(
+    ("local", "pods", "cordon", "serving", "wanted"),
+    [
+        pytest.param(False, SPREAD, "a", "abc", "bc", id="Cluster"),
+        pytest.param(False, [endpoint("a")], "a", "abc", "a", id="Cluster, all pods there"),
+        pytest.param(False, [terminating("a")], "a", "abc", "bc", id="Cluster, they terminate"),
+        pytest.param(False, [endpoint("c")], "a", "ab", "b", id="Cluster, the pods' node does not serve"),
+        pytest.param(False, SPREAD, "a", "a", "a", id="the last serving node"),
+        pytest.param(False, SPREAD, "abc", "abc", "abc", id="all nodes"),
+        pytest.param(False, [terminating("a")], "abc", "abc", "a", id="all nodes, the pod terminates"),
+        pytest.param(True, SPREAD, "a", "abc", "b", id="Local"),
+        pytest.param(True, SPREAD, "ab", "abc", "ab", id="Local, all nodes with pods"),
+        pytest.param(True, [endpoint("a"), terminating("b")], "a", "abc", "a", id="Local, the ready pod"),
+        pytest.param(True, [terminating("a")], "a", "abc", "a", id="Local, the last resort"),
+    ],
+)
+def test_a_cordoned_node_gets_a_share_only_if_it_is_needed(local, pods, cordon, serving, wanted):
+    found = [cordoned(name) if name in cordon else node(name) for name in ALL]
+    weights = shares(make_plan(*pods, local=local, found=found), able=frozenset(serving))[HTTP].weights
+    assert "".join(dict(weights)) == wanted
+
+
+def test_a_cordoned_node_keeps_its_share_until_the_new_endpoint_is_served():
+    planned = make_plan(*SPREAD, local=True, found=[cordoned("a"), node("b")])
+    assert shares(planned, waiting={ServiceOnNode("default/web", "b")})[HTTP].weights == (("a", 1),)
+    assert shares(planned)[HTTP].weights == (("b", 1),)
+
+
+def test_a_cordon_and_an_uncordon_each_cause_new_shares():
+    l2_planner, planner = L2Planner("a", ServiceOptions()), SharePlanner("a")
+    web = replace(service("web", IP), ports=(ServicePort("TCP", 80),))
+    slices, configured = [slice_of("web", *SPREAD)], configuration(ad_object())
+    for first, wanted in ((node("a"), "ab"), (cordoned("a"), "b"), (node("a"), "ab")):
+        planned = l2_planner.plan(view([web], slices, [first, node("b")], configured))
+        assert planner.read_plan(planned)
+        planner.plan(planned, ALL, frozenset())
+        assert "".join(dict(planner.shares[HTTP].weights)) == wanted
 
 
 def test_nodes_that_cannot_serve_for_others_get_nothing():
