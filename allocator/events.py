@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from crier.election.moves import MoveReason
 from crier.kube.model.addresses import Address, quoted
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake
@@ -179,14 +180,27 @@ def status_shared(service: str, writer: str, addresses: Sequence[str]) -> Servic
 
 def node_changed(service: str, before: str, after: str) -> ServiceEvent:
     """Return the Event for the annotation `crier.dev/node` that follows a VIP, usually after a failover."""
-    message = f'its addresses are on node "{after}", not on "{before}", and stay there'
+    message = f'its addresses are on node "{after}" now, not on "{before}"'
     return ServiceEvent(service, "Normal", "NodeChanged", message)
 
 
-def moved_to_pods(service: str, before: str, after: str) -> ServiceEvent:
-    """Return the Event for VIPs that the controller moves to the node of their pods."""
-    message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
+def moved(service: str, before: str, after: str, reason: MoveReason) -> ServiceEvent:
+    """Return the Event for VIPs that the controller moves away from a node that works."""
+    if reason is MoveReason.PODS:
+        message = f'all its ready pods are on node "{after}", so its addresses move there from "{before}"'
+    else:
+        message = f'its addresses move from "{before}" to "{after}", because {reason.value}'
     return ServiceEvent(service, "Normal", "NodeChanged", message)
+
+
+def move_undone(service: str, failed: str, former: str, avoidance: float) -> ServiceEvent:
+    """Return the Event for VIPs that return to their former node.  `avoidance` is in seconds."""
+    message = (
+        f'clients that got replies through node "{former}" get none through "{failed}", so its addresses '
+        f"move back, and avoid that node for {avoidance / 60:.0f} minutes.  Check the node's firewall, its "
+        "route back to the clients, and the filters of its switch port"
+    )
+    return ServiceEvent(service, "Warning", "MoveUndone", message)
 
 
 def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEvent:

@@ -32,6 +32,9 @@ class StatusWrite:
     """Value of `crier.dev/former-addresses`, which reserves lost addresses; "" removes it."""
     node: str = ""
     """Value of `crier.dev/node`, the node for the VIPs, which `allocator/placement/` adds; "" removes it."""
+    chosen_node: str = ""
+    avoided_nodes: str = ""
+    """Values of the two annotations with the prefix `placement.crier.dev`; "" removes one."""
     untried: str = ""
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
     others: frozenset[str] = frozenset()
@@ -44,7 +47,7 @@ class StatusWrite:
     @property
     def content(self) -> tuple[object, ...]:
         """The written values.  If they must be written again, another client has undone the write."""
-        return self.addresses, self.pool, self.node, self.untried
+        return self.addresses, self.pool, self.node, self.chosen_node, self.untried
 
 
 def plan_status_write(

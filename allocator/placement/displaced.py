@@ -21,6 +21,8 @@ from allocator.placement.node_choice import NodeChooser
 
 SETTLE_DELAY: Final = 3.0
 """Seconds for which a VIP must be on another node before the annotation follows."""
+CORDON_DELAY: Final = 0.25
+"""Replaces `SETTLE_DELAY` if the VIP has got to a cordoned node.  It can only leave the annotated one."""
 MOVE_TIMEOUT: Final = 30.0
 """Replaces `SETTLE_DELAY` if the annotation has just changed, because the speakers need time for the move."""
 MINORITY_DELAY: Final = 60.0
@@ -70,8 +72,10 @@ class DisplacedVips:
             return known.until <= now
         if self._chooser.repels_speaker(annotated):
             delay = TAINT_DELAY
+        elif is_requested:
+            delay = MOVE_TIMEOUT
         else:
-            delay = MOVE_TIMEOUT if is_requested else SETTLE_DELAY
+            delay = CORDON_DELAY if self._chooser.is_cordoned(announcing) else SETTLE_DELAY
         self._schedule(service, _Displacement(announcing, annotated, now, now + delay))
         return False
 

@@ -123,6 +123,13 @@ class NodeChooser:
         selection = self._select_nodes(service, pool)
         return selection is not None and node in self._find_preferred(selection, addresses)[1]
 
+    def is_usable(self, node: str) -> bool:
+        """Return whether the node gets VIPs: it has a speaker, and is not about to leave."""
+        return node in self._usable
+
+    def is_cordoned(self, node: str) -> bool:
+        return node in self.nodes and self.nodes[node].cordoned
+
     def is_advertised(self, service: Service, pool: str) -> bool:
         """Return whether an L2Advertisement selects the Service with an address of this pool."""
         return bool(self._find_advertisements(service, pool))

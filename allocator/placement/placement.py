@@ -1,11 +1,12 @@
 """Decides which node the annotation `crier.dev/node` of each layer 2 Service names.  Does no I/O.
 
 Speakers announce a VIP from the annotated node if that node can.  They report the *announcing* node in the
-Service's ServiceL2Status.  The controller changes the annotation in three situations:
+Service's ServiceL2Status.  The controller changes the annotation in four situations:
 
 - A Service gets an address, or its first L2Advertisement (`node_choice.py`).
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
-- All ready pods of the Service are on another node (`pod_moves.py`), unless a user has set the annotation.
+- The VIP should leave its node (`move_timing.py`), and no user has set the annotation.
+- Clients get no replies after such a move (`failed_moves.py`).
 
 Services that share an address form a *group*: they have one node, and their pods count together.  The
 `group_key` is the key of the group's first Service in alphabetical order.
@@ -23,19 +24,21 @@ from itertools import chain, islice
 
 from allocator import events
 from allocator.addresses.status_write import StatusWrite, addresses_in
-from allocator.events import ServiceEvent
+from allocator.placement import failed_moves
+from allocator.placement.annotating import ChoiceMarks, annotate, is_own_choice, with_node
 from allocator.placement.displaced import DisplacedVips
 from allocator.placement.endpoint_index import EndpointIndex, SliceSummary
+from allocator.placement.move_timing import DueMove, MoveTiming, VipState
 from allocator.placement.node_choice import NodeChoice, NodeChooser
-from allocator.placement.pod_moves import PodMove, PodMoves, VipState
 from allocator.placement.vip_index import VipIndex
 from allocator.steps import Steps
 from crier.election.candidates import ServiceOptions, canonical_texts
 from crier.election.cluster_state import ObjectsByService
+from crier.election.moves import MoveReason, find_reason
 from crier.election.own_addresses import with_own_addresses
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
-from crier.kube.model.annotations import ALLOCATED_FROM, FORMER_ADDRESSES, NODE_ANNOTATION, UNTRIED_ANNOTATION
+from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import Pool
@@ -57,15 +60,16 @@ class Placement:
         self._lb_class = options.lb_class
         self._statuses: ObjectsByService[ServiceL2Status] = ObjectsByService()
         self._displaced = DisplacedVips(self.chooser)
-        self._pod_moves = PodMoves()
+        self._timing = MoveTiming()
+        self._marks = ChoiceMarks()
         self._due_annotations: dict[str, str] = {}
         """The Services whose annotation must name the announcing node or a first node, with that node."""
-        self._due_moves: dict[str, PodMove] = {}
-        """The groups that must move to their pods, by their first Service."""
+        self._due_moves: dict[str, DueMove] = {}
+        """The groups that must move, by their first Service."""
         self._to_review: set[str] = set()
-        """The Services that may have to move to their pods."""
+        """The Services that may have to move."""
         self._refused_moves: set[str] = set()
-        """The groups whose pods are on a node that may not get the VIP now, by their first Service."""
+        """The groups whose target may not get the VIP now, by their first Service."""
         self._unplaced: set[str] = set()
         """Services that got an address from this controller, but no node, because no L2Advertisement selected
         them or no node existed."""
@@ -75,7 +79,7 @@ class Placement:
     @property
     def next_at(self) -> float:
         """Unix time at which `plan_moves` must be called even if nothing changes."""
-        return min(self._displaced.next_at, self._pod_moves.next_at)
+        return min(self._displaced.next_at, self._timing.next_at)
 
     def is_announced(self, service: str) -> bool:
         """Return whether a node announces the Service in layer 2."""
@@ -94,8 +98,12 @@ class Placement:
         node_leases: Iterable[NodeFacts] = (),
     ) -> None:
         """Replace the nodes.  See `NodeChooser.set_nodes`."""
+        before = self.chooser.nodes
         if self.chooser.set_nodes(nodes, states, node_leases):
             self._handle_new_candidates()
+            # A speaker's report may have arrived before the cordon that it is about.
+            cordoned = {name for name, node in nodes.items() if node.cordoned and node != before.get(name)}
+            self._to_review.update(self.vips.list_placed_on(cordoned))
 
     def _handle_new_candidates(self) -> None:
         self._should_place_unplaced = True
@@ -130,6 +138,7 @@ class Placement:
         is_move_requested = annotated in self.chooser.nodes and self.vips.node(key) == announcing
         self.vips.put(key, addresses, annotated or announcing)
         self._to_review.add(key)
+        self._marks.observe(service)
         if announcing:
             self._due_annotations.pop(key, None)
         if announcing in ("", annotated):
@@ -152,13 +161,14 @@ class Placement:
     def _forget(self, key: str) -> None:
         self.vips.put(key, (), "")
         self._displaced.forget(key)
+        self._marks.forget(key)
         self._due_annotations.pop(key, None)
         self._unplaced.discard(key)
         self._to_review.discard(key)
-        self._forget_pod_move(key)
+        self._forget_move(key)
 
-    def _forget_pod_move(self, key: str) -> None:
-        self._pod_moves.forget(key)
+    def _forget_move(self, key: str) -> None:
+        self._timing.forget(key)
         self._due_moves.pop(key, None)
         self._refused_moves.discard(key)
 
@@ -191,20 +201,21 @@ class Placement:
         key, annotated = service.key, service.annotations.get(NODE_ANNOTATION, "")
         # The Service keeps its first address, and so its node.
         if write.addresses[0] in service.ingress_ips:
-            return replace(write, node=annotated or self.vips.node(key))
+            return with_node(write, service, annotated or self.vips.node(key))
+        # In a Service that was restored or copied, Crier's earlier choice means nothing.
+        chosen_by_user = "" if is_own_choice(service) else annotated
         # Another client may have removed the address and the annotation.  The VIP still is where it was.
-        requested = annotated or self._announcing_node(key)
+        requested = chosen_by_user or self._announcing_node(key)
         node, refusal = self._choose(service, write.addresses, write.pool, requested)
         # No Service has had this address, so it has no connections, and may follow its pods at once.
         if not requested and next(self.vips.holders(write.addresses), None) is None:
-            self._pod_moves.note_new_address(key)
+            self._timing.note_new_address(key)
         self.vips.put(key, write.addresses, node)
         if not node:
             self._unplaced.add(key)
-        elif refusal and annotated:
-            event = events.node_refused(key, annotated, refusal, node)
-            return replace(write, node=node, events=(*write.events, event))
-        return replace(write, node=node)
+        elif refusal and chosen_by_user:
+            return with_node(write, service, node, events.node_refused(key, annotated, refusal, node))
+        return with_node(write, service, node)
 
     def _choose(self, service: Service, addresses: tuple[str, ...], pool: str, requested: str) -> NodeChoice:
         """Choose a node for new addresses.  A Service that shares an address gets the node of its group."""
@@ -233,9 +244,9 @@ class Placement:
                 self._place_late(services[key])
                 yield
         if knows_pods:
-            keys, self._to_review = self._to_review.union(self._pod_moves.take_expired(now)), set()
+            keys, self._to_review = self._to_review.union(self._timing.take_expired(now)), set()
             for group in self.vips.groups(keys):
-                self._review_pods(group, services, now)
+                self._review_group(group, services, now)
                 yield
 
     def _follow_displaced(self, now: float) -> Steps[None]:
@@ -259,33 +270,57 @@ class Placement:
             self._due_annotations[service.key] = node
             self.vips.put(service.key, addresses, node)
 
-    def _review_pods(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
-        """Decide whether a group must move to the node of its pods."""
+    def _review_group(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
+        """Decide whether a group must move: back after a failed move, or on for a `MoveReason`."""
         group_key = min(group)
         for other in group - {group_key}:
-            self._forget_pod_move(other)
+            self._forget_move(other)
         self._due_moves.pop(group_key, None)
         self._refused_moves.discard(group_key)
         members = [services[key] for key in group if key in services]
-        move = self._pod_moves.review(group_key, self._read_vip_state(group), now)
+        statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
+        state = self._read_vip_state(group, members, statuses)
+        move = self._timing.review(group_key, state, now)
         # `is_pinned`: a user has set the annotation.
-        if move is None or not self.vips.node(group_key) or any(each.is_pinned for each in members):
+        if not state.placed_on or any(each.is_pinned for each in members):
             return
-        if all(self._may_move(each, move.node) for each in members):
+        former = failed_moves.find_way_back(statuses, state.placed_on)
+        # A VIP does not return to a node that it avoids, so it cannot bounce between two that seem to fail.
+        if former in self.chooser.nodes and former != state.placed_on and state.avoided.get(former, 0) <= now:
+            self._due_moves[group_key] = DueMove(former, is_undo=True)
+        elif move is not None and self._may_move_all(members, move):
             self._due_moves[group_key] = move
-        else:
+        elif move is not None:
             self._refused_moves.add(group_key)
 
-    def _read_vip_state(self, group: set[str]) -> VipState:
-        placed_on = self.vips.node(min(group))
-        statuses = list(chain.from_iterable(self._statuses.groups.get(key, ()) for key in group))
+    def _read_vip_state(
+        self, group: set[str], members: Collection[Service], statuses: Collection[ServiceL2Status]
+    ) -> VipState:
+        placed_on, pods = self.vips.node(min(group)), self.endpoints.find(group)
+        # `pods.ready` names at most two nodes, so the reason may be one that the speaker does not see.  Then
+        # it reports no target.
+        node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
+        reason = find_reason(node, pods.ready, is_local=any(each.is_local for each in members))
         # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without
         # resetting connections.  That counts only if this speaker is on the annotated node, and names the
         # same target for all Services of the group.
         targets = {status.safe_handover_to if status.node == placed_on else "" for status in statuses}
-        safe_target = targets.pop() if len(targets) == 1 else ""
-        idle_at = max((status.idle_at for status in statuses), default="")
-        return VipState(self.endpoints.find(group), placed_on, bool(statuses), safe_target, idle_at)
+        return VipState(
+            pods,
+            placed_on,
+            reason,
+            failed_moves.find_avoided(members),
+            is_announced=bool(statuses),
+            safe_target=targets.pop() if len(targets) == 1 else "",
+            idle_at=max((status.idle_at for status in statuses), default=""),
+        )
+
+    def _may_move_all(self, members: Iterable[Service], move: DueMove) -> bool:
+        if move.reason is not None and move.reason.is_urgent:
+            # The speaker has chosen among the most preferred nodes that can serve.  With the policy Local,
+            # these depend on all endpoints, which only speakers keep.
+            return self.chooser.is_usable(move.node)
+        return all(self._may_move(each, move.node) for each in members)
 
     def _may_move(self, service: Service, node: str) -> bool:
         addresses = self.vips.addresses(service.key)
@@ -304,7 +339,8 @@ class Placement:
         for group_key in tuple(islice(writable, limit - len(writes))):
             if len(writes) < limit:
                 writes += islice(self._start_move(group_key, services, blocked, now), limit - len(writes))
-        return writes
+        blocked = blocked | {write.service for write in writes} if writes else blocked
+        return writes + self._marks.take_writes(services, blocked, limit - len(writes))
 
     def _take_due_annotations(
         self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
@@ -322,18 +358,18 @@ class Placement:
                 continue
             annotated = service.annotations.get(NODE_ANNOTATION, "")
             if annotated in nodes and annotated != node:
-                writes.append(_annotate(service, node, events.node_changed(key, annotated, node)))
+                writes.append(annotate(service, node, events.node_changed(key, annotated, node)))
             elif annotated and annotated != node:
                 event = events.node_refused(key, annotated, "there is no such node", node)
-                writes.append(_annotate(service, node, event))
+                writes.append(annotate(service, node, event))
             elif not annotated:
-                writes.append(_annotate(service, node))
+                writes.append(annotate(service, node))
         return writes
 
     def _start_move(
         self, group_key: str, services: Mapping[str, Service], blocked: AbstractSet[str], now: float
     ) -> Iterator[StatusWrite]:
-        """Yield the writes that move a group to its pods.
+        """Yield the writes that move a group.
 
         Speakers obey the annotation of the group's oldest Service, so that comes first.  If the caller takes
         only some of the writes, the other annotations follow the VIP later.
@@ -344,24 +380,19 @@ class Placement:
         move = self._due_moves.pop(group_key)
         if now >= move.valid_until:
             return
-        if move.is_in_use:
-            self._pod_moves.note_move(group_key, self.endpoints.find(group))
+        if move.reason is MoveReason.PODS:
+            self._timing.note_move_to_pods(group_key, self.endpoints.find(group))
+        before = self.vips.node(group_key)
         for service in sorted((services[key] for key in group), key=lambda each: (each.created, each.key)):
-            event = events.moved_to_pods(service.key, self.vips.node(service.key), move.node)
-            yield _annotate(service, move.node, event if move.is_in_use else None)
+            yield _write_move(service, before, move, now)
 
 
-def _annotate(service: Service, node: str, event: ServiceEvent | None = None) -> StatusWrite:
-    """Return the write that changes only the Service's annotation `crier.dev/node`."""
-    return StatusWrite(
-        service=service.key,
-        uid=service.uid,
-        resource_version=service.resource_version,
-        addresses=service.ingress_ips,
-        pool=service.annotations.get(ALLOCATED_FROM, ""),
-        former=service.annotations.get(FORMER_ADDRESSES, ""),
-        node=node,
-        untried=service.annotations.get(UNTRIED_ANNOTATION, ""),
-        events=(event,) if event else (),
-        document=service.document,
-    )
+def _write_move(service: Service, before: str, move: DueMove, now: float) -> StatusWrite:
+    """Return the write that moves a Service away from the node `before`, with its Event."""
+    if move.is_undo:
+        avoided_nodes, duration = failed_moves.add_failure(service, before, now)
+        event = events.move_undone(service.key, before, move.node, duration)
+        return replace(annotate(service, move.node, event), avoided_nodes=avoided_nodes)
+    if move.reason is None:  # no client has used the VIP
+        return annotate(service, move.node)
+    return annotate(service, move.node, events.moved(service.key, before, move.node, move.reason))

@@ -18,6 +18,8 @@ from crier.kube.client import Api, decode_document
 from crier.kube.errors import ApiError, Conflict, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.annotations import (
     ALLOCATED_FROM,
+    AVOIDED_NODES_ANNOTATION,
+    CHOSEN_NODE_ANNOTATION,
     NODE_ANNOTATION,
     OLD_ALLOCATED_FROM,
     UNTRIED_ANNOTATION,
@@ -149,6 +151,8 @@ def _change_annotations(annotations: dict[str, str], write: StatusWrite) -> dict
         OLD_ALLOCATED_FROM: "",  # from MetalLB before 0.14.9, and perhaps wrong since
         ANNOTATION: write.former,
         NODE_ANNOTATION: write.node,
+        CHOSEN_NODE_ANNOTATION: write.chosen_node,
+        AVOIDED_NODES_ANNOTATION: write.avoided_nodes,
         UNTRIED_ANNOTATION: write.untried,
     }
     others = {name: value for name, value in annotations.items() if name not in ours}

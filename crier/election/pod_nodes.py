@@ -1,7 +1,7 @@
 """Finds the node on which all ready pods of a Service run.  By default, that node gets the Service's VIP.
 
 Then packets take no extra hop, and a connection ends only if its pod's node dies.  The controller moves the
-VIP (`allocator/placement/pod_moves.py`).  Speakers and the command `crier` find the node in the same way.
+VIP (`allocator/placement/move_timing.py`).  Speakers and the command `crier` find the node in the same way.
 """
 
 from __future__ import annotations

@@ -14,7 +14,12 @@ from allocator.steps import run_at_once
 from crier.election.candidates import ServiceOptions
 from crier.election.pod_nodes import PodNodes
 from crier.kube.model.advertisement import read_l2_advertisements
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.annotations import (
+    ALLOCATED_FROM,
+    AVOIDED_NODES_ANNOTATION,
+    CHOSEN_NODE_ANNOTATION,
+    NODE_ANNOTATION,
+)
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.pool import read_pools
@@ -65,8 +70,11 @@ class World:
         return self.node(name)
 
     def apply(self, write: StatusWrite, before: Service) -> None:
+        optional = {CHOSEN_NODE_ANNOTATION: write.chosen_node, AVOIDED_NODES_ANNOTATION: write.avoided_nodes}
         written = {ALLOCATED_FROM: write.pool, NODE_ANNOTATION: write.node}
-        self.put(replace(before, ingress_ips=write.addresses, annotations=written))
+        written |= {name: value for name, value in optional.items() if value}
+        is_pinned = before.is_pinned and write.node == before.annotations[NODE_ANNOTATION]
+        self.put(replace(before, ingress_ips=write.addresses, annotations=written, is_pinned=is_pinned))
         self.events += [event.reason for event in write.events]
 
     def put(self, changed: Service) -> None:
@@ -77,15 +85,13 @@ class World:
         before = self.services[f"default/{name}"]
         self.put(replace(before, annotations={**before.annotations, NODE_ANNOTATION: annotated}))
 
-    def announce(self, name: str, *nodes: str, safe_to: str = "", idle_at: str = "") -> None:
-        """Let the Service have a status of each of these nodes, and no other."""
+    def announce(self, name: str, *nodes: str, safe_to: str = "", **report: Any) -> None:
+        """Let the Service have a status of each of these nodes, and no other.  `report`: further fields."""
         key = f"default/{name}"
         before = {status for status, found in self.statuses.items() if found.service_key == key}
         self.statuses = {status: found for status, found in self.statuses.items() if status not in before}
         made = {
-            f"{name}-{on}": replace(
-                _status(f"{name}-{on}", key, on), safe_handover_to=safe_to, idle_at=idle_at
-            )
+            f"{name}-{on}": replace(_status(f"{name}-{on}", key, on), safe_handover_to=safe_to, **report)
             for on in nodes
         }
         self.statuses |= made

@@ -1,16 +1,16 @@
-"""Decides when a layer 2 VIP moves to the node on which all ready pods of its Service run.
+"""Decides when a layer 2 VIP that should leave its node does so.  `crier/election/moves.py` has the reasons.
 
 A move must reset no connection, so it needs one of two kinds of evidence:
 
 - The VIP is *unused*: its address is new, or its Service has had no pod at all, and no node has announced it
   since.  Such a VIP goes to its pods at once, if possible before they are ready.
-- The speaker that has the VIP reports that a handover to the pods' node is safe, because connection
-  persistence works between the two nodes, or because the VIP is idle
-  (`speaker/features/persistence/safe_handovers.py`).
+- The speaker that has the VIP reports that a handover to some node is safe: that node has passed a test, and
+  connection persistence works between the two, or the VIP is idle (`speaker/features/handovers/`).
 
-A VIP in use must not bounce either.  So its ready pods must stay on that node for a delay, which is longer if
-the Service has replicas: they are on one node only for a while during a rolling update, or while a readiness
-probe flaps.
+An *urgent* move, away from a cordoned node or a terminating pod, happens as soon as it is reported.  A VIP
+that only follows its pods must not bounce.  So its ready pods must stay on their node for a delay, which is
+longer if the Service has replicas: they are on one node only for a while during a rolling update, or while a
+readiness probe flaps.
 
 Services that share an address move together, so this module sees them as one, under the name of the first.
 """
@@ -18,11 +18,12 @@ Services that share an address move together, so this module sees them as one, u
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
 
+from crier.election.moves import MoveReason
 from crier.election.pod_nodes import PodNodes
 
 SINGLE_POD_DELAY: Final = 5.0
@@ -47,6 +48,10 @@ class VipState(NamedTuple):
     pods: PodNodes
     placed_on: str
     """The node in the annotation `crier.dev/node`."""
+    reason: MoveReason | None
+    """Why the VIP should leave `placed_on`; None if it should stay."""
+    avoided: Mapping[str, float]
+    """The nodes on which the Service has failed, each with the Unix time from which it may go there again."""
     is_announced: bool
     """True if the Service has a ServiceL2Status."""
     safe_target: str
@@ -56,14 +61,16 @@ class VipState(NamedTuple):
     be wrong, so it only shows whether the report is new."""
 
 
-class PodMove(NamedTuple):
+class DueMove(NamedTuple):
     """A move that is due."""
 
     node: str
     valid_until: float = inf
     """Unix time from which the move might reset a connection."""
-    is_in_use: bool = False
-    """True if the VIP may have connections, so that the move relies on the speaker's report."""
+    reason: MoveReason | None = None
+    """Set if the VIP may have connections, so that the move relies on the speaker's report."""
+    is_undo: bool = False
+    """True if the VIP returns to `node`, because its clients get no replies where it is."""
 
 
 @dataclass(slots=True)
@@ -85,8 +92,8 @@ class _History:
     """The time of the Service's entry in the heap of timers."""
 
 
-class PodMoves:
-    """Remembers where the pods of each Service have been, and says when its VIP should move to them."""
+class MoveTiming:
+    """Remembers where the pods of each Service have been, and says when its VIP should move."""
 
     def __init__(self) -> None:
         self._histories: dict[str, _History] = {}
@@ -111,31 +118,44 @@ class PodMoves:
     def forget(self, service: str) -> None:
         self._histories.pop(service, None)
 
-    def review(self, service: str, state: VipState, now: float) -> PodMove | None:
+    def review(self, service: str, state: VipState, now: float) -> DueMove | None:
         """Record the present state of a Service.  Return the move that is due, if any."""
         history = self._histories.setdefault(service, _History())
         _update_evidence(history, state, now)
         _update_pod_node(history, state.pods, now)
-        if now < history.unused_until:
-            target = state.pods.expected_node
-            return PodMove(target, history.unused_until) if target not in ("", state.placed_on) else None
-        target = state.pods.ready_node
-        if target in ("", state.placed_on):
+        found = _find_next_move(history, state, now)
+        if found is None:
             return None
-        due_at = history.since + _find_delay(history, state.pods)
+        move, due_at = found
+        due_at = max(due_at, state.avoided.get(move.node, -inf))
         if now >= due_at:
-            is_safe = state.safe_target == target and now < history.safe_until
-            return PodMove(target, history.safe_until, is_in_use=True) if is_safe else None
+            is_reported = state.safe_target == move.node and now < move.valid_until
+            return move if move.reason is None or is_reported else None
         if due_at < history.timer:
             history.timer = due_at
             heapq.heappush(self._timers, (due_at, service))
         return None
 
-    def note_move(self, service: str, pods: PodNodes) -> None:
-        """Record that a VIP in use was moved.  If it has replicas, hold it down."""
+    def note_move_to_pods(self, service: str, pods: PodNodes) -> None:
+        """Record that a VIP in use has followed its pods.  If it has replicas, hold it down."""
         history = self._histories[service]
         if _find_delay(history, pods) > SINGLE_POD_DELAY:
             history.min_delay = HOLD_DOWN_DELAY
+
+
+def _find_next_move(history: _History, state: VipState, now: float) -> tuple[DueMove, float] | None:
+    """Return the move that the VIP should make, and the Unix time at which its delay is over."""
+    if now < history.unused_until:
+        move, due_at = DueMove(state.pods.expected_node, history.unused_until), now
+    elif state.reason is None:
+        return None
+    elif state.reason.is_urgent:
+        # The speaker chooses the target, because it knows which nodes keep connections and pass its tests.
+        move, due_at = DueMove(state.safe_target, history.safe_until, state.reason), now
+    else:
+        move = DueMove(state.pods.ready_node, history.safe_until, state.reason)
+        due_at = history.since + _find_delay(history, state.pods)
+    return None if move.node in ("", state.placed_on) else (move, due_at)
 
 
 def _find_delay(history: _History, pods: PodNodes) -> float:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from allocator.placement.displaced import SETTLE_DELAY
-from allocator.placement.pod_moves import (
+from allocator.placement.move_timing import (
     HOLD_DOWN_DELAY,
     IDLE_REPORT_LIFETIME,
     REPLICAS_DELAY,

@@ -1,0 +1,93 @@
+"""Builds the writes of the annotation `crier.dev/node`, and keeps the mark that says who has chosen the node.
+
+The *mark* is the annotation `placement.crier.dev/chosen-node`.  It repeats the node if Crier has chosen it,
+so that a Service which is restored from a backup is not taken for one that a user has pinned
+(`crier/kube/model/field_managers.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import replace
+from itertools import islice
+
+from allocator.addresses.status_write import StatusWrite
+from allocator.events import ServiceEvent
+from crier.kube.model.annotations import (
+    ALLOCATED_FROM,
+    AVOIDED_NODES_ANNOTATION,
+    CHOSEN_NODE_ANNOTATION,
+    FORMER_ADDRESSES,
+    NODE_ANNOTATION,
+    UNTRIED_ANNOTATION,
+)
+from crier.kube.model.service import Service
+
+
+def with_node(write: StatusWrite, service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
+    """Add the node, its mark and these Events to a write for this Service."""
+    is_users_choice = service.is_pinned and node == service.annotations.get(NODE_ANNOTATION)
+    return replace(
+        write,
+        node=node,
+        chosen_node="" if is_users_choice else node,
+        avoided_nodes=service.annotations.get(AVOIDED_NODES_ANNOTATION, ""),
+        events=(*write.events, *events),
+    )
+
+
+def annotate(service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
+    """Return the write that changes only the Service's node and its mark."""
+    unchanged = StatusWrite(
+        service=service.key,
+        uid=service.uid,
+        resource_version=service.resource_version,
+        addresses=service.ingress_ips,
+        pool=service.annotations.get(ALLOCATED_FROM, ""),
+        former=service.annotations.get(FORMER_ADDRESSES, ""),
+        untried=service.annotations.get(UNTRIED_ANNOTATION, ""),
+        document=service.document,
+    )
+    return with_node(unchanged, service, node, *events)
+
+
+def is_own_choice(service: Service) -> bool:
+    """Return whether the mark shows that Crier has chosen the Service's node."""
+    return _is_marked(service) and not service.is_pinned
+
+
+def _is_marked(service: Service) -> bool:
+    return service.annotations.get(CHOSEN_NODE_ANNOTATION, "") == service.annotations.get(NODE_ANNOTATION)
+
+
+class ChoiceMarks:
+    """Corrects wrong marks: earlier releases write none, and a user can pin a node that Crier chose."""
+
+    def __init__(self) -> None:
+        self._wrong: dict[str, None] = {}
+        """The Services whose mark must be written, in the order of their observation."""
+        self._had_mark: set[str] = set()
+        """The Services that have had a mark.  If another client removes it, it is not written again."""
+
+    def observe(self, service: Service) -> None:
+        self._wrong.pop(service.key, None)
+        if CHOSEN_NODE_ANNOTATION in service.annotations:
+            self._had_mark.add(service.key)
+        elif service.key in self._had_mark:
+            return
+        if service.annotations.get(NODE_ANNOTATION) and _is_marked(service) == service.is_pinned:
+            self._wrong[service.key] = None
+
+    def forget(self, service: str) -> None:
+        self._wrong.pop(service, None)
+        self._had_mark.discard(service)
+
+    def take_writes(
+        self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
+    ) -> list[StatusWrite]:
+        """Return at most `limit` writes that correct a mark, for no Service in `blocked`."""
+        keys = tuple(islice((key for key in self._wrong if key not in blocked), limit))
+        for key in keys:
+            del self._wrong[key]
+        return [annotate(services[key], services[key].annotations[NODE_ANNOTATION]) for key in keys]

@@ -1,0 +1,57 @@
+"""Tests the mark by which Crier's own choice of a node survives a backup and restore."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from allocator.addresses.status_write import StatusWrite
+from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
+from tests.allocator.placement.world import POOL, World
+
+
+@pytest.fixture
+def world() -> World:
+    made = World()
+    made.configure()
+    made.pods("web", node_1="ready")
+    made.allocate("web", "10.20.30.1")
+    return made
+
+
+def mark(world: World) -> str:
+    world.wait(0.0)
+    return world.services["default/web"].annotations.get(CHOSEN_NODE_ANNOTATION, "")
+
+
+def without_mark(service):
+    kept = {name: value for name, value in service.annotations.items() if name != CHOSEN_NODE_ANNOTATION}
+    return replace(service, annotations=kept)
+
+
+def test_only_the_choice_of_crier_is_marked(world: World) -> None:
+    assert mark(world) == "node-1"
+    world.put(replace(world.services["default/web"], is_pinned=True))
+    assert (mark(world), world.node("web")) == ("", "node-1")
+
+
+def test_the_choice_of_an_earlier_release_gets_its_mark_once(world: World) -> None:
+    upgraded = World()
+    upgraded.configure()
+    upgraded.put(without_mark(world.services["default/web"]))
+    assert mark(upgraded) == "node-1"
+    upgraded.put(without_mark(upgraded.services["default/web"]))
+    assert mark(upgraded) == ""
+
+
+@pytest.mark.parametrize("saved_node", ["node-1", "of-another-cluster"])
+def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, saved_node: str) -> None:
+    saved = {NODE_ANNOTATION: saved_node, CHOSEN_NODE_ANNOTATION: saved_node}
+    restored = replace(world.services["default/web"], name="copy", ingress_ips=(), annotations=saved)
+    world.pods("copy", node_2="ready")
+    write = StatusWrite(
+        service=restored.key, uid="", resource_version="1", addresses=("10.20.30.2",), pool=POOL
+    )
+    placed = world.placement.place(write, restored)
+    assert (placed.node, placed.chosen_node, placed.events) == ("node-2", "node-2", ())
