@@ -84,6 +84,7 @@ PERSISTENCE: Final = FeatureEntry(
     is_configured=lambda _: True,
     dataplane="persistence.dataplane:BpfProgramHolder",
 )
+HANDOVERS: Final = FeatureEntry("handovers.feature:Handovers", lambda _: True, needs=(PERSISTENCE,))
 SYMMETRIC_ROUTING: Final = FeatureEntry("symmetric_routing.feature:SymmetricRouting", _has_gateways)
 EGRESS: Final = FeatureEntry(
     "egress.feature:Egress",
@@ -110,6 +111,7 @@ DHCP: Final = FeatureEntry(
 
 FEATURES: Final = (
     PERSISTENCE,
+    HANDOVERS,
     SYMMETRIC_ROUTING,
     EGRESS,
     EGRESS_CLEANUP,

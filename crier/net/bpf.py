@@ -15,6 +15,8 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
+from crier.net.packets import ACK, SYN
+
 LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN = 0x30, 0x28, 0x20, 0x06
 EQUAL, GREATER, NOT_LESS, HAS_BIT = 0x15, 0x25, 0x35, 0x45
 _INSTRUCTION: Final = struct.Struct("=HBBI")
@@ -109,6 +111,31 @@ def udp_to(interface: int, port: int) -> bytes:
     return _program(interface, tests, [(26, ((0, 0xFFFFFFFF),))])  # from any address
 
 
+def attempts_to(interface: int, version: int, addresses: Ranges) -> bytes:
+    """Return a program that accepts TCP SYNs and UDP datagrams to these addresses, of one IP version.
+
+    It drops packets with IPv4 options or IPv6 extension headers, and all IPv4 fragments but the first.
+    """
+    # The offsets of the protocol, of the last 32 bits of the destination, and of TCP's flags.
+    protocol, destination, flags = (23, 30, 47) if version == 4 else (20, 50, 67)
+    plain_ipv4: list[Instruction] = [
+        (LOAD_BYTE, 14, None, None),
+        (EQUAL, 0x45, None, "drop"),  # version 4, with a header of 20 bytes
+        (LOAD_HALF, 20, None, None),
+        (HAS_BIT, 0x1FFF, "drop", None),  # the fragment's offset
+    ]
+    syn_or_udp: list[Instruction] = [
+        (LOAD_BYTE, protocol, None, None),
+        (EQUAL, socket.IPPROTO_UDP, "tests", None),
+        (EQUAL, socket.IPPROTO_TCP, None, "drop"),
+        (LOAD_BYTE, flags, None, None),
+        (HAS_BIT, ACK, "drop", None),
+        (HAS_BIT, SYN, "tests", "drop"),
+    ]
+    exception = [*plain_ipv4, *syn_or_udp] if version == 4 else syn_or_udp
+    return _program(interface, [], [(destination, addresses)], exception)
+
+
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
     """Return a program for a netlink socket that passes only the events about some routes.
 
@@ -145,7 +172,7 @@ def _program(
 
     `tests`: for each test the load instruction, the offset and the allowed values.
     `words`: the offsets of 32-bit values, each with the ranges that it is compared with.
-    `exception`: code that runs before the tests.  It may jump to the labels "take" and "tests".
+    `exception`: code that runs before the tests.  It may jump to the labels "take", "drop" and "tests".
 
     The program drops frames of other interfaces, because a socket also gets frames of VLAN and macvlan
     interfaces on top of its own interface.  It drops frames for other hosts.  The kernel marks a frame of an

@@ -48,6 +48,7 @@ from speaker.ipc.messages import (
     LazyControlPlaneMessage,
     LazyDesiredState,
     Seeds,
+    Successors,
 )
 
 log = logs.get(__name__)
@@ -146,6 +147,8 @@ class DataPlane:
                 self._wakeup.set()
             case KubeProxyState():
                 self._perform(self.core.set_kube_proxy(message, trio.current_time()))
+            case Successors():
+                self.ownership.prefer_successors(message.nodes)
             case ConnectionRules():
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 
@@ -283,6 +286,8 @@ class DataPlane:
     async def leave(self) -> None:
         """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
         self._perform(self.core.stop(trio.current_time()))
+        while self.core.leaves_gossip and self.ownership.awaits_preferred_successor:
+            await self._performed.wait()
         async with trio.open_nursery() as nursery:
             if self.gossip is not None and self.core.leaves_gossip:
                 nursery.start_soon(self.gossip.leave)

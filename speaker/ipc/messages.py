@@ -242,6 +242,12 @@ class KubeProxyState(_Message, frozen=True):
     """True if it does not work, and this is no short interruption."""
 
 
+class Successors(_Message, frozen=True):
+    """For each VIP that should leave this node, the node that gets it if this speaker stops."""
+
+    nodes: dict[str, str]
+
+
 class AskLan(_Message, frozen=True):
     """Makes the data plane send ARP requests for some VIPs soon, because a user wants to see who responds."""
 
@@ -543,10 +549,24 @@ class MemberPinged(_Message, frozen=True):
 
 
 ControlPlaneMessage: TypeAlias = (
-    DesiredState | DesiredStateChanges | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+    DesiredState
+    | DesiredStateChanges
+    | Seeds
+    | ConnectionRules
+    | KubeProxyState
+    | Successors
+    | AskLan
+    | PingMember
 )
 LazyControlPlaneMessage: TypeAlias = (
-    LazyDesiredState | DesiredStateChanges | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+    LazyDesiredState
+    | DesiredStateChanges
+    | Seeds
+    | ConnectionRules
+    | KubeProxyState
+    | Successors
+    | AskLan
+    | PingMember
 )
 DataPlaneMessage: TypeAlias = (
     Hello

@@ -1,24 +1,15 @@
-"""Checks in a whole cluster on which nodes VIPs are: spread evenly, or with their pods."""
+"""Checks in a whole cluster that new VIPs are spread evenly."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter
-from contextlib import closing
-from http.client import HTTPConnection
 
 import pytest
-import trio
 
-from allocator.placement.pod_moves import SINGLE_POD_DELAY
 from lab.cluster import Cluster
-from lab.host import netns
-from lab.node.kubelet import slice_manifest, slice_name
-from lab.rest import Object
 from lab.services import NAMESPACE
-from speaker.features.persistence.handover_reporter import REVIEW_INTERVAL
 from tests.e2e.plain_cluster import STATUSES, open_cluster
-from tests.tools.waiting import PATIENCE, until
+from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -67,46 +58,3 @@ async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
         for event in api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/events")["items"]:
             starts[event["involvedObject"]["name"]] += event["count"] * (event["reason"] == "nodeAssigned")
         assert max(starts.values()) <= 2, "no VIP moves twice"
-
-
-@pytest.mark.parametrize("has_persistence", [True, False], ids=["with BPF", "without BPF"])
-async def test_a_vip_follows_its_pod_and_resets_no_connection(has_persistence: bool) -> None:
-    async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
-        api, (service,) = cluster.kubelet.api, cluster.settings.services
-        (vip,) = (await cluster.addresses())["web"]
-
-        def find_status() -> Object:
-            """Return the only ServiceL2Status; an empty one during a move."""
-            items = [item for item in api.request("GET", STATUSES)["items"] if "status" in item]
-            return items[0] if len(items) == 1 else {"metadata": {}, "status": {"node": ""}}
-
-        def move_pod(node: str) -> None:
-            hosts = [cluster.lan.nodes[node]]
-            endpoints = slice_manifest(service, "IPv4", hosts, prefer_same_node=False)["endpoints"]
-            api.merge(f"{SLICES}/{slice_name(service, 'IPv4')}", {"endpoints": endpoints})
-
-        def connect() -> HTTPConnection:
-            connection = HTTPConnection(vip, 80, timeout=PATIENCE)
-            netns.inside(cluster.lan.client.netns, connection.connect)
-            connection.auto_open = 0
-            return connection
-
-        def find_server(connection: HTTPConnection) -> str:
-            connection.request("GET", "/")
-            return json.loads(connection.getresponse().read())["node"]
-
-        await until(lambda: find_status()["status"]["node"])
-        first = find_status()["status"]["node"]
-        second = next(name for name in cluster.lan.nodes if name != first)
-        with closing(connect()) as connection:
-            server = find_server(connection)
-            move_pod(second)
-            if has_persistence:
-                await until(lambda: find_status()["status"]["node"] == second)
-            else:
-                await trio.sleep(SINGLE_POD_DELAY + 2 * REVIEW_INTERVAL)
-                assert find_status()["status"]["node"] == first
-            assert find_server(connection) == server
-        await until(lambda: find_status()["status"]["node"] == second)
-        with closing(connect()) as connection:
-            assert find_server(connection) == second

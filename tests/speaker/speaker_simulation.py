@@ -79,7 +79,7 @@ class Speaker(Delegate):
         self.core = DataPlaneCore(settings, self._look_up, simulation.now, rng)
         self.ownership, self.peers = self.core.ownership, self.core.peers
         self.metadata = b""
-        self.reached = self.stops = False
+        self.reached = self.stops = self.must_leave = False
         self.answering: dict[str, str] = {}
         """For each VIP the node whose MAC address the speaker answers with."""
         self.announcements: GratuitousSchedule[str] = GratuitousSchedule()
@@ -221,13 +221,18 @@ class SpeakerSimulation(Simulation):
         """Stop the speaker with SIGTERM.  It ends when another speaker answers."""
         speaker = self.speakers[name]
         self._act(speaker, speaker.core.stop(self.now))
-        if speaker.core.leaves_gossip:
-            self.leave(name)
-        speaker.stops = True
+        speaker.stops, speaker.must_leave = True, speaker.core.leaves_gossip
+        self._leave_if_due(speaker)
         self._look()
         self._end_if_stopped(speaker)
 
+    def _leave_if_due(self, speaker: Speaker) -> None:
+        if speaker.must_leave and not speaker.ownership.awaits_preferred_successor:
+            speaker.must_leave = False
+            self.leave(speaker.name)
+
     def _end_if_stopped(self, speaker: Speaker) -> None:
+        self._leave_if_due(speaker)
         if speaker.stops and not speaker.ownership.is_responding and speaker.host.running:
             self.crash(speaker.name)
 

@@ -93,6 +93,7 @@ class Scenario(SpeakerSimulation):
             r"speaker (\w+) stops": self.stop,
             r"speaker (\w+) starts": self.start,
             r"node (\w+) is cordoned": self.set_leaving,
+            r"the pods are on (\w+), as (\w+) knows": self._prefer_successor,
             r"the LAN drops the replies of (\w+)": lambda name: self.set_fault(name, Serving.UNHEARD),
             r"speaker (\w+) hangs for 3 s": lambda name: self.freeze(name, 3.0),
             r"nodes? (.+) (?:is|are) cut off": self._cut_off,
@@ -104,6 +105,10 @@ class Scenario(SpeakerSimulation):
             r"the annotation names (\w+)": self._place,
             r"the annotation names (\w+), but only (\w+) reads it": self._place,
         }
+
+    def _prefer_successor(self, successor: str, name: str) -> None:
+        ownership = self.speakers[name].ownership
+        ownership.prefer_successors(dict.fromkeys(ownership.addresses(), successor))
 
     def _cut_off(self, names: str, seconds: str = "") -> None:
         side = names.split(", ")

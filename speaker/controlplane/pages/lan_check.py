@@ -10,7 +10,7 @@ conntrack table.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
 from itertools import islice, product
@@ -32,6 +32,7 @@ from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.client_flows import read_client_flows
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
 from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.sorted_vips import find_entries
 
 RESOLVE_ATTEMPTS: Final = 3
 RESOLVE_TIMEOUT: Final = 0.3
@@ -93,24 +94,41 @@ async def check_nodes(
     dataplane: DataPlaneState, planned: PlannedService, nodes: Sequence[str], *, balance: bool
 ) -> list[LanConnection]:
     """Send SYNs for a Service to those of these nodes that gossip knows.  Takes at most two seconds."""
+    peers = _list_peers(dataplane)
+    targets = find_targets(planned, [node for node in nodes if node in peers])
+    return await check_targets(dataplane, targets, SYN_TIMEOUT, balance=balance)
+
+
+def _list_peers(dataplane: DataPlaneState) -> dict[str, str]:
+    """Return the address of each other node that gossip knows."""
+    members = dataplane.member_statuses
+    return {each.name: each.address for each in members if each.address and each.name != dataplane.hello.node}
+
+
+async def check_targets(
+    dataplane: DataPlaneState, targets: Iterable[LanConnection], timeout: float, *, balance: bool
+) -> list[LanConnection]:
+    """Send the SYNs for these targets, wait `timeout` seconds for the replies, and return the results."""
     routes = parse_routes(await trio.to_thread.run_sync(read_routes))
-    members = {each.name: each.address for each in dataplane.member_statuses if each.address}
-    members.pop(dataplane.hello.node, None)
-    owners = {each.address: each.owner for each in dataplane.vip_statuses}
+    members = _list_peers(dataplane)
     hops_by_route: dict[tuple[str, str], dict[LanConnection, str]] = {}
-    for target in find_targets(planned, [node for node in nodes if node in members]):
+    for target in (each for each in targets if each.node in members):
         # Send on the interface that reaches the VIP without a gateway, or else on the one that reaches the
         # node.
         found = (find_route(ip_address(each), routes) for each in (target.address, members[target.node]))
         interface = next((route.interface for route in found if route and not route.gateway), "")
         # Clients resolve the VIP.  Routers, and nodes that forward a connection, resolve the node.
-        hop = target.address if owners.get(target.address) == target.node else members[target.node]
+        is_owner = any(
+            each.owner == target.node for each in find_entries(dataplane.vip_statuses, target.address)
+        )
+        hop = target.address if is_owner else members[target.node]
         hops_by_route.setdefault((interface, target.address), {})[target] = hop
     results: list[LanConnection] = []
 
     async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
         # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this node.
-        results.extend(await connect(interface, address, hops, SERVE_HERE_TTL if balance else USUAL_TTL))
+        ttl = SERVE_HERE_TTL if balance else USUAL_TTL
+        results.extend(await connect(interface, address, hops, ttl, timeout=timeout))
 
     async with trio.open_nursery() as nursery:
         for (interface, address), hops in hops_by_route.items():
@@ -119,7 +137,12 @@ async def check_nodes(
 
 
 async def connect(
-    interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL, syns: int = SYNS
+    interface: str,
+    address: str,
+    hops: Mapping[LanConnection, str],
+    ttl: int = USUAL_TTL,
+    syns: int = SYNS,
+    timeout: float = SYN_TIMEOUT,
 ) -> list[LanConnection]:
     """Send SYNs for one VIP, each to the MAC address of its target's hop.  Return the results.
 
@@ -130,7 +153,7 @@ async def connect(
         macs = await _find_macs(interface, set(hops.values()))
         sent = [target for target, hop in hops.items() if hop in macs] * syns
         destinations = [(macs[hops[target]], target.port) for target in sent]
-        replies = await sender.send(destinations, hardware_address(interface), SYN_TIMEOUT, ttl)
+        replies = await sender.send(destinations, hardware_address(interface), timeout, ttl)
         # `place` is the index of the SYN in `destinations`, and so in `sent`.
         outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
         return [

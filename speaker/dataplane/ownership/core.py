@@ -328,6 +328,10 @@ class Ownership:
         if now >= election.lan_activity.due_at:
             election.lan_activity.count(frames, now)
 
+    def prefer_successors(self, nodes: Mapping[str, str]) -> None:
+        """Set the node to which `leave` hands each of these VIPs over, if that node can take it."""
+        self._election.preferred_successors = nodes
+
     def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
         """Hand all VIPs over to peers, and stop responding for the VIPs that no peer can take.
 
@@ -382,6 +386,15 @@ class Ownership:
     def is_responding(self) -> bool:
         """True if this speaker responds for at least one VIP."""
         return bool(self._context.responding)
+
+    @property
+    def awaits_preferred_successor(self) -> bool:
+        """True while this speaker still responds for a VIP that has a preferred successor.
+
+        A stopping speaker must not leave gossip before: the first candidate would take the VIP over.
+        """
+        vips = map(self.vip, self._election.preferred_successors)
+        return any(vip is not None and vip.is_responding for vip in vips)
 
     def record(self, address: str) -> Record:
         """Return the highest record of an address that this speaker knows."""

@@ -10,7 +10,7 @@ uses, so it identifies the VIP's LAN.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from itertools import islice
@@ -87,6 +87,8 @@ class OwnerElection:
         """True if this speaker is about to stop.  Then it takes no further VIP."""
         self.staying = False
         """True if this node keeps its VIPs while `leaving` is True."""
+        self.preferred_successors: Mapping[str, str] = {}
+        """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
@@ -222,6 +224,13 @@ class OwnerElection:
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
         return find_speaker(self.peers, others, vip.network_id)
+
+    def find_successor(self, vip: Vip) -> str | None:
+        """Return the candidate that gets a VIP because this speaker stops; None if there is none."""
+        preferred = self.preferred_successors.get(vip.address)
+        if preferred and vip.tiers and preferred in vip.candidates and self.can_respond(preferred, vip):
+            return preferred
+        return self.find_speaker(vip)
 
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.

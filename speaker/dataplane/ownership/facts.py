@@ -137,7 +137,7 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
     if election.membership:
         # The node of a leaving speaker may keep the VIP.  Then the successor is a stand-in on another node.
-        facts.successor = election.find_speaker(vip.entry) if election.leaving else desired_node
+        facts.successor = election.find_successor(vip.entry) if election.leaving else desired_node
     if (
         facts.may_start
         and facts.first_speaker != facts.me

@@ -176,7 +176,9 @@ class Inputs:
         if query.takes_over or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
             return
         # Both speakers must agree.  If they know different candidates, the VIP would move back and forth.
-        if election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
+        # But a node that is about to go may choose any successor that stays.
+        may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
+        if may_choose or election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 
     def _handle_reply(self, vip: VipState, reply: ReplyReceived) -> Cause | None:

@@ -47,6 +47,8 @@ class PeerView(Availability):
     """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
     record_keepers: AbstractSet[str] = frozenset()
     """The peers that keep ownership records, including peers that hang or are cut off at the moment."""
+    leaving: AbstractSet[str] = frozenset()
+    """The nodes that are cordoned, not ready or being deleted."""
     members: Mapping[str, Node] = field(default_factory=dict)
     macs: Mapping[str, MemberMacs] = field(default_factory=dict)
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
@@ -248,6 +250,7 @@ class Peers:
             away_macs=away,
             abilities=dict(self._abilities),
             record_keepers=self._speakers_by_ability[Ability.KEEPS_RECORDS] - {self._me},
+            leaving=self.leaving,
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,

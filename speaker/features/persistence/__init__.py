@@ -14,8 +14,6 @@ method.
     hook_watch.py  keeps the program first on each interface, and tests it there
     spares.py      resends a UDP datagram that a search has lost
     cleaning.py    deletes expired flows, and grows the tables
-    safe_handovers.py  which VIPs can move to their pods without a reset; `idle_vips.py` scans conntrack
-                   for that, and `handover_reporter.py` tells the controller
     report.py      status and metrics
     kernel/        the program itself, and the code that loads it and accesses its maps
 """

@@ -20,7 +20,6 @@ from speaker.controlplane.feature import Context, Feature, NodeWeights
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.features.persistence import local_sharing
-from speaker.features.persistence.handover_reporter import HandoverReporter
 from speaker.features.persistence.manager import ProgramManager
 from speaker.features.persistence.report import Report
 from speaker.features.persistence.scope import find_scope
@@ -41,16 +40,13 @@ class ConnectionPersistence(Feature):
             on_ready=context.replan,
         )
         self._report = Report(context.settings, context.dataplane, self.manager)
-        self._handovers = HandoverReporter(context, self._find_persistent_peers)
 
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self.manager.run)
-        nursery.start_soon(self._handovers.run)
         nursery.start_soon(self._warn_of_local_sharing)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
         self._plan = plan
-        self._handovers.handle_plan(plan, view)
         if view.configuration is not None:
             node = view.nodes.get(self._context.settings.node_name)
             has_routers = self._context.bgp.has_peers(node)
@@ -89,7 +85,7 @@ class ConnectionPersistence(Feature):
         """Return the nodes that get a Service's new connections, with weights; none without `--balance`."""
         return self.manager.balancer.find_weights(service) if self.manager.balancer else ()
 
-    def _find_persistent_peers(self) -> frozenset[str]:
+    def find_persistent_peers(self) -> frozenset[str]:
         """Return the nodes that would forward the open connections of a VIP back to this node."""
         program = self.manager.program
         works = self._context.settings.keep_connections and self.manager.works

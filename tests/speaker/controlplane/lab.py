@@ -37,6 +37,7 @@ from speaker.ipc.messages import (
     Members,
     MemberStatus,
     Seeds,
+    Successors,
     VipStatus,
     VipStatuses,
 )
@@ -234,7 +235,7 @@ class FakeDataPlane:
                 message = messages.decode(bytes(buffer[messages.HEADER : messages.HEADER + size]))
                 if isinstance(message, DesiredStateChanges):
                     message = self._apply(message)
-                assert isinstance(message, DesiredState | Seeds | KubeProxyState)
+                assert isinstance(message, DesiredState | Seeds | KubeProxyState | Successors)
                 if isinstance(message, DesiredState):
                     self._received = message
                     message = DesiredState(

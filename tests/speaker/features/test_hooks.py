@@ -28,6 +28,10 @@ from speaker.controlplane.pages.lan_check import SERVE_HERE_TTL
 from speaker.features.egress import cleanup
 from speaker.features.egress import feature as egress
 from speaker.features.egress.lease import ClaimsWriter
+from speaker.features.handovers.client_watch import ClientWatch
+from speaker.features.handovers.feature import Handovers
+from speaker.features.handovers.former_owner import FormerOwner
+from speaker.features.handovers.reporter import HandoverReporter
 from speaker.features.node_entries import feature as node_entries
 from speaker.features.persistence.feature import ConnectionPersistence
 from speaker.features.persistence.kernel import leftovers
@@ -154,6 +158,20 @@ async def test_connection_persistence(cluster, monkeypatch):
         handle_members=[ProgramManager.update],
         handle_interfaces=[ProgramManager.update],
         handle_vip_statuses=[ProgramManager.update],
+    )
+
+
+async def test_handovers(cluster, monkeypatch):
+    hooks = HookRecorder(monkeypatch, Handovers)
+    hooks.watch(HandoverReporter, "handle_plan", "wake")
+    hooks.watch(ClientWatch, "handle_plan", "wake")
+    hooks.watch(FormerOwner, "handle_changes")
+    async with after_each_input(cluster):
+        pass
+    hooks.check(
+        handle_plan=[HandoverReporter.handle_plan, ClientWatch.handle_plan, FormerOwner.handle_changes],
+        handle_members=[HandoverReporter.wake],
+        handle_vip_statuses=[HandoverReporter.wake, ClientWatch.wake],
     )
 
 

@@ -1,20 +1,18 @@
 """Finds in conntrack which of this node's VIPs are *idle*, so that moving them resets no connection.
 
 A VIP is idle if it has no open connection or UDP flow, and has had no new one since the previous scan.
-`handover_reporter.py` scans only while a VIP is waiting to move to the node of its pods, and connection
-persistence cannot protect that move.
+`reporter.py` scans only while a VIP is waiting to move, and connection persistence cannot protect that move.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterator
-from ipaddress import ip_address
+from collections.abc import Collection
 from typing import Final
 
 from crier.net import conntrack
 from crier.net.netlink import BadNetlink
-from speaker.features.persistence.kernel.keys import PROTOCOLS
+from speaker.features.handovers.vip_flows import read_entries
 
 MAX_CLOSED: Final = 10_000
 """A VIP with more closed connections in conntrack counts as busy.  This limits the memory of a scan."""
@@ -40,8 +38,8 @@ class IdleVips:
         """Return those of the VIPs that are idle; none if conntrack cannot be read.  Blocks the thread."""
         previous, closed = self._closed, {vip: set[int]() for vip in vips}
         try:
-            # A VIP leaves `closed` at its first open flow, and `_read_entries` then skips its other entries.
-            for vip, entry in _read_entries(closed):
+            # A VIP leaves `closed` at its first open flow, and `read_entries` then skips its other entries.
+            for vip, entry in read_entries(closed):
                 self.has_seen_dnat |= bool(entry.status & conntrack.IPS_DST_NAT)
                 if entry.tcp_state not in _CLOSED_STATES or len(closed[vip]) >= MAX_CLOSED:
                     del closed[vip]
@@ -52,19 +50,3 @@ class IdleVips:
         self._closed = closed
         # A closed connection that the previous scan did not have shows that a client has come in between.
         return {vip for vip, flows in closed.items() if vip in previous and flows <= previous[vip]}
-
-
-def _read_entries(vips: Collection[str]) -> Iterator[tuple[str, conntrack.Entry]]:
-    """Yield the conntrack entries of flows to these VIPs, except pings.  The caller may remove VIPs."""
-    addresses = {vip: ip_address(vip) for vip in vips}
-    by_packed = {address.packed: vip for vip, address in addresses.items()}
-    for version in sorted({address.version for address in addresses.values()}):
-        for body in conntrack.dump(version):
-            if not vips:
-                return
-            vip = by_packed.get(conntrack.peek_original_destination(body, version))
-            if vip is None or vip not in vips:
-                continue
-            entry = conntrack.decode(body, version)
-            if entry is not None and entry.original.protocol in PROTOCOLS.values():
-                yield vip, entry

@@ -1,0 +1,162 @@
+"""Watches the clients of the VIPs that have just moved to this node, and reports those that get no replies.
+
+`probation.py` has the rule.  The task sleeps while no VIP is on probation.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from contextlib import closing
+from typing import Final
+
+import trio
+
+from crier.election.moves import find_ready_nodes
+from crier.kube.model.addresses import valid_addresses
+from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, UNANSWERED_ANNOTATION
+from crier.net.conntrack import FlowTuple
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.feature import Context
+from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
+from speaker.features.handovers import attempts, node_tests, statuses
+from speaker.features.handovers.probation import PROBATION_TIME, Attempt, Probation, read_move
+from speaker.features.handovers.safe_handovers import can_take_over, find_preferred
+from speaker.ipc.sorted_vips import find_entries
+
+POLL_INTERVAL: Final = 0.1
+"""Seconds between two looks for attempts, while there are none."""
+REPLY_TIMEOUT: Final = 0.7
+"""Seconds after which an attempt has failed.  That is longer than a round trip by satellite, and ends before
+the client retransmits its SYN."""
+MAX_TESTS: Final = 20
+"""Largest number of tests of former owners in one round."""
+
+
+class ClientWatch:
+    """Runs the probation of each Service that Crier has moved to this node."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._plan = L2Plan()
+        self._probations: dict[str, Probation] = {}
+        self._sampler = attempts.AttemptSampler()
+        self._watched: Mapping[str, list[str]] = {}
+        """The VIPs whose packets are sampled, each with its Services."""
+        self._is_outdated = False
+        """True if `_watched` may have to change."""
+        self._has_reports = False
+        self._wakeup = Wakeup()
+
+    def handle_plan(self, plan: L2Plan, changes: Iterable[ServiceChange]) -> None:
+        self._plan, node = plan, self._context.settings.node_name
+        for change in changes:
+            move, after = read_move(change), change.after
+            # After a failover, the annotation follows the VIP, and there is no way back.
+            if move and move[1] == node and self._context.dataplane.availability.is_reachable(move[0]):
+                self._probations[change.key] = Probation(move[0], trio.current_time() + PROBATION_TIME)
+            elif after is None or after.placed_on != node:
+                self._probations.pop(change.key, None)
+        self.wake()
+
+    def wake(self) -> None:
+        self._is_outdated = True
+        if self._probations:
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Watch and report until cancelled."""
+        with closing(self._sampler):
+            while True:
+                self._update_watched()
+                if flows := self._take_flows():
+                    await trio.sleep(REPLY_TIMEOUT)
+                    self._note(await trio.to_thread.run_sync(attempts.look_up, flows, abandon_on_cancel=True))
+                    await self._test_former_owners()
+                if flows or self._has_reports:
+                    await self._report()
+                is_busy = bool(self._probations) or self._has_reports
+                await self._wakeup.wait(trio.current_time() + POLL_INTERVAL if is_busy else math.inf)
+
+    def _update_watched(self) -> None:
+        """End the probations that are over, and sample the VIPs of the others once this node has them."""
+        now = trio.current_time()
+        for key in [key for key, probation in self._probations.items() if now >= probation.until]:
+            del self._probations[key]
+            self._is_outdated = True
+        if not self._is_outdated:
+            return
+        watched: dict[str, list[str]] = {}
+        interfaces: dict[str, tuple[str, ...]] = {}
+        for key in self._probations:
+            for address in self._plan.services[key].addresses:
+                for status in find_entries(self._context.dataplane.vip_statuses, address):
+                    if key in status.announces:
+                        watched.setdefault(address, []).append(key)
+                        interfaces[address] = status.interfaces
+        self._watched, self._is_outdated = watched, False
+        self._sampler.watch(interfaces)
+
+    def _take_flows(self) -> list[FlowTuple]:
+        """Return the flows of the clients' new attempts.  The tests of other nodes never complete."""
+        if not (flows := self._sampler.take()):
+            return []
+        vips = {address.packed for address in valid_addresses(self._watched)}
+        members = (member.address for member in self._context.dataplane.member_statuses)
+        nodes = {address.packed for address in valid_addresses(members)}
+        return [flow for flow in flows if flow.destination in vips and flow.source not in nodes]
+
+    def _note(self, found: Iterable[Attempt]) -> None:
+        by_service: dict[str, list[Attempt]] = {}
+        for attempt in found:
+            for key in self._watched.get(attempt.kind.vip, ()):
+                if key in self._probations and _may_be_for(self._plan.services[key], attempt):
+                    by_service.setdefault(key, []).append(attempt)
+        for key, of_service in by_service.items():
+            self._probations[key].note_attempts(of_service)
+
+    async def _test_former_owners(self) -> None:
+        async def test(key: str, probation: Probation) -> None:
+            probation.note_test(has_passed=await self._is_way_back_open(key, probation.former_owner))
+
+        due = [(key, each) for key, each in self._probations.items() if each.needs_test][:MAX_TESTS]
+        async with trio.open_nursery() as nursery:
+            for key, probation in due:
+                nursery.start_soon(test, key, probation)
+        if due:
+            self._sampler.take()  # these attempts began before the tests
+
+    async def _is_way_back_open(self, key: str, former_owner: str) -> bool:
+        """Return whether the Service has a ready pod, may return to its former owner, and works there."""
+        plan, planned = self._plan, self._plan.services.get(key)
+        if planned is None or not find_ready_nodes(planned.slices):
+            return False
+        if former_owner not in (find_preferred(plan, planned) or ()):
+            return False
+        if not can_take_over(plan, planned, former_owner, self._context.dataplane.availability):
+            return False
+        return await node_tests.run_test(self._context, node_tests.choose_test(plan, [planned], former_owner))
+
+    async def _report(self) -> None:
+        """Make the annotations of this node's ServiceL2Statuses equal to the results of the probations."""
+        reports = {key: found for key, each in self._probations.items() if (found := each.unanswered)}
+        if not reports and not self._has_reports:
+            return
+        own = statuses.list_own(self._context)
+        self._has_reports = bool(reports) or any(status.unanswered for status in own)
+        for status in own:
+            if (clients := reports.get(status.service_key, ())) != status.unanswered:
+                annotations = {UNANSWERED_ANNOTATION: ",".join(clients)}
+                # The former owner's confirmation goes with the report.
+                annotations |= {} if clients else {ANSWERED_BEFORE_ANNOTATION: ""}
+                if not await statuses.annotate(self._context, status, annotations):
+                    await trio.sleep(REPLY_TIMEOUT)
+                    return
+
+
+def _may_be_for(planned: PlannedService, attempt: Attempt) -> bool:
+    """Return whether an attempt is for a port of the Service.  Without persistence, only TCP's are known."""
+    service, kind = planned.service, attempt.kind
+    if service.ports:
+        return any((port.protocol, port.port) == (kind.protocol, kind.port) for port in service.ports)
+    return kind.protocol != "TCP" or kind.port in service.tcp_ports

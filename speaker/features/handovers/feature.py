@@ -1,0 +1,41 @@
+"""Attaches the tests before and after a move to the control plane."""
+
+from __future__ import annotations
+
+import trio
+
+from crier.election.cluster_state import ClusterView
+from speaker.controlplane.feature import Context, Feature
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.features.handovers.client_watch import ClientWatch
+from speaker.features.handovers.former_owner import FormerOwner
+from speaker.features.handovers.reporter import HandoverReporter
+from speaker.features.persistence.feature import ConnectionPersistence
+
+
+class Handovers(Feature):
+    """Tells the controller which VIPs can leave this node without harm, and which have failed on it."""
+
+    def __init__(self, context: Context, persistence: ConnectionPersistence) -> None:
+        self._plan = L2Plan()
+        self._reporter = HandoverReporter(context, persistence.find_persistent_peers)
+        self._client_watch = ClientWatch(context)
+        self._former_owner = FormerOwner(context)
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._reporter.run)
+        nursery.start_soon(self._client_watch.run)
+        nursery.start_soon(self._former_owner.run)
+
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
+        changes, self._plan = plan.list_changes(self._plan), plan
+        self._reporter.handle_plan(plan, view.nodes, changes)
+        self._client_watch.handle_plan(plan, changes)
+        self._former_owner.handle_changes(changes)
+
+    def handle_members(self) -> None:
+        self._reporter.wake()
+
+    def handle_vip_statuses(self) -> None:
+        self._reporter.wake()
+        self._client_watch.wake()

@@ -1,0 +1,96 @@
+"""Confirms that clients which get no replies on a VIP's new owner got replies on this node, the former owner.
+
+A client's TCP connection counts only with a complete handshake, which nobody can forge for another host.
+`probation.py` has the whole rule.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+
+import trio
+
+from crier.kube.model.states import ANSWERED_BEFORE_ANNOTATION, ServiceL2Status
+from crier.net.netlink import BadNetlink
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.feature import Context
+from speaker.controlplane.l2.plan import ServiceChange
+from speaker.features.handovers import statuses
+from speaker.features.handovers.probation import PROBATION_TIME, describe_client, read_move
+from speaker.features.handovers.vip_flows import PROTOCOL_NAMES, is_answered, read_entries
+
+POLL_INTERVAL: Final = 0.2
+"""Seconds between two looks at the ServiceL2Statuses, while a VIP of this node is on probation elsewhere."""
+PAUSE_FACTOR: Final = 10
+"""The pause after a look is at least this many times as long as the look, because conntrack is large."""
+
+
+class FormerOwner:
+    """Answers the reports about the Services that have just left this node."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._departed: dict[str, tuple[tuple[str, ...], float]] = {}
+        """The addresses of each such Service, and the end of its probation."""
+        self._checked: dict[str, tuple[str, ...]] = {}
+        """The clients that were last looked up for each of them."""
+        self._wakeup = Wakeup()
+
+    def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
+        for change in changes:
+            move = read_move(change)
+            if move is not None and move[0] == self._context.settings.node_name and change.after is not None:
+                self._departed[change.key] = change.after.addresses, trio.current_time() + PROBATION_TIME
+                self._checked.pop(change.key, None)
+                self._wakeup.set()
+
+    async def run(self) -> None:
+        """Answer the reports until cancelled."""
+        while True:
+            started_at = trio.current_time()
+            self._departed = {key: each for key, each in self._departed.items() if started_at < each[1]}
+            self._checked = {key: each for key, each in self._checked.items() if key in self._departed}
+            if not self._departed:
+                await self._wakeup.wait(math.inf)
+                continue
+            if reports := self._list_new_reports():
+                await self._answer(reports)
+            await trio.sleep(max(POLL_INTERVAL, PAUSE_FACTOR * (trio.current_time() - started_at)))
+
+    def _list_new_reports(self) -> list[ServiceL2Status]:
+        return [
+            status
+            for status in self._context.watches.l2_statuses.objects.values()
+            if status.unanswered and not status.answered_before_by and status.service_key in self._departed
+            if status.unanswered != self._checked.get(status.service_key)
+        ]
+
+    async def _answer(self, reports: Collection[ServiceL2Status]) -> None:
+        vips = {status.name: self._departed[status.service_key][0] for status in reports}
+        clients = {client for status in reports for client in status.unanswered}
+        all_vips = {vip for each in vips.values() for vip in each}
+        served = await trio.to_thread.run_sync(find_served, all_vips, clients, abandon_on_cancel=True)
+        confirmation = {ANSWERED_BEFORE_ANNOTATION: self._context.settings.node_name}
+        for status in reports:
+            was_served = any((vip, each) in served for vip in vips[status.name] for each in status.unanswered)
+            if not was_served or await statuses.annotate(self._context, status, confirmation):
+                self._checked[status.service_key] = status.unanswered
+
+
+def find_served(vips: Collection[str], clients: Collection[str]) -> set[tuple[str, str]]:
+    """Return those pairs of a VIP and a client for which conntrack has a flow with a reply.  Blocks."""
+    served: set[tuple[str, str]] = set()
+    with suppress(OSError, BadNetlink, struct.error):  # for example without the capability NET_ADMIN
+        for vip, entry in read_entries(vips):
+            flow = entry.original
+            if is_answered(entry):
+                source = str(ip_address(flow.source))
+                client = describe_client(PROTOCOL_NAMES[flow.protocol], flow.destination_port, source)
+                if client in clients:
+                    served.add((vip, client))
+    return served

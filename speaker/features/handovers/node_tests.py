@@ -1,0 +1,71 @@
+"""Tests whether another node would serve a Service's clients, with SYNs to its MAC address.
+
+The SYN-ACK comes from the VIP, so the test covers the node's kube-proxy, its way to the pods, and a switch or
+hypervisor that filters source addresses.  No connection is completed, and the pod's program sees none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from crier.election.moves import find_ready_nodes
+from crier.inspect.lan_document import LanConnection
+from speaker.controlplane.feature import Context
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
+from speaker.controlplane.pages.lan_check import check_targets
+
+SYN_TIMEOUT: Final = 0.2
+"""Seconds to wait for the SYN-ACK.  A test that fails is repeated."""
+MAX_PORTS: Final = 4
+MAX_SUBSTITUTES: Final = 3
+"""Number of other Services with which a node is tested if the Service itself cannot be."""
+
+
+class NodeTest(NamedTuple):
+    """The SYNs of one test, and what must come back."""
+
+    targets: list[LanConnection]
+    needs_accept: bool
+    """True if each address must accept a SYN.  Otherwise any reply is enough, also a reset."""
+
+    def judge(self, results: Iterable[LanConnection]) -> bool:
+        """Return whether the test has passed.  It has if no SYN could be sent, which shows no fault."""
+        sent = [each for each in results if each.sent]
+        if self.needs_accept:
+            return {each.address for each in sent} == {each.address for each in sent if each.accepted}
+        return not sent or any(each.accepted or each.refused for each in sent)
+
+
+def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> NodeTest:
+    """Return the test of a node for Services that share an address."""
+    # With the policy Local, the node's kube-proxy must know a pod that may be new, so that Service is best.
+    if planned := max(filter(_is_testable, services), key=lambda each: each.service.is_local, default=None):
+        # A terminating pod may have closed its port already.  Then a reset shows that the way works.
+        return NodeTest(_list_targets(planned, node), needs_accept=bool(find_ready_nodes(planned.slices)))
+    # Other Services on the same LAN show at least that the node may send from the pool's addresses.
+    lan = services[0].vips[0].group
+    others = (
+        each
+        for each in plan.services.values()
+        if _is_testable(each) and not each.service.is_local and each.vips[0].group == lan
+    )
+    targets = [_list_targets(each, node)[0] for each in islice(others, MAX_SUBSTITUTES)]
+    return NodeTest(targets, needs_accept=False)
+
+
+def _is_testable(planned: PlannedService) -> bool:
+    """Return whether the Service has a TCP port to which a node may connect."""
+    return bool(planned.vips and planned.service.tcp_ports) and not planned.service.has_source_ranges
+
+
+def _list_targets(planned: PlannedService, node: str) -> list[LanConnection]:
+    ports = planned.service.tcp_ports[:MAX_PORTS]
+    return [LanConnection(node, address, port) for address in planned.addresses for port in ports]
+
+
+async def run_test(context: Context, test: NodeTest) -> bool:
+    """Send the SYNs of a test, and return whether it has passed."""
+    balance = context.settings.balance
+    return test.judge(await check_targets(context.dataplane, test.targets, SYN_TIMEOUT, balance=balance))

@@ -1,0 +1,187 @@
+"""Tells the controller which VIPs of this node can move to another node without harm.
+
+Each *round* runs the tests that `SafeHandovers` asks for, finds the handovers that would reset no connection,
+and writes them into annotations of the Services' ServiceL2Statuses.  It also tells the data plane which node
+gets each of these VIPs if the speaker stops before they have moved.
+
+The task sleeps while no VIP should leave this node.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, NamedTuple
+
+import trio
+
+from crier.kube.model.node import Node
+from crier.kube.model.states import FAILED_TARGETS_ANNOTATION, IDLE_AT_ANNOTATION, SAFE_HANDOVER_ANNOTATION
+from crier.ops.clock import unix_time
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.feature import Context
+from speaker.controlplane.kube_proxy import kube_proxy_mode
+from speaker.controlplane.l2.plan import L2Plan, ServiceChange
+from speaker.features.handovers import node_tests, statuses
+from speaker.features.handovers.idle_vips import IdleVips
+from speaker.features.handovers.safe_handovers import Handover, Review, SafeHandovers
+from speaker.ipc.messages import Successors
+
+REVIEW_INTERVAL: Final = 2.0
+"""Longest time in seconds between two rounds while VIPs wait.  Also the shortest between two scans of
+conntrack, and so the time for which an idle VIP has had no client."""
+SHORT_INTERVAL: Final = 0.05
+"""Seconds between two rounds while a report waits for its ServiceL2Status, or the watch for a write."""
+MAX_SHORT_INTERVALS: Final = 20
+"""Number of such rounds after each change.  Without the API server, the wait would not end."""
+SCAN_PAUSE_FACTOR: Final = 50
+"""The pause after a scan is at least this many times as long as the scan, because conntrack is large."""
+REVIEW_PAUSE_FACTOR: Final = 5
+"""The same for a review, whose time grows with the number of waiting VIPs."""
+BATCH_SIZE: Final = 20
+"""Largest number of tests, and of writes, in one round.  A report of idle VIPs gets old while it waits."""
+
+
+class HandoverReport(NamedTuple):
+    """The fields `safe_handover_to`, `idle_at` and `failed_targets` of a ServiceL2Status."""
+
+    target: str = ""
+    idle_at: str = ""
+    failed_targets: tuple[str, ...] = ()
+
+
+class HandoverReporter:
+    """Keeps the annotations of this node's ServiceL2Statuses equal to what `SafeHandovers` finds."""
+
+    def __init__(self, context: Context, find_persistent_peers: Callable[[], frozenset[str]]) -> None:
+        """Prepare the task.
+
+        `find_persistent_peers` returns the nodes that would forward a moved VIP's connections to this node.
+        """
+        self._context = context
+        self._find_persistent_peers = find_persistent_peers
+        self._handovers = SafeHandovers(context.settings.node_name)
+        self._idle_vips = IdleVips()
+        self._idle_times: Mapping[Handover, str] = {}
+        """The handovers whose VIPs were idle in the last scan, each with the time to report."""
+        self._next_scan_at = -math.inf
+        self._successors: Mapping[str, str] = {}
+        """What the data plane has got last."""
+        self._short_intervals_left = MAX_SHORT_INTERVALS
+        self._wakeup = Wakeup()
+
+    def handle_plan(self, plan: L2Plan, nodes: Mapping[str, Node], changes: Iterable[ServiceChange]) -> None:
+        self.wake()  # if the last VIP no longer waits, its report must be removed
+        self._handovers.update_plan(plan, nodes, changes)
+        self.wake()
+
+    def wake(self) -> None:
+        if self._handovers.waiting:
+            self._short_intervals_left = MAX_SHORT_INTERVALS
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
+        while True:
+            review = await self._review()
+            if review.to_test:
+                await self._test(review.to_test[:BATCH_SIZE])
+                review = await self._review()
+            is_done = await self._write_all(await self._make_reports(review))
+            await self._wakeup.wait(trio.current_time() + self._find_pause(is_done=is_done))
+
+    def _find_pause(self, *, is_done: bool) -> float:
+        """Return the seconds until the next round.  `is_done`: all ServiceL2Statuses are correct."""
+        if is_done and not self._handovers.waiting:
+            return math.inf
+        pause = min(REVIEW_INTERVAL, self._handovers.next_test_at - unix_time())
+        if (until_scan := self._next_scan_at - trio.current_time()) > 0:
+            pause = min(pause, until_scan)
+        if not is_done and self._short_intervals_left:
+            self._short_intervals_left -= 1
+            return min(pause, SHORT_INTERVAL)
+        return pause
+
+    async def _review(self) -> Review:
+        context, started_at = self._context, trio.current_time()
+        peers = self._find_persistent_peers() if self._handovers.waiting else frozenset()
+        review = self._handovers.review(
+            context.announced.services, context.dataplane.availability, peers, unix_time()
+        )
+        if review.successors != self._successors:
+            self._successors = review.successors
+            context.send(Successors(review.successors))
+        await trio.sleep(REVIEW_PAUSE_FACTOR * (trio.current_time() - started_at))
+        return review
+
+    async def _test(self, handovers: Iterable[Handover]) -> None:
+        async def test(handover: Handover) -> None:
+            # The plan may have changed since the review.  The next review drops such a handover.
+            plan = self._handovers.plan
+            services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
+            if services:
+                chosen = node_tests.choose_test(plan, services, handover.target)
+                has_passed = await node_tests.run_test(self._context, chosen)
+                self._handovers.note_test(handover, unix_time(), has_passed=has_passed)
+
+        async with trio.open_nursery() as nursery:
+            for handover in handovers:
+                nursery.start_soon(test, handover)
+
+    async def _make_reports(self, review: Review) -> dict[str, HandoverReport]:
+        """Return the report for each Service whose handover is safe, or whose targets fail their tests."""
+        peers = self._find_persistent_peers() if review.tested else frozenset()
+        await self._scan_if_due([each for each in review.tested if each.target not in peers])
+        reports: dict[str, HandoverReport] = {}
+        for handover in review.tested:
+            if handover.target in peers:
+                reports |= dict.fromkeys(handover.services, HandoverReport(handover.target))
+            elif idle_at := self._idle_times.get(handover):
+                reports |= dict.fromkeys(handover.services, HandoverReport(handover.target, idle_at))
+        for handover in review.failed:
+            for service in handover.services:
+                report = reports.get(service, HandoverReport())
+                reports[service] = report._replace(failed_targets=(*report.failed_targets, handover.target))
+        return reports
+
+    async def _scan_if_due(self, handovers: Collection[Handover]) -> None:
+        """Find out which of these handovers are safe because their VIPs are idle."""
+        started_at = trio.current_time()
+        self._idle_times = {each: self._idle_times[each] for each in handovers if each in self._idle_times}
+        if not handovers:
+            self._idle_vips.forget()
+            self._handovers.report_idle((), unix_time())
+        elif started_at >= self._next_scan_at:
+            vips = {address for each in handovers for address in each.addresses}
+            idle = await trio.to_thread.run_sync(self._idle_vips.scan, vips, abandon_on_cancel=True)
+            # A network plugin that replaces kube-proxy may bypass conntrack, and then every VIP looks idle.
+            # So trust conntrack only if it has shown a DNAT for a VIP, or if kube-proxy responds.
+            if idle and not self._idle_vips.has_seen_dnat and not await kube_proxy_mode():
+                idle = set()
+            found = (each for each in handovers if idle.issuperset(each.addresses))
+            self._idle_times = self._handovers.report_idle(found, unix_time())
+            pause = max(REVIEW_INTERVAL, SCAN_PAUSE_FACTOR * (trio.current_time() - started_at))
+            self._next_scan_at = started_at + pause
+
+    async def _write_all(self, reports: Mapping[str, HandoverReport]) -> bool:
+        """Update the statuses whose annotations differ from the reports.  Return whether all were correct."""
+        own = statuses.list_own(self._context)
+        # An empty `HandoverReport` removes the annotations.
+        wanted = ((status, reports.get(status.service_key, HandoverReport())) for status in own)
+        outdated = [
+            (status, report)
+            for status, report in wanted
+            if report != (status.safe_handover_to, status.idle_at, status.failed_targets)
+        ]
+        outdated.sort(key=lambda pair: bool(pair[1].target))  # withdraw wrong reports first
+        for status, report in outdated[:BATCH_SIZE]:
+            annotations = {
+                SAFE_HANDOVER_ANNOTATION: report.target,
+                IDLE_AT_ANNOTATION: report.idle_at,
+                FAILED_TARGETS_ANNOTATION: ",".join(report.failed_targets),
+            }
+            if not await statuses.annotate(self._context, status, annotations):
+                await trio.sleep(REVIEW_INTERVAL)
+                return False
+        has_all_statuses = reports.keys() <= {status.service_key for status in own}
+        return self._context.watches.l2_statuses.synced and has_all_statuses and not outdated

@@ -1,0 +1,235 @@
+"""Finds the VIPs that should leave this node, and chooses the node that gets each.  Does no I/O.
+
+The controller moves such a VIP only if its speaker reports the *handover* as *safe*.  That takes two things.
+The target must have passed a test (`node_tests.py`).  And the move must reset no connection:
+
+- The target's BPF program would forward the open connections back to this node (connection persistence).
+- Or the VIPs are *idle*: they have no connections.  That can change at any moment, so the controller acts
+  only on a new report.  `report_idle` renews the report's time, less often as the idle period gets longer.
+
+Services that share an address form a *group*, and move together.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
+from math import inf
+from typing import Final, NamedTuple, TypeAlias
+
+from crier.election.moves import GroupMember, Move, find_move
+from crier.election.shared_addresses import SharedAddresses
+from crier.kube.model.node import Node
+from crier.kube.model.timestamps import format_time
+from speaker.controlplane.l2.plan import L2Plan, PlannedService, ServiceChange
+from speaker.ipc.availability import Availability
+
+RENEWAL_SHARE: Final = 0.25
+"""A report of idle VIPs is renewed after this share of the time for which they have been idle."""
+MAX_RENEWAL_INTERVAL: Final = 60.0
+MAX_TARGETS: Final = 3
+"""Number of targets that are tried for one group.  If all fail their tests, the fault is the Service's."""
+RETEST_INTERVAL: Final = 10.0
+"""Seconds for which a passed test counts, and the longest time until a failed one is repeated."""
+FIRST_RETRY: Final = 0.05
+"""Seconds until a failed test is repeated; this doubles each time.  The target's kube-proxy may be late."""
+FAILURES_TO_SKIP: Final = 2
+"""Number of failed tests in a row after which the next target is tried."""
+FAILURES_TO_REPORT: Final = 6
+"""Number of failed tests in a row after which users learn of them.  These take about three seconds."""
+
+Group: TypeAlias = tuple[str, ...]
+"""Services that share addresses, sorted by `namespace/name`."""
+
+
+class Handover(NamedTuple):
+    """The move of a group's VIPs to another node."""
+
+    services: Group
+    addresses: tuple[str, ...]
+    target: str
+
+
+class Review(NamedTuple):
+    """The state of all handovers that should happen."""
+
+    tested: list[Handover]
+    """For each group, the best target that has passed its test."""
+    to_test: list[Handover]
+    """The targets whose test is due, the longest overdue first."""
+    failed: list[Handover]
+    """The targets that keep failing their tests."""
+    successors: dict[str, str]
+    """For each VIP, the node that gets it if this speaker stops now, safely or not."""
+
+
+class _TestResult(NamedTuple):
+    failures: int = 0
+    """The number of failed tests in a row; 0 after a passed one."""
+    next_at: float = -inf
+    ready_nodes: frozenset[str] = frozenset()
+    """The nodes with ready pods at the time.  A result does not count for other pods."""
+
+
+class _IdlePeriod(NamedTuple):
+    since: float
+    reported_at: float
+
+
+def can_take_over(plan: L2Plan, planned: PlannedService, node: str, availability: Availability) -> bool:
+    """Return whether a node could take a Service's VIPs now, by what gossip says about it."""
+    # VIPs with the same L2Advertisements share a network ID, which identifies their LAN.
+    network_id = plan.grouped.groups[planned.vips[0].group].network_id
+    # `can_respond`: its speaker runs, and has a working interface.  The `verdict` is True only if, in
+    # addition, its kube-proxy works and its ARP replies reach the LAN.
+    return availability.can_respond(node, network_id) and bool(availability.judge(node, network_id).verdict)
+
+
+def find_preferred(plan: L2Plan, planned: PlannedService) -> frozenset[str] | None:
+    """Return a Service's most preferred candidates, among which speakers obey the controller; or None."""
+    return next(iter(plan.find_candidates(planned.vips[0]).tiers), None) if planned.vips else None
+
+
+class SafeHandovers:
+    """Tracks the Services that should leave this node, and the tests of their targets."""
+
+    def __init__(self, node: str) -> None:
+        self.plan = L2Plan()
+        self.waiting: set[str] = set()
+        """The Services that should leave this node."""
+        self._node = node
+        self._nodes: Mapping[str, Node] = {}
+        self._placed_here: set[str] = set()
+        self._shared = SharedAddresses()
+        """The addresses of the Services that are placed here."""
+        self._results: dict[Handover, _TestResult] = {}
+        self._idle: dict[Handover, _IdlePeriod] = {}
+
+    def update_plan(self, plan: L2Plan, nodes: Mapping[str, Node], changes: Iterable[ServiceChange]) -> None:
+        """Read the Services that have changed since the last plan; all of them if this node has changed."""
+        has_node_changed = nodes.get(self._node) != self._nodes.get(self._node)
+        self.plan, self._nodes = plan, nodes
+        touched: set[str] = set()
+        for key, _, after in changes:
+            touched.update(self._shared.addresses(key))
+            self.waiting.discard(key)
+            # `placed_on` is the controller's choice.  It is empty while the speakers elect the owner as
+            # MetalLB does, and then they would ignore a move.
+            if after is not None and after.placed_on == self._node:
+                self._placed_here.add(key)
+                self._shared.put(key, after.addresses)
+                touched.update(after.addresses)
+            else:
+                self._placed_here.discard(key)
+                self._shared.put(key, ())
+        if has_node_changed:
+            touched.update(address for key in self._placed_here for address in self._shared.addresses(key))
+        for group in self._shared.groups(touched):
+            # The time only limits the targets, which do not matter here.
+            if self._find_move(group, now=inf) is None:
+                self.waiting -= group
+            else:
+                self.waiting |= group
+
+    def _find_move(self, group: Iterable[str], now: float) -> Move | None:
+        planned = (self.plan.services[key] for key in group)
+        members = [
+            GroupMember(each.service, each.slices, find_preferred(self.plan, each)) for each in planned
+        ]
+        return find_move(self._node, members, self._nodes, now)
+
+    def review(
+        self,
+        announced: Container[str],
+        availability: Availability,
+        persistent_peers: Container[str],
+        now: float,
+    ) -> Review:
+        """Choose a target for each waiting group, and list the tests that are due.  `now`: the Unix time.
+
+        `announced`: the Services that this node announces.  `availability`: the faults of all nodes.
+        `persistent_peers`: the nodes that would forward open connections back to this node.
+        """
+        review = Review([], [], [], {})
+        earlier, self._results = self._results, {}
+        vip_counts = Counter(vip.placed_on for vip in self.plan.grouped.vips) if self.waiting else Counter()
+        addresses = (address for key in sorted(self.waiting) for address in self._shared.addresses(key))
+        for group in self._shared.groups(addresses):
+            members = [self.plan.services[key] for key in sorted(group)]
+            served = [each for each in members if each.vips and each.service.key in announced]
+            if not served or (move := self._find_move(group, now)) is None:
+                continue
+            services = tuple(each.service.key for each in served)
+            vips = tuple(dict.fromkeys(address for each in members for address in each.addresses))
+            options = [
+                Handover(services, vips, target)
+                for target in move.rank_targets(vip_counts)
+                if all(can_take_over(self.plan, each, target, availability) for each in served)
+            ]
+            # A target that is being tested keeps its place, although the numbers of VIPs change.
+            options.sort(
+                key=lambda each: (
+                    each.target not in persistent_peers,
+                    each.target not in move.ready_nodes,
+                    each not in earlier,
+                )
+            )
+            # The controller never moves a Service whose node a user has chosen, so that needs no test.
+            if not any(each.service.is_pinned for each in members):
+                self._add_tests(review, options[:MAX_TARGETS], earlier, move.ready_nodes, now)
+            if successor := next((each.target for each in options if not self._is_skipped(each)), ""):
+                review.successors.update(dict.fromkeys(vips, successor))
+                vip_counts[successor] += len(vips)
+        review.to_test.sort(key=lambda each: self._results[each].next_at)
+        return review
+
+    def _add_tests(
+        self,
+        review: Review,
+        options: Iterable[Handover],
+        earlier: Mapping[Handover, _TestResult],
+        ready_nodes: frozenset[str],
+        now: float,
+    ) -> None:
+        """Add the targets of one group to the review, up to the first that has not failed."""
+        for handover in options:
+            result = earlier.get(handover)
+            if result is None or result.ready_nodes != ready_nodes:
+                result = _TestResult(ready_nodes=ready_nodes)
+            self._results[handover] = result
+            # The second condition holds if the clock was set back.
+            if now >= result.next_at or now < result.next_at - RETEST_INTERVAL:
+                review.to_test.append(handover)
+            if result.failures >= FAILURES_TO_REPORT:
+                review.failed.append(handover)
+            elif result.failures == 0 and result.next_at > -inf:
+                review.tested.append(handover)
+            if not self._is_skipped(handover):
+                return
+
+    def _is_skipped(self, handover: Handover) -> bool:
+        return handover in self._results and self._results[handover].failures >= FAILURES_TO_SKIP
+
+    def note_test(self, handover: Handover, now: float, *, has_passed: bool) -> None:
+        """Record the result of a test that the last review has asked for."""
+        before = self._results[handover]
+        if has_passed:
+            self._results[handover] = before._replace(failures=0, next_at=now + RETEST_INTERVAL)
+        else:
+            pause = min(FIRST_RETRY * 2 ** min(before.failures, 16), RETEST_INTERVAL)
+            self._results[handover] = before._replace(failures=before.failures + 1, next_at=now + pause)
+
+    @property
+    def next_test_at(self) -> float:
+        """The Unix time at which the next test is due."""
+        return min((result.next_at for result in self._results.values()), default=inf)
+
+    def report_idle(self, idle: Iterable[Handover], now: float) -> dict[Handover, str]:
+        """Return the time to report for each of these handovers, whose VIPs are idle."""
+        earlier, self._idle = self._idle, {}
+        for handover in idle:
+            since, reported_at = earlier.get(handover, (now, now))
+            if abs(now - reported_at) >= min(RENEWAL_SHARE * (now - since), MAX_RENEWAL_INTERVAL):
+                reported_at = now
+            self._idle[handover] = _IdlePeriod(since, reported_at)
+        return {handover: format_time(period.reported_at) for handover, period in self._idle.items()}

@@ -1,0 +1,183 @@
+"""Checks in a whole cluster that VIPs leave nodes that work for a reason, and that no move harms a client."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from http.client import HTTPConnection
+
+import pytest
+import trio
+
+from allocator.placement.move_timing import SINGLE_POD_DELAY
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, NODE_ANNOTATION
+from crier.kube.model.states import (
+    ANSWERED_BEFORE_ANNOTATION,
+    FAILED_TARGETS_ANNOTATION,
+    UNANSWERED_ANNOTATION,
+)
+from crier.net.packets import SYN, Segment
+from lab.cluster import Cluster
+from lab.host import netns
+from lab.node.kubelet import slice_manifest, slice_name
+from lab.rest import Object
+from lab.services import NAMESPACE
+from speaker.features.handovers.former_owner import POLL_INTERVAL
+from speaker.features.handovers.reporter import REVIEW_INTERVAL
+from tests.e2e.plain_cluster import STATUSES, open_cluster
+from tests.tools.waiting import PATIENCE, until
+
+pytestmark = pytest.mark.system
+
+SLICES = f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"
+WEB = f"/api/v1/namespaces/{NAMESPACE}/services/web"
+TERMINATING = {"ready": False, "serving": True, "terminating": True}
+
+
+class Web:
+    """The lab's Service.  At first, it has a pod on each node, and its VIP is on `first`."""
+
+    def __init__(self, cluster: Cluster, vip: str) -> None:
+        self.cluster, self.api, self.vip = cluster, cluster.kubelet.api, vip
+        self.first = self.second = self.third = ""
+
+    def find_status(self) -> Object:
+        """Return the only ServiceL2Status; an empty one during a move."""
+        items = [item for item in self.api.request("GET", STATUSES)["items"] if "status" in item]
+        return items[0] if len(items) == 1 else {"metadata": {}, "status": {"node": ""}}
+
+    def find_owner(self) -> str:
+        return self.find_status()["status"]["node"]
+
+    def read_report(self, annotation: str) -> str:
+        return self.find_status()["metadata"].get("annotations", {}).get(annotation, "")
+
+    def read_annotation(self, annotation: str) -> str:
+        return self.api.get(WEB)["metadata"]["annotations"].get(annotation, "")
+
+    def list_events(self, reason: str) -> list[str]:
+        events = self.api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/events")["items"]
+        return [event["message"] for event in events if event["reason"] == reason]
+
+    def set_pods(self, *ready: str, terminating: str = "") -> None:
+        (service,) = self.cluster.settings.services
+        hosts = [self.cluster.lan.nodes[name] for name in (*ready, terminating) if name]
+        endpoints = slice_manifest(service, "IPv4", hosts, prefer_same_node=False)["endpoints"]
+        if terminating:
+            endpoints[-1]["conditions"] = TERMINATING
+        self.api.merge(f"{SLICES}/{slice_name(service, 'IPv4')}", {"endpoints": endpoints})
+
+    def cordon(self, node: str, *, is_cordoned: bool = True) -> None:
+        self.api.merge(f"/api/v1/nodes/{node}", {"spec": {"unschedulable": is_cordoned}})
+
+    def drop(self, namespace: str, family: str, condition: str = "") -> None:
+        """Let a host or the switch drop the packets that meet the condition; without one, drop none again."""
+        rule = f"{condition} drop;" if condition else ""
+        chain = f"chain early {{ type filter hook prerouting priority -300; {rule} }}"
+        netns.nft(namespace, f"table {family} x\ndelete table {family} x\ntable {family} x {{ {chain}; }}\n")
+
+    def connect(self, timeout: float = PATIENCE) -> HTTPConnection:
+        connection = HTTPConnection(self.vip, 80, timeout=timeout)
+        netns.inside(self.cluster.lan.client.netns, connection.connect)
+        connection.auto_open = 0
+        return connection
+
+    def try_request(self) -> str:
+        """Return the node whose pod serves a new connection; "" if the connection fails."""
+        with suppress(OSError), closing(self.connect(timeout=0.5)) as connection:
+            return find_server(connection)
+        return ""
+
+    def forge_syn(self, source: str) -> None:
+        lan = self.cluster.lan
+        syn = Segment(socket.inet_aton(source), socket.inet_aton(self.vip), 40000, 80, SYN, 1)
+        with netns.open_socket(lan.client.netns, socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW) as sock:
+            sock.sendto(syn.encode(), (self.vip, 0))
+
+
+def find_server(connection: HTTPConnection) -> str:
+    connection.request("GET", "/")
+    return json.loads(connection.getresponse().read())["node"]
+
+
+@asynccontextmanager
+async def open_web(*, has_persistence: bool = True) -> AsyncIterator[Web]:
+    async with open_cluster(nodes=3, has_persistence=has_persistence) as cluster:
+        cluster.lan.limit_frames()
+        web = Web(cluster, (await cluster.addresses())["web"][0])
+        await until(lambda: web.find_owner() == web.read_annotation(NODE_ANNOTATION) and web.try_request())
+        web.first = web.read_annotation(NODE_ANNOTATION)
+        # In the order of the election, so that a failover would choose `second`.
+        document = await until(lambda: cluster.status(web.first))
+        web.second, web.third = (name for name in document["vips"][0]["candidates"] if name != web.first)
+        yield web
+
+
+async def test_a_vip_follows_its_pod_leaves_a_cordoned_node_and_a_terminating_pod_and_resets_nothing() -> (
+    None
+):
+    async with open_web() as web:
+        with closing(web.connect()) as connection:
+            server = find_server(connection)
+            web.set_pods(web.second)
+            await until(lambda: web.find_owner() == web.second)
+            assert find_server(connection) == server
+
+        web.set_pods(web.second, web.third)
+        web.cordon(web.second)
+        await until(lambda: web.find_owner() == web.third)
+        await until(lambda: any("is cordoned" in each for each in web.list_events("NodeChanged")))
+        web.cordon(web.second, is_cordoned=False)
+
+        web.api.merge(WEB, {"spec": {"externalTrafficPolicy": "Local"}})
+        await until(lambda: {web.try_request() for _ in range(10)} == {web.third})
+        with closing(web.connect()) as connection:
+            web.set_pods(web.first, web.second, terminating=web.third)
+            await until(lambda: web.try_request() in (web.first, web.second))
+            await until(lambda: any("terminating" in each for each in web.list_events("NodeChanged")))
+            assert find_server(connection) == web.third
+
+
+async def test_without_persistence_a_vip_moves_when_it_is_idle_or_to_its_pod_at_the_shutdown() -> None:
+    async with open_web(has_persistence=False) as web:
+        with closing(web.connect()) as connection:
+            server = find_server(connection)
+            web.set_pods(web.third)
+            web.cordon(web.first)
+            await trio.sleep(3 * REVIEW_INTERVAL)
+            assert (web.find_owner(), find_server(connection)) == (web.first, server)
+            web.cluster.speaker(web.first).send(signal.SIGTERM)
+            await until(lambda: web.find_owner() not in ("", web.first))
+            assert web.find_owner() == web.third
+
+        web.set_pods(web.second)
+        await until(lambda: web.find_owner() == web.second)
+        assert web.try_request() == web.second
+
+
+async def test_a_vip_does_not_move_to_a_node_that_fails_a_test_and_returns_if_its_clients_fail() -> None:
+    async with open_web() as web:
+        lan = web.cluster.lan
+        web.drop(lan.switch, "bridge", f'iifname "{web.second}" ip saddr {web.vip}')
+        web.set_pods(web.second)
+        await until(lambda: web.read_report(FAILED_TARGETS_ANNOTATION) == web.second)
+        await trio.sleep(SINGLE_POD_DELAY)
+        assert (web.read_annotation(NODE_ANNOTATION), web.try_request()) == (web.first, web.second)
+
+        # Now only the node's firewall drops the client's packets, which no test from another node shows.
+        web.drop(lan.nodes[web.second].netns, "ip", f"ip saddr {lan.client.ipv4} ip daddr {web.vip}")
+        web.drop(lan.switch, "bridge")
+        await until(lambda: web.find_owner() == web.second)
+
+        # Failed attempts of a host that the Service has never served are no evidence.
+        await until(lambda: web.forge_syn("172.30.0.99") or web.read_report(UNANSWERED_ANNOTATION))
+        await trio.sleep(5 * POLL_INTERVAL)
+        assert (web.find_owner(), web.read_report(ANSWERED_BEFORE_ANNOTATION)) == (web.second, "")
+
+        await until(web.try_request)
+        await until(lambda: web.find_owner() == web.first)
+        assert web.read_annotation(AVOIDED_NODES_ANNOTATION).startswith(f"{web.second}=")
+        await until(lambda: web.list_events("MoveUndone"))

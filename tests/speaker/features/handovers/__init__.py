@@ -1,0 +1,1 @@
+"""Tests of the moves of VIPs between nodes that work."""

@@ -1,0 +1,196 @@
+"""Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+from msgspec.structs import replace as replace_field
+
+from crier.election.candidates import ServiceOptions
+from crier.election.cluster_state import ClusterView, Configuration
+from speaker.controlplane.l2.plan import plan
+from speaker.features.handovers.node_tests import choose_test
+from speaker.features.handovers.safe_handovers import (
+    FAILURES_TO_REPORT,
+    RETEST_INTERVAL,
+    Handover,
+    Review,
+    SafeHandovers,
+)
+from speaker.ipc.availability import Availability
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    cordoned,
+    endpoint,
+    node,
+    pool_object,
+    service,
+    slice_of,
+)
+
+VIP, WEB = "10.20.30.1", "default/web"
+TO_B = Handover((WEB,), (VIP,), "b")
+CONFIGURATION = Configuration.read([pool_object("lan", "10.20.30.0/24")], [ad_object()])[0]
+
+
+class NodeA:
+    """The speaker of node a, on which the controller has placed all Services."""
+
+    def __init__(self) -> None:
+        self.handovers, self.now = SafeHandovers("a"), 1000.0
+        self.view = ClusterView({}, {}, {name: node(name) for name in "abcd"}, CONFIGURATION)
+        self.reachable, self.persistent_peers = "abcd", "bcd"
+
+    def change(self, **fields) -> None:
+        self.view = replace(self.view, **fields)
+        planned = plan(self.view, "a", ServiceOptions())
+        self.handovers.update_plan(planned, self.view.nodes, planned.list_changes(self.handovers.plan))
+
+    def put(self, name="web", address=VIP, *, ready="", terminating="", local=False, **fields) -> None:
+        """Add or replace a Service with pods on these nodes, one letter for each."""
+        made = replace(service(name, address, local=local, placed_on="a"), **{"tcp_ports": (80,), **fields})
+        pods = [*map(endpoint, ready), *(endpoint(on, ready=False, serving=True) for on in terminating)]
+        self.change(
+            services={**self.view.services, made.key: made},
+            slices={**self.view.slices, made.key: (slice_of(name, *pods),)},
+        )
+
+    def cordon(self) -> None:
+        self.change(nodes={**self.view.nodes, "a": cordoned("a")})
+
+    def review(self) -> Review:
+        availability = Availability(frozenset(self.reachable))
+        return self.handovers.review(self.view.services, availability, self.persistent_peers, self.now)
+
+    def settle(self, failing: str = "", seconds: float = 1.0) -> Review:
+        """Run all tests that are due in this time.  Those of the `failing` nodes fail."""
+        end = self.now + seconds
+        while True:
+            for handover in self.review().to_test:
+                self.handovers.note_test(handover, self.now, has_passed=handover.target not in failing)
+            if not (review := self.review()).to_test:
+                if self.handovers.next_test_at > end:
+                    return review
+                self.now = self.handovers.next_test_at
+
+
+@pytest.fixture
+def a() -> NodeA:
+    return NodeA()
+
+
+def targets(handovers: list[Handover]) -> str:
+    return "".join(each.target for each in handovers)
+
+
+def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
+    a.put(ready="bb")
+    assert a.review()[:2] == ([], [TO_B])
+    assert a.settle().tested == [TO_B]
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [
+        lambda a: a.put(ready="a"),
+        lambda a: a.put(ready="bc"),
+        lambda a: a.put(ready="b", is_pinned=True),
+        lambda a: setattr(a, "reachable", "ac"),
+        lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
+        lambda a: a.change(metallb_election=True),
+        lambda a: a.change(services={}),
+    ],
+    ids=["pod here", "replicas", "pinned", "dead", "drained", "MetalLB", "deleted"],
+)
+def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
+    a.put(ready="b")
+    obstacle(a)
+    assert a.settle()[:3] == ([], [], [])
+
+
+def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_that(a: NodeA) -> None:
+    for number in range(1, 10):
+        a.put(f"s{number}", f"10.20.30.{number}", ready="abcd")
+    assert not a.handovers.waiting
+    a.cordon()
+    assert Counter(targets(a.settle().tested)) == {"b": 3, "c": 3, "d": 3}
+    a.change(nodes={**a.view.nodes, "a": node("a")})
+    assert not a.handovers.waiting
+
+
+def test_services_that_share_an_address_get_one_target(a: NodeA) -> None:
+    a.put("mail", ready="a")
+    a.put(ready="c")
+    a.cordon()
+    assert a.settle().tested == [Handover(("default/mail", WEB), (VIP,), "c")]
+
+
+def test_a_node_that_keeps_the_connections_is_preferred(a: NodeA) -> None:
+    a.put(ready="bcd")
+    a.persistent_peers = "d"
+    a.cordon()
+    assert targets(a.settle().tested) == "d"
+
+
+def test_a_local_vip_is_offered_to_a_ready_pod_while_its_own_terminates(a: NodeA) -> None:
+    a.put(terminating="a", local=True)
+    assert not a.handovers.waiting
+    a.put(ready="cd", terminating="ab", local=True)
+    assert targets(a.settle().tested) == "c"
+
+
+def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: NodeA) -> None:
+    a.put(ready="b")
+    a.cordon()
+    review = a.settle(failing="b", seconds=0.1)
+    assert (targets(review.tested), review.failed, review.successors) == ("c", [], {VIP: "c"})
+    assert a.settle(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
+    assert a.settle(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
+
+
+def test_a_passed_test_does_not_count_for_ever_or_for_other_pods(a: NodeA) -> None:
+    a.put(ready="b")
+    a.settle()
+    assert a.settle(failing="b", seconds=RETEST_INTERVAL).tested == []
+    a.cordon()
+    a.settle(seconds=RETEST_INTERVAL)
+    a.put(ready="bc")
+    assert a.review().tested == []
+
+
+def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
+    a.put(ready="c", is_pinned=True)
+    a.cordon()
+    assert a.review().successors == {VIP: "c"}
+
+
+def test_a_report_of_idle_vips_is_renewed_ever_more_rarely() -> None:
+    handovers = SafeHandovers("a")
+    times = [handovers.report_idle([TO_B], float(now))[TO_B] for now in range(0, 3600, 2)]
+    assert len(set(times[:4])) == 4
+    assert 60 <= len(set(times)) < 80
+    assert handovers.report_idle([], 3600.0) == {}
+
+
+def passes(a: NodeA, **outcome: int) -> bool:
+    """Return whether node b passes the test for `web`, if its first SYN has this outcome, and others none."""
+    test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
+    results = [replace_field(each, sent=3) for each in test.targets]
+    return test.judge([*(replace_field(each, **outcome) for each in results[:1]), *results[1:]])
+
+
+def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> None:
+    a.put(ready="b", tcp_ports=(80, 443))
+    assert [passes(a, accepted=1), passes(a, refused=3), passes(a)] == [True, False, False]
+    a.put(terminating="a")
+    assert [passes(a, refused=3), passes(a), passes(a, sent=0)] == [True, False, True]
+
+
+@pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
+def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a: NodeA, untestable) -> None:
+    a.put(ready="b", **untestable)
+    assert passes(a)
+    a.put("other", "10.20.30.2", ready="c")
+    assert [passes(a), passes(a, refused=3)] == [False, True]
