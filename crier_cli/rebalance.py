@@ -1,7 +1,8 @@
 """`crier rebalance`: spreads the layer 2 VIPs evenly over the nodes, and checks each move before the next.
 
 `crier/diagnosis/spread.py` plans the moves.  To move a VIP, the command writes the new node into its
-Service's annotation `crier.dev/node`, which the speakers obey.
+Service's annotation `crier.dev/node`, which the speakers obey.  Before that, the speaker that has the VIP
+sends test SYNs through the new node.
 
 A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  They list each VIP's
 candidate nodes, best first; the annotation makes a node the first candidate.  The owner is the node that has
@@ -10,9 +11,10 @@ the VIP now.  VIPs that must stay together move as a group.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
+from urllib.parse import urlencode
 
 import trio
 
@@ -20,18 +22,22 @@ from crier.diagnosis.lines import node_lines
 from crier.diagnosis.spread import Relocation, uneven_vips
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection, LanDocument
+from crier.kube.errors import NotFound
+from crier.kube.model.service import Service
+from crier.kube.resources import SERVICES
 from crier_cli.common.address_query import check_interface
-from crier_cli.common.cluster import FOR_ELECTION, check_speakers, read_cluster
+from crier_cli.common.cluster import FOR_ELECTION, check_speakers, fetch_from_speakers, read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.election import has_metallb_election
 from crier_cli.common.output import Table
 from crier_cli.drain import steps
-from crier_cli.drain.steps import Moved, Stuck
+from crier_cli.drain.steps import CheckResult, Moved, Stuck
 
 EPILOG: Final = """\
 Open connections survive a move, except on nodes for which `crier status` reports no connection persistence,
 or with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
-A VIP whose ready pods are all on one node goes to that node, and stays there.
+A VIP whose ready pods are all on one node goes to that node, and stays there.  VIPs leave cordoned nodes.
 After an interruption, run the command again: it continues.
 """
 
@@ -107,7 +113,10 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
 async def rebalance(
     command: Command, cluster: ClusterState, moves: tuple[Relocation, ...], *, dry_run: bool
 ) -> Rebalanced:
-    """Make the moves one after the other, until one fails.  Raises ApiError."""
+    """Make the moves one after the other, until one fails.  Leave out those whose test fails.
+
+    Raises ApiError.
+    """
     planned = tuple(
         Planned(move.group.addresses, move.group.services, move.before, move.after) for move in moves
     )
@@ -118,16 +127,76 @@ async def rebalance(
         rows = ((", ".join(p.addresses), ", ".join(p.services), p.before, p.after) for p in planned)
         command.table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
         return Rebalanced(False, planned, (), ())
-    moved: list[Moved] = []
+    moved: dict[Relocation, Moved] = {}
+    stuck: list[Stuck] = []
     for move in moves:
-        outcome = await _move(command, cluster, move)
-        if isinstance(outcome, Stuck):
-            return Rebalanced(False, planned, tuple(moved), (outcome,))
-        if outcome is not None:
-            moved.append(outcome)
-    if moved:
+        if refusal := await _find_refusal(command, cluster, move):
+            stuck.append(_report_stuck(command, move, refusal))
+        elif isinstance(outcome := await _move(command, cluster, move), Stuck):
+            stuck.append(outcome)
+            break
+        elif outcome is not None:
+            moved[move] = outcome
+    # The controller needs a few seconds to see that clients get no replies.
+    for move in list(moved):
+        if await _is_undone(command, cluster, move):
+            del moved[move]
+            stuck.append(_report_undone(command, move))
+    if moved and not stuck:
         command.say(f"The VIPs are spread evenly: {len(moved)} moved.")
-    return Rebalanced(True, planned, tuple(moved), ())
+    return Rebalanced(not stuck, planned, tuple(moved.values()), tuple(stuck))
+
+
+async def _find_refusal(command: Command, cluster: ClusterState, move: Relocation) -> str:
+    """Return why a planned move must not be made; "" if it may."""
+    services = await _read_services(command, move)
+    if any(service.is_pinned for service in services):
+        return "a user has chosen its node meanwhile"
+    testable = (each for each in services if each.tcp_ports and not each.has_source_ranges)
+    # With the policy Local, the new node must also have a working pod, so such a Service shows the most.
+    if (service := max(testable, key=lambda each: each.is_local, default=None)) is None:
+        return ""
+    failed = _find_failed(await _send_syns(command, cluster, service, move.before, move.after))
+    if not failed:
+        return ""
+    # If the test fails through the present node, too, the cause is not the new node.  The Service may be
+    # down, or a NetworkPolicy may refuse the nodes.
+    others = (
+        each.node for each in cluster.speakers if each.document and each.node not in (move.before, move.after)
+    )
+    failed -= _find_failed(await _send_syns(command, cluster, service, next(others, move.after), move.before))
+    return f"test connections to {', '.join(sorted(failed))} through {move.after} fail" if failed else ""
+
+
+async def _send_syns(
+    command: Command, cluster: ClusterState, service: Service, sender: str, target: str
+) -> list[LanConnection]:
+    """Let one node's speaker send SYNs through another node.  The result is empty if it cannot."""
+    speakers = [each for each in cluster.speakers if each.node == sender]
+    path = f"/why?{urlencode({'service': service.key, 'to': target})}"
+    documents, _ = await fetch_from_speakers(command, speakers, path, LanDocument)
+    return [each for document in documents.values() for each in document.over_lan if each.sent]
+
+
+def _find_failed(results: list[LanConnection]) -> set[str]:
+    """Return the addresses for which no SYN was accepted."""
+    return {each.address for each in results} - {each.address for each in results if each.accepted}
+
+
+async def _read_services(command: Command, move: Relocation) -> list[Service]:
+    """Return the present state of those Services of a move that still exist.  Raises ApiError."""
+    services = []
+    for key in move.group.services:
+        namespace, _, name = key.partition("/")
+        with suppress(NotFound):
+            services.append(Service.decode(await command.api.get(SERVICES, name, namespace=namespace)))
+    return services
+
+
+async def _is_undone(command: Command, cluster: ClusterState, move: Relocation) -> bool:
+    """Return whether the controller has undone a move.  Its target was not avoided when it was planned."""
+    services = await _read_services(command, move)
+    return any(move.after in service.list_avoided_nodes(cluster.at) for service in services)
 
 
 async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Moved | Stuck | None:
@@ -136,12 +205,29 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
     if not await steps.place(command, group.services, move.after):
         command.say(f"{group}: deleted meanwhile")
         return None
-    check = partial(steps.check_owner, command, cluster.speakers, group, to=move.after)
+
+    async def check() -> CheckResult:
+        result = await steps.check_owner(command, cluster.speakers, group, to=move.after)
+        # A result without a fault and without a node ends the wait.
+        return CheckResult() if result.fault and await _is_undone(command, cluster, move) else result
+
     result = await steps.wait_for_check(check, timeout)
     if result.fault:
         await steps.place(command, group.services, move.before)
         command.say(f"{group} stays on {move.before}, because within {timeout:g} s {result.fault}")
         return Stuck(group.addresses, group.services, result.fault)
+    if not result.names:
+        return _report_undone(command, move)
     moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
     command.say(f"{group}: {move.before} -> {move.after} {moved.how}")
     return moved
+
+
+def _report_undone(command: Command, move: Relocation) -> Stuck:
+    why = f"clients got no replies from {move.after}, and the controller has undone the move"
+    return _report_stuck(command, move, why)
+
+
+def _report_stuck(command: Command, move: Relocation, why: str) -> Stuck:
+    command.say(f"{move.group} stays on {move.before}, because {why}")
+    return Stuck(move.group.addresses, move.group.services, why)

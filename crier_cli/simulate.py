@@ -1,6 +1,7 @@
-"""`crier simulate drain|fail NODE`: shows which addresses would move, and where.  It changes nothing.
+"""`crier simulate cordon|drain|fail NODE`: shows which addresses would move, and where.  Changes nothing.
 
 The command runs the speakers' election of VIP owners twice: for the cluster as it is, and without the node.
+Then it adds the controller's moves (`crier/election/moves.py`).  A cordon causes only these.
 
 A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  The owner is the node that
 has a VIP in layer 2.  An election has a *decision* for each Service, with the nodes that may own its VIPs.
@@ -9,17 +10,25 @@ The *network ID* identifies the interfaces on which they are announced, such as 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
-from crier.election.candidates import ServiceDecision
+from crier.election.candidates import ServiceDecision, find_only_nodes
+from crier.election.moves import find_ready_nodes, should_avoid
 from crier.inspect.cluster import ClusterState
 from crier_cli.common import tables
 from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
-from crier_cli.common.election import Election, elect, elect_after_drain, elect_after_failure
+from crier_cli.common.election import (
+    Election,
+    elect,
+    elect_after_cordon,
+    elect_after_drain,
+    elect_after_failure,
+)
 from crier_cli.common.output import Styled, Table
 
 REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
@@ -33,7 +42,7 @@ after the drain or failure."""
 
 @dataclass(frozen=True, slots=True)
 class Shift:
-    """The effect of the drain or failure on the addresses of one Service."""
+    """The effect of the cordon, drain or failure on the addresses of one Service."""
 
     service: str
     addresses: tuple[str, ...]
@@ -42,12 +51,13 @@ class Shift:
     after: str
     outcome: Outcome
     why: str
-    """The reason if there is no owner after the drain or failure, or if it cannot serve the address."""
+    """The reason if there is no owner afterwards, if it cannot serve the address, or if the address stays on
+    a cordoned node."""
     bgp_before: tuple[str, ...]
     """Nodes that announce the addresses to BGP peers now."""
     bgp_after: tuple[str, ...]
     later: str = ""
-    """The node to which the addresses move on from `after`, because all ready pods are there; or ""."""
+    """The node to which the addresses move on from `after`, for their pods or a cordon; or ""."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +76,8 @@ def main(argv: list[str]) -> int:
     flags = subcommand_parser("simulate")
     flags.add_argument(
         "action",
-        choices=("drain", "fail"),
-        help="hand over all addresses, or lose the node and its pods",
+        choices=("cordon", "drain", "fail"),
+        help="cordon the node, hand over all its addresses, or lose the node and its pods",
     )
     flags.add_argument("node", metavar="NODE")
     flags.add_argument("--all", action="store_true", help="also show Services that do not move")
@@ -87,21 +97,26 @@ async def show(command: Command) -> Exit:
 
 
 def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
-    """Compare the election of VIP owners now and after the node was drained or failed.  Does no I/O."""
+    """Compare the election of VIP owners now and after the action on the node.  Does no I/O."""
     before = elect(cluster)
-    after = elect_after_failure(before, node) if action == "fail" else elect_after_drain(before, node)
+    elect_after = {"cordon": elect_after_cordon, "drain": elect_after_drain, "fail": elect_after_failure}
+    after = elect_after[action](before, node)
     planned_bgp_peers = planned_peers(cluster.bgp_statuses)
     shifts = tuple(
-        _shift(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ()))))
+        (_shift_by_cordon if action == "cordon" else _shift)(
+            decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ())))
+        )
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
-    shifts = tuple(_add_later_moves(shifts, after))
+    shifts = tuple(_add_later_moves(shifts, after, cordoned=node if action == "cordon" else ""))
     assumptions = [f"configuration: {fault}" for fault in before.faults]
     if not cluster.documents:
         assumptions.append("no speaker answered; speakers whose pods are ready count as reachable")
     if action == "drain":
         assumptions.append("pods stay on the node; `kubectl drain` would move them, too")
+    if action == "cordon":
+        assumptions.append("pods stay on the node; a move waits until it resets no connection")
     return Simulation(
         action,
         node,
@@ -147,18 +162,58 @@ def _shift(
     )
 
 
-def _add_later_moves(shifts: Iterable[Shift], after: Election) -> Iterator[Shift]:
-    """Yield the shifts, each with the node to which the controller then moves the VIPs for their pods."""
-    later_nodes: dict[tuple[str, ...], str] = {}  # thousands of Services can share an address
+def _shift_by_cordon(
+    decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
+) -> Shift:
+    """Do the same as `_shift` for a cordon, which changes no owner by itself.  Routers avoid the node."""
+    owner, view, key = before.owner(decision), after.view, decision.service
+    slices = view.slices.get(key, ())
+    ready_nodes, is_local = find_ready_nodes(slices), find_only_nodes(view.services[key], slices) is not None
+    has_substitute = any(
+        name in view.nodes and not view.nodes[name].leaving and after.speakers.judge(name).verdict
+        for name in bgp_nodes
+        if not is_local or name in ready_nodes
+    )
+    is_avoided = has_substitute and should_avoid(view.nodes[node], view.services[key], slices)
+    bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
+    outcome: Outcome = "stays" if owner else _compare(bgp_nodes, bgp_after) if bgp_nodes else "none"
+    why = before.why_no_owner(decision) if outcome == "none" else ""
+    return Shift(key, decision.addresses, owner, owner, outcome, why, bgp_nodes, bgp_after)
+
+
+def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:
+    """Yield the shifts, each with the node to which the controller then moves the VIPs.
+
+    `cordoned`: the node whose cordon is simulated, or "".  The moves from it are the result itself.
+    """
+    owners = {address: shift.after for shift in shifts for address in shift.addresses}
+    counts = Counter(owners.values())
+    # For each address, the next node or why there is none.  Thousands of Services can share an address.
+    results: dict[str, tuple[str, str]] = {}
     for shift in shifts:
-        if shift.after and shift.addresses not in later_nodes:
-            decision = after.plan.decisions[shift.service]
-            pod_node = after.find_pod_node(decision)
-            # `pod_node` has all ready pods, or is "".  The controller moves the VIPs there unless there is a
-            # reason against it.
-            moves_on = pod_node not in ("", shift.after) and not after.explain_avoided_pods(decision)
-            later_nodes[shift.addresses] = pod_node if moves_on else ""
-        yield replace(shift, later=later_nodes[shift.addresses]) if shift.after else shift
+        if not shift.after:
+            yield shift
+            continue
+        result = next((results[each] for each in shift.addresses if each in results), None)
+        if result is None:
+            result = _find_next_node(after, after.plan.decisions[shift.service], shift.after, counts)
+            if result[0]:
+                counts.update({shift.after: -len(shift.addresses), result[0]: len(shift.addresses)})
+        results |= dict.fromkeys(shift.addresses, result)
+        target, why_not = result
+        if shift.after != cordoned:
+            yield replace(shift, later=target)
+        else:
+            yield replace(shift, after=target, outcome="moves") if target else replace(shift, why=why_not)
+
+
+def _find_next_node(
+    election: Election, decision: ServiceDecision, owner: str, vip_counts: Counter[str]
+) -> tuple[str, str]:
+    """Return the node to which the controller moves a Service's VIPs, or else "" and why they stay."""
+    if (due := election.find_due_move(decision, owner)) is None:
+        return "", "its pods need this node" if decision.tiers else "a hash elects the owner"
+    return ("", due.why_not) if due.why_not else (due.move.rank_targets(vip_counts)[0], "")
 
 
 def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
@@ -181,13 +236,15 @@ def _stops_serving(
 
 
 def render(command: Command, simulation: Simulation) -> None:
-    event = "is drained" if simulation.action == "drain" else "fails"
+    event = {"cordon": "is cordoned", "drain": "is drained", "fail": "fails"}[simulation.action]
     command.say(
         f"If {simulation.node} {event}: {simulation.moves} of {len(simulation.shifts)} Services move, "
         f"{simulation.lost} lose their address."
     )
     shifts = [
-        shift for shift in simulation.shifts if command.options.all or shift.outcome in ("moves", "lost")
+        shift
+        for shift in simulation.shifts
+        if command.options.all or shift.outcome in ("moves", "lost") or shift.before == simulation.node
     ]
     if shifts:
         table = Table("SERVICE", "ADDRESSES", "NOW", "THEN", "", "WHY")
@@ -198,7 +255,7 @@ def render(command: Command, simulation: Simulation) -> None:
                 shift.before or tables.listed(shift.bgp_before),
                 shift.after or tables.listed(shift.bgp_after, "no node"),
                 Styled(shift.outcome, {"moves": "green", "lost": "bold red"}.get(shift.outcome, "")),
-                shift.why or (shift.later and f"then on to {shift.later}, which has all ready pods"),
+                shift.why or (shift.later and f"then on to {shift.later}"),
             )
         command.table(table)
     for text in simulation.assumptions:

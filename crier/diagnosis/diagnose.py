@@ -25,6 +25,7 @@ from crier.diagnosis.checks import (
     kernel,
     links,
     nodes,
+    placement,
     programs,
     return_path,
     serving,
@@ -47,6 +48,7 @@ ALL_CHECKS: Final = tuple(
         hosts,
         kernel,
         serving,
+        placement,
         egress,
         return_path,
     )

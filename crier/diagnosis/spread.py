@@ -1,8 +1,9 @@
 """Plans the moves of `crier rebalance`, after which all nodes have about the same number of layer 2 VIPs.
 
 `crier status` suggests the command if there are many such moves.  Addresses that Services share move
-together, as one *group*.  A group whose ready pods are all on one node belongs on that node, where the
-controller puts it, too (`allocator/placement/`).  Only the other groups are spread.
+together, as one *group*.  First come the moves that are *due* by `crier/election/moves.py`: to the pods, or
+off a cordoned node.  The controller makes them, too, but only if they reset no connection.  Then the other
+groups are spread, except those that are with all their ready pods, or on a node that a user has chosen.
 
 A VIP is an address of a Service.  Its *candidates* are the nodes that may announce it, its *tiers* divide
 them into sets that the L2Advertisements prefer equally, best first, and its *owner* is the node that has it
@@ -23,8 +24,9 @@ from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidate_list import Candidates, Tiers
+from crier.election.candidates import find_only_nodes
 from crier.election.cluster_state import group_by_service
-from crier.election.pod_nodes import PodNodes
+from crier.election.moves import GroupMember, find_move, find_ready_nodes
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
@@ -45,26 +47,19 @@ class Relocation:
     group: AddressGroup
     before: str
     after: str
-    is_to_pods: bool = False
-    """True if the reason is that all their ready pods are on `after`, not that `before` has too many VIPs."""
+    is_due: bool = False
+    """True if the reason is their pods or a cordon, not that `before` has too many VIPs."""
 
 
 def find_moves(
     cluster: ClusterState, owners: Mapping[str, str], usable: AbstractSet[str]
 ) -> tuple[Relocation, ...]:
-    """Return the moves that bring VIPs to their pods, and spread the rest over the `usable` nodes.
+    """Return the moves that are due, and those that spread the rest over the `usable` nodes.
 
     `owners`: the node of each healthy VIP.  A VIP moves only to a node that `preferredNodeSelectors` prefers
     as much as the present one.  If the speakers ignore the annotation `crier.dev/node`, no VIP moves.
     """
-    reports: dict[str, SpeakerVip] = {}
-    # For each VIP, the nodes that have no working interface for it.
-    without_interface: dict[str, set[str]] = defaultdict(set)
-    for node, document in cluster.documents.items():
-        for report in document.vips:
-            reports[report.address] = report
-            if not report.has_interface:
-                without_interface[report.address].add(node)
+    reports, without_interface = _read_reports(cluster)
     movable: dict[AddressGroup, tuple[str, Mobility]] = {}
     # For each node, the number of VIPs that are not spread.  The loop below subtracts the movable ones.
     fixed_counts = Counter(owners.values())
@@ -86,8 +81,15 @@ def find_moves(
         )
         return _find_tiers(report), unable
 
+    @cache
+    def find_staying(nodes: frozenset[str]) -> frozenset[str]:
+        return nodes - leaving
+
     slices = group_by_service(cluster.slices)
-    to_pods: list[Relocation] = []
+    failed_targets = find_failed_targets(cluster)
+    leaving = frozenset(name for name, node in cluster.nodes.items() if node.leaving)
+    counts = Counter(owners.values())
+    due: list[Relocation] = []
     for group in address_groups(cluster):
         group_owners = {owners.get(address, "") for address in group.addresses}
         candidates = find_common_nodes(frozenset(map(find_node_choices, group.addresses)))
@@ -95,21 +97,62 @@ def find_moves(
         if len(group_owners) != 1 or not group_owners <= candidates:
             continue
         (owner,), size = group_owners, len(group.addresses)
-        # `pod_node` is the one node with all ready pods, or "".  If it is a candidate, the group belongs
-        # there and is not spread.  It moves there unless a user has chosen the Service's node (`is_pinned`).
-        pod_node = PodNodes.of(each for key in group.services for each in slices.get(key, ())).ready_node
-        if pod_node not in candidates:
-            movable[group] = owner, Mobility(size, candidates)
+        members = [
+            GroupMember(cluster.services[key], slices.get(key, ()), candidates) for key in group.services
+        ]
+        if any(member.service.is_pinned for member in members):
+            continue
+        move = find_move(owner, members, cluster.nodes, cluster.at)
+        if move is not None and move.targets:
+            failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
+            # A target whose test has failed comes last.  `crier rebalance` tests it again.
+            target = min(move.rank_targets(counts), key=failed.__contains__)
+            due.append(Relocation(group, owner, target, is_due=True))
+            for each in (counts, fixed_counts):
+                each.update({owner: -size, target: size})
+        elif owner not in leaving:
+            nodes = _find_spread_nodes(owner, members, find_staying(candidates), cluster.at)
+            movable[group] = owner, Mobility(size, nodes)
             fixed_counts[owner] -= size
-        elif pod_node != owner and not any(cluster.services[key].is_pinned for key in group.services):
-            to_pods.append(Relocation(group, owner, pod_node, is_to_pods=True))
-            fixed_counts.update({owner: -size, pod_node: size})
     targets = spread_evenly(movable, fixed_counts)
-    return tuple(to_pods) + tuple(
+    return tuple(due) + tuple(
         Relocation(group, before, targets[group])
         for group, (before, _) in movable.items()
         if targets[group] != before
     )
+
+
+def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[str, set[str]]]:
+    """Return for each VIP one speaker's report, and the nodes that have no working interface for it."""
+    reports: dict[str, SpeakerVip] = {}
+    without_interface: dict[str, set[str]] = defaultdict(set)
+    for node, document in cluster.documents.items():
+        for report in document.vips:
+            reports[report.address] = report
+            if not report.has_interface:
+                without_interface[report.address].add(node)
+    return reports, without_interface
+
+
+def find_failed_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[str, ...]]:
+    """Return the nodes through which a test connection fails, by the Service's key and the testing owner."""
+    statuses = (each for each in cluster.l2_statuses if each.failed_targets)
+    return {(each.status_service_key, each.node): each.failed_targets for each in statuses}
+
+
+def _find_spread_nodes(
+    owner: str, group: Sequence[GroupMember], nodes: frozenset[str], now: float
+) -> frozenset[str]:
+    """Return those of these nodes to which a group may move only for an even spread, and its owner."""
+    ready = [find_ready_nodes(member.slices) for member in group]
+    if frozenset[str]().union(*ready) == {owner}:
+        return frozenset({owner})
+    for member, ready_nodes in zip(group, ready, strict=True):
+        if avoided := member.service.list_avoided_nodes(now):
+            nodes = nodes.difference(avoided)
+        if find_only_nodes(member.service, member.slices):
+            nodes &= ready_nodes  # a node with only terminating pods is still a candidate
+    return nodes if owner in nodes else nodes | {owner}
 
 
 def _find_tiers(report: SpeakerVip) -> Tiers:
@@ -215,11 +258,10 @@ def uneven_vips(
         if NODE_PROTOCOL not in vip.protocols
         if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
     }
-    leaving = {name for name, node in cluster.nodes.items() if node.leaving}
     # A node works if its speaker has responded to `crier`, and all other speakers reach it by gossip.
     usable = {
         node.name
         for node in nodes
         if node.responding and node.reachable_for == node.asked and not node.draining
     }
-    return find_moves(cluster, owners, usable - leaving)
+    return find_moves(cluster, owners, usable)

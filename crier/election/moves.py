@@ -64,6 +64,13 @@ def find_ready_nodes(slices: Iterable[EndpointSlice]) -> frozenset[str]:
     )
 
 
+def should_avoid(node: Node, service: Service, slices: Sequence[EndpointSlice]) -> bool:
+    """Return whether routers should send a Service's new connections to other nodes than this one."""
+    is_local = find_only_nodes(service, slices) is not None
+    reason = find_reason(node, find_ready_nodes(slices), is_local=is_local)
+    return reason is not None and reason.is_urgent
+
+
 class GroupMember(NamedTuple):
     """One of the Services that share a VIP, and so move together."""
 

@@ -16,13 +16,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
+from crier.diagnosis.spread import find_failed_targets
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
+from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_ready_nodes
 from crier.election.own_addresses import with_own_addresses
 from crier.election.owner import find_owner
-from crier.election.pod_nodes import PodNodes
 from crier.election.shared_addresses import SharedAddresses
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
@@ -31,6 +32,8 @@ from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
 from crier.kube.model.other_hosts import find_confirmed_hosts, without_own_api_servers
+from crier.kube.model.timestamps import format_time
+from crier.ops.text import some
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability
@@ -41,6 +44,15 @@ T = TypeVar("T")
 ANY_NODE: Final = ""
 """Passed to `plan` instead of the name of a node.  The name only affects the interfaces in the result, which
 `crier` does not show."""
+
+
+class DueMove(NamedTuple):
+    """A move that should happen, by `crier/election/moves.py`."""
+
+    move: Move
+    """Its `targets` are only those that can get the VIPs now."""
+    why_not: str = ""
+    """Why the VIPs stay, if there is no such target."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +71,10 @@ class Election:
     """The node that has each VIP, as most speakers report."""
     shared: SharedAddresses
     """Says which Services share addresses."""
+    at: float
+    """The Unix time at which the cluster was read."""
+    failed_targets: Mapping[tuple[str, str], tuple[str, ...]]
+    """The nodes through which a test connection fails, by the Service's key and the testing owner."""
     has_egress: bool = False
     """True if speakers run with `--egress`.  Then they announce some Services without a ready pod."""
 
@@ -74,33 +90,63 @@ class Election:
             or ""
         )
 
-    def find_pod_node(self, decision: ServiceDecision) -> str:
-        """Return the node of all ready pods of a Service and of those that share its addresses; or ""."""
+    def find_ready_nodes(self, decision: ServiceDecision) -> frozenset[str]:
+        """Return the nodes with ready pods of a Service, and of those that share its addresses."""
         slices = self.view.slices
-        return PodNodes.of(
-            each for key in self._find_group(decision) for each in slices.get(key, ())
-        ).ready_node
+        return find_ready_nodes(each for key in self._find_group(decision) for each in slices.get(key, ()))
 
-    def explain_avoided_pods(self, decision: ServiceDecision) -> str:
-        """Return why the controller does not move a Service's VIPs to `find_pod_node`; "" if it does."""
-        node = self.find_pod_node(decision)
+    def find_due_move(self, decision: ServiceDecision, owner: str) -> DueMove | None:
+        """Return the move that a Service's VIPs should make from their owner; None if they should stay."""
         if not decision.tiers:
-            return "a hash elects the owner"
-        if exclusion := decision.why_not(node):
-            return exclusion.text
-        owner = self.owner(decision)
-        # A Service `is_pinned` if a user has named its node in an annotation.
-        pins = (self.view.services[key] for key in self._find_group(decision))
-        if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in pins):
-            return f"a user has set the annotation {NODE_ANNOTATION}"
-        # The first tier has the most preferred nodes.
-        if node not in decision.candidates[: decision.tiers[0]]:
-            return "preferredNodeSelectors prefers other nodes"
-        return (
-            "it is cordoned or being deleted"
-            if self.view.nodes[node].leaving
-            else self.obstacle(decision, node)
-        )
+            return None  # a hash elects the owner
+        group = [self.plan.decisions[key] for key in sorted(self._find_group(decision))]
+        members = [
+            GroupMember(
+                self.view.services[each.service],
+                self.view.slices.get(each.service, ()),
+                _find_preferred(each),
+            )
+            for each in group
+        ]
+        if (move := find_move(owner, members, self.view.nodes, self.at)) is None:
+            return None
+        services = (member.service for member in members)
+        if any(each.is_pinned and each.annotations.get(NODE_ANNOTATION) == owner for each in services):
+            return DueMove(
+                move._replace(targets=frozenset()), f"a user has set the annotation {NODE_ANNOTATION}"
+            )
+        wanted = move.ready_nodes if move.reason is not MoveReason.CORDON else self.view.nodes.keys()
+        refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
+        if targets := frozenset(node for node in move.targets if not refusals.get(node)):
+            return DueMove(move._replace(targets=targets))
+        # `find_move` has one more reason: with the policy Local, a target needs a ready pod.
+        reasons = {node: why or "it has no ready pod" for node, why in refusals.items()}
+        if move.reason is MoveReason.PODS:
+            (why,) = reasons.values()
+        else:
+            listed = some(f"{node}: {why}" for node, why in reasons.items())
+            why = f"no other node can take over ({listed})" if listed else "there is no other node"
+        return DueMove(move._replace(targets=targets), why)
+
+    def _explain_refusal(self, group: Iterable[ServiceDecision], owner: str, node: str) -> str:
+        """Return why the VIPs of some Services do not move from their owner to a node; "" if they may."""
+        for decision in group:
+            for avoided in self.view.services[decision.service].avoided_nodes:
+                if avoided.name == node and self.at < avoided.until:
+                    return f"a move there was undone, and it is avoided until {format_time(avoided.until)}"
+            if (preferred := _find_preferred(decision)) is None:
+                continue
+            if exclusion := decision.why_not(node):
+                return exclusion.text
+            if node not in preferred:
+                return "preferredNodeSelectors prefers other nodes"
+            if self.view.nodes[node].leaving:
+                return "it is cordoned" if self.view.nodes[node].cordoned else "it is not ready"
+            if obstacle := self.obstacle(decision, node):
+                return obstacle
+            if node in self.failed_targets.get((decision.service, owner), ()):
+                return "test connections through it fail"
+        return ""
 
     def _find_group(self, decision: ServiceDecision) -> set[str]:
         """Return the Services that share addresses with this one, including itself."""
@@ -131,6 +177,13 @@ class Election:
                 for name, objection in sorted(decision.excluded.items())
             )
         return decision.objection.text if decision.objection else ""
+
+
+def _find_preferred(decision: ServiceDecision) -> frozenset[str] | None:
+    """Return a Service's most preferred candidates; None if it has no candidate."""
+    return (
+        frozenset(decision.candidates[: decision.tiers[0]] if decision.tiers else decision.candidates) or None
+    )
 
 
 def elect(cluster: ClusterState) -> Election:
@@ -164,7 +217,8 @@ def elect(cluster: ClusterState) -> Election:
     shared = SharedAddresses()
     for key, planned_service in planned.services.items():
         shared.put(key, planned_service.addresses)
-    return Election(view, options, planned, speakers, faults, owners, shared, has_egress)
+    failed = find_failed_targets(cluster)
+    return Election(view, options, planned, speakers, faults, owners, shared, cluster.at, failed, has_egress)
 
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
@@ -210,6 +264,12 @@ def elect_after_drain(election: Election, node: str) -> Election:
     after = replace(before, drained=frozenset({ALL_ADDRESSES}), labels={**before.labels, EXCLUDE_LABEL: ""})
     view = replace(election.view, nodes={**election.view.nodes, node: after})
     return election.repeat(view)
+
+
+def elect_after_cordon(election: Election, node: str) -> Election:
+    """Run the election again as if the node were cordoned.  That changes no owner, but makes moves due."""
+    after = replace(election.view.nodes[node], cordoned=True, leaving=True)
+    return election.repeat(replace(election.view, nodes={**election.view.nodes, node: after}))
 
 
 def read_availability(cluster: ClusterState) -> Availability:

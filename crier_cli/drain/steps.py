@@ -24,7 +24,7 @@ from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.errors import Conflict, NotFound
-from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL, MAX_DRAINED, parse_drain
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NODES, SERVICES
@@ -129,9 +129,12 @@ async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
     """Write a node into the annotation `crier.dev/node` of Services, so that the speakers move their VIPs
     there.  Return False if all Services were deleted.  Raises ApiError.
 
+    This marks the node as Crier's choice, and so ends a user's pin: call it for a pinned Service only if its
+    VIPs have to leave their node.
+
     The subresource `status` is enough to change annotations.  So users need no permission to change Services.
     """
-    patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
+    patch = {"metadata": {"annotations": {NODE_ANNOTATION: node, CHOSEN_NODE_ANNOTATION: node}}}
     exists = False
     for service in services:
         namespace, _, name = service.partition("/")

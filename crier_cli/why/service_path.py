@@ -15,6 +15,7 @@ it) or `possible` (only a symptom was observed).
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
@@ -34,6 +35,7 @@ from crier.diagnosis.refused import explain_refused, find_refused, may_concern
 from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine, explain_obstacle, find_skip_reason
 from crier.election.candidates import L2Objection, ServiceDecision
+from crier.election.moves import MoveReason
 from crier.election.own_addresses import find_own_addresses
 from crier.election.reasons import NotAnnounceable, ServedByNode
 from crier.inspect.cluster import ClusterState, Speaker
@@ -333,7 +335,7 @@ class ServicePath:
         yield step(
             StepName.NODE,
             "ok",
-            f"{owner}: {self._explain_choice_of_owner(annotated_node)}{self._describe_pods_elsewhere()}",
+            f"{owner}: {self._explain_choice_of_owner(annotated_node)}{self._describe_due_move()}",
         )
         # Look for a subnet of the VIPs in which only one node has an interface.  The result is that subnet
         # and that node.
@@ -360,7 +362,7 @@ class ServicePath:
             return reason
         if self.owner == annotated_node and self.service.is_pinned:
             return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
-        if self.owner == annotated_node == election.find_pod_node(decision):
+        if self.owner == annotated_node and election.find_ready_nodes(decision) == {self.owner}:
             return "all ready pods are there"
         if self.owner == annotated_node:
             return self._describe_last_move() or "the controller placed the addresses there"
@@ -375,14 +377,38 @@ class ServicePath:
             return "preferredNodeSelectors prefers it"
         return f"the addresses stay there, although {annotated_node} is available again"
 
-    def _describe_pods_elsewhere(self) -> str:
-        """Return why the VIPs are not on the node of all ready pods, as a clause; or ""."""
-        pod_node = self._election.find_pod_node(self._decision)
-        if pod_node in ("", self.owner) or not self._decision.tiers:
-            return ""
-        if why_not := self._election.explain_avoided_pods(self._decision):
-            return f"; all ready pods are on {pod_node}, but {why_not}"
-        return f"; all ready pods are on {pod_node}, and the addresses follow as soon as that resets nothing"
+    def _describe_due_move(self) -> str:
+        """Return why the VIPs should leave their owner, and what they wait for, as a clause; or ""."""
+        election = self._election
+        if (due := election.find_due_move(self._decision, self.owner)) is None:
+            owner = self.cluster.nodes.get(self.owner)
+            if owner is None or not owner.cordoned or not self._decision.tiers:
+                return ""
+            has_ready_pod = self.owner in election.find_ready_nodes(self._decision)
+            until = (
+                "its pods terminate, or one is ready elsewhere"
+                if has_ready_pod
+                else "a pod is ready elsewhere"
+            )
+            return f"; the node is cordoned, but the addresses stay until {until}"
+        move = due.move
+        if move.reason is MoveReason.PODS:
+            reason = f"all ready pods are on {some(move.ready_nodes)}"
+        elif move.reason is MoveReason.CORDON:
+            reason = "the node is cordoned"
+        else:
+            reason = f"its pods are terminating, and a ready one runs on {some(sorted(move.ready_nodes))}"
+        if due.why_not:
+            return f"; {reason}, but {due.why_not}"
+        target = move.rank_targets(Counter(election.owners.values()))[0]
+        verb = "follow" if move.reason is MoveReason.PODS else f"move to {target}"
+        text = f"; {reason}, and the addresses {verb} as soon as that resets nothing"
+        documents = self.cluster.documents
+        states = {node: documents[node].keeping for node in (self.owner, target) if node in documents}
+        if lacking := some(node for node, state in states.items() if not state.enabled or state.problem):
+            text += f": without connection persistence on {lacking}, that is when no connection is open"
+            text += " (`crier rebalance` does not wait)"
+        return text
 
     def _describe_last_move(self) -> str:
         for move in moves(self.cluster.events, {self.service.key: self.owner}):

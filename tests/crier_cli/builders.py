@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.speaker_documents import (
@@ -21,6 +22,9 @@ from crier.inspect.speaker_documents import (
     SpeakerVip,
 )
 from crier.inspect.surroundings import Surroundings
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
+from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided
+from crier.kube.model.states import ServiceL2Status
 from crier_cli.common.election import elect
 from crier_cli.doctor import Check
 from speaker.ipc.messages import Vip
@@ -182,3 +186,29 @@ def change_documents(state: ClusterState, **fields: Any) -> ClusterState:
         values = {name: value(speaker.node) if callable(value) else value for name, value in fields.items()}
         speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, **values)))
     return replace(state, speakers=tuple(speakers))
+
+
+def cordon(state: ClusterState, *names: str) -> ClusterState:
+    changed = {name: replace(state.nodes[name], cordoned=True, leaving=True) for name in names}
+    return replace(state, nodes={**state.nodes, **changed})
+
+
+def avoid(state: ClusterState, name: str, seconds: float = 600) -> ClusterState:
+    """Let all Services avoid a node, as after an undone move."""
+    entry = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode(name, state.at + seconds, 1)])}
+    services = {
+        key: replace(each, annotations={**each.annotations, **entry}) for key, each in state.services.items()
+    }
+    return replace(state, services=services)
+
+
+def fail_tests(state: ClusterState, *targets: str) -> ClusterState:
+    """Let the owners of all VIPs report that test connections through these nodes fail."""
+    statuses = tuple(
+        ServiceL2Status(
+            namespace=SPACE, name=key, node=vip.owner, status_service_key=key, failed_targets=targets
+        )
+        for vip in vip_lines(state)
+        for key in vip.services
+    )
+    return replace(state, l2_statuses=statuses)

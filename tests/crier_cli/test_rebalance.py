@@ -4,17 +4,25 @@ from __future__ import annotations
 
 import io
 from argparse import Namespace
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from typing import Any
+from urllib.parse import parse_qs
 
 import pytest
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.spread import Relocation
+from crier.inspect.lan_document import LanConnection, LanDocument
 from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION, CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
+from crier.kube.model.wire import decode_meta
+from crier.kube.resources import SERVICES
 from crier_cli.common.command import CliError, Command
 from crier_cli.common.output import Output
 from crier_cli.rebalance import _plan, rebalance
-from tests.allocator.clusters import SYSTEM, open_cluster
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.crier_cli.builders import cluster
 
 
@@ -57,3 +65,71 @@ async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
     assert (state, move.before, move.after) == (settled, "iris2", "iris1")
     with pytest.raises(CliError, match="other nodes still keep the VIPs of iris1"):
         await _plan(command)
+
+
+VIP = "10.20.30.1"
+MOVE = Relocation(AddressGroup((VIP,), ("default/web",)), "iris1", "iris2")
+
+
+class Speakers:
+    """Plays the speakers' pages.  `accepted`: for each node that can be tested, the SYNs that it accepts."""
+
+    def __init__(self, world: Cluster, accepted: Mapping[str, int], *, undoes: bool) -> None:
+        self._world, self._accepted, self._undoes = world, accepted, undoes
+
+    async def read_annotations(self) -> Mapping[str, str]:
+        return decode_meta(await self._world.api.get(SERVICES, "web", namespace="default")).annotations or {}
+
+    async def fetch(self, pod: Any, path: str, *_: object) -> LanDocument | SpeakerDocument:
+        if path.startswith("/why"):
+            (target,) = parse_qs(path.partition("#")[0])["to"]
+            sent = 3 if target in self._accepted else 0
+            return LanDocument(
+                pod.node, (LanConnection(target, VIP, 80, sent, self._accepted.get(target, 0)),)
+            )
+        if self._undoes:
+            undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: "iris2=2099-01-01T00:00:00Z/1"}
+            await self._world.patch_service("web", {"metadata": {"annotations": undone}})
+        owner = (await self.read_annotations())[NODE_ANNOTATION]
+        return SpeakerDocument(pod.node, vips=(SpeakerVip(VIP, owner=owner, answering=owner == pod.node),))
+
+
+@asynccontextmanager
+async def open_command(
+    accepted: Mapping[str, int], *, undoes: bool = False
+) -> AsyncIterator[tuple[Command, Speakers]]:
+    options: Any = Namespace(move_timeout=0.0, lan=None)
+    async with open_cluster() as world:
+        await world.add_service("web")
+        speakers: Any = Speakers(world, accepted, undoes=undoes)
+        yield Command(options, world.api, speakers, Output(io.StringIO())), speakers
+
+
+@pytest.mark.parametrize(
+    "accepted",
+    [{"iris2": 1}, {}, {"iris1": 0, "iris2": 0}],
+    ids=["the test passes", "it cannot be run", "it fails through the owner, too"],
+)
+async def test_a_move_is_marked_as_criers_choice(accepted: Mapping[str, int]) -> None:
+    async with open_command(accepted) as (command, speakers):
+        result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
+        assert await speakers.read_annotations() == {
+            NODE_ANNOTATION: "iris2",
+            CHOSEN_NODE_ANNOTATION: "iris2",
+        }
+    assert (result.complete, len(result.moved)) == (True, 1)
+
+
+async def test_no_vip_moves_to_a_node_that_fails_the_test() -> None:
+    async with open_command({"iris1": 3, "iris2": 0}) as (command, speakers):
+        result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
+        assert await speakers.read_annotations() == {}
+    assert not result.complete
+    assert [each.why for each in result.stuck] == [f"test connections to {VIP} through iris2 fail"]
+
+
+async def test_a_move_that_the_controller_undoes_is_reported() -> None:
+    async with open_command({}, undoes=True) as (command, _):
+        result = await rebalance(command, cluster(), (MOVE,), dry_run=False)
+    assert (result.complete, result.moved) == (False, ())
+    assert "the controller has undone the move" in result.stuck[0].why

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -14,7 +15,7 @@ from crier_cli.common.command import CliError, Exit
 from crier_cli.common.election import elect
 from crier_cli.simulate import Shift, simulate
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import NODES, change_documents, cluster
+from tests.crier_cli.builders import NODES, avoid, change_documents, cluster, cordon
 from tests.speaker.controlplane.builders import ad_object, endpoint, slice_of
 
 SERVICES = {f"s{number}": (f"10.20.30.{number}",) for number in range(20)}
@@ -191,3 +192,32 @@ def test_an_address_later_follows_the_pods_that_remain() -> None:
     assert simulate(state, "fail", "iris1").shifts == (replace(shift, later=survivor),)
     with_its_pod = replace(state, slices=(slice_of("web", endpoint("iris1")),))
     assert simulate(with_its_pod, "drain", "iris1").shifts == (shift,), "a drain wins"
+
+
+def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
+    state = cluster(placed={"web": "iris1"})
+    (shift,) = simulate(state, "drain", "iris1").shifts
+    third = next(name for name in NODES if name not in ("iris1", shift.after))
+    assert simulate(cordon(state, shift.after), "drain", "iris1").shifts == (replace(shift, later=third),)
+    state = replace(state, slices=(slice_of("web", endpoint(third)),))
+    assert simulate(avoid(state, third), "drain", "iris1").shifts == (shift,)
+
+
+def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:
+    state = cluster(SERVICES, placed=dict.fromkeys(SERVICES, "iris1"), local={"s0": "iris1"})
+    found = shifts(state, "cordon", "iris1")
+    assert Counter(shift.after for shift in found.values()) == {"iris1": 1, "iris2": 10, "iris3": 9}
+    assert (found["default/s0"].outcome, found["default/s0"].why) == ("stays", "its pods need this node")
+    assert simulate(cordon(state, *NODES), "cordon", "iris1").moves == 0
+
+
+def test_routers_avoid_a_cordoned_node_unless_it_is_the_last() -> None:
+    statuses = tuple(
+        ServiceBgpStatus(
+            namespace="x", name=name, node=name, status_service_key="default/web", peers=("tor",)
+        )
+        for name in ("iris1", "iris3")
+    )
+    state = cluster(bgp_statuses=statuses, l2_advertisements=())
+    assert shifts(state, "cordon", "iris1")["default/web"].bgp_after == ("iris3",)
+    assert shifts(cordon(state, "iris3"), "cordon", "iris1")["default/web"].outcome == "stays"

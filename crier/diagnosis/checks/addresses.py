@@ -261,9 +261,9 @@ def uneven(survey: Survey) -> Iterator[Finding]:
         # Crier puts a VIP on the node that has all its pods, even if the spread becomes uneven.  Without the
         # EndpointSlices, such an intended placement would be reported as a fault.
         return
-    # A move with `is_to_pods` only brings a VIP to its pods, and is no sign of an uneven spread.
+    # A move with `is_due` follows pods or leaves a cordoned node, and is no sign of an uneven spread.
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
-    if sum(not move.is_to_pods for move in moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
+    if sum(not move.is_due for move in moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
         remedy = Remedy("spread them evenly", shell("crier", "rebalance"))

@@ -17,7 +17,7 @@ from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import Mobility, spread_evenly, uneven_vips
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
-from tests.crier_cli.builders import NODES, cluster
+from tests.crier_cli.builders import NODES, avoid, cluster, cordon
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
@@ -122,3 +122,25 @@ def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
     state = replace(state, speakers=tuple(speakers))
     vips = vip_lines(state)
     assert {move.after for move in uneven_vips(state, vips, node_lines(state, vips))} == {"iris3"}
+
+
+EVEN = {name: NODES[number % 3] for number, name in enumerate(VIPS)}
+
+
+def test_vips_leave_a_cordoned_node_unless_their_pods_need_it() -> None:
+    state = cordon(cluster(VIPS, placed=EVEN), "iris1")
+    assert targets(state) == {"s0": "iris2", "s3": "iris3"}
+    assert overview(state).problems == (), "a cordon is no problem"
+    assert targets(cordon(state, *NODES)) == {}
+    with_pods = with_pods_on("iris1", dict.fromkeys(VIPS, "iris1"))
+    assert sorted(targets(cordon(with_pods, "iris1"))) == ["s4", "s5"]
+
+
+def test_nothing_moves_to_an_avoided_node_until_its_time_is_over() -> None:
+    state = with_pods_on("iris2", dict.fromkeys(VIPS, "iris1"))
+    assert set(targets(avoid(state, "iris2")).values()) == {"iris3"}
+    assert targets(avoid(state, "iris2", seconds=-1)) == targets(state)
+
+
+def test_a_vip_that_a_user_has_placed_is_not_spread() -> None:
+    assert targets(with_pods_on("iris1", dict.fromkeys(VIPS, "iris1"), is_pinned=True)) == {}

@@ -85,6 +85,7 @@ WITHOUT_SUCH_ERROR = {
     "kernel": "forwarding limits",
     "links": "loss same_mac",
     "nodes": "down drains pressure renamed",
+    "placement": "failed_moves",
     "programs": "balancing controller kube_proxies lateness persistence versions",
     "return_path": "return_path",
     "serving": "cannot_serve other_hosts",

@@ -1,0 +1,91 @@
+"""Reports nodes to which a VIP (a Service's address) does not move, because the Service would fail there.
+
+Before a move that only optimizes, the VIP's speaker sends test SYNs through the target, and lists the targets
+that fail in its ServiceL2Status.  After the move, the controller undoes it if clients get no replies, and
+lists the node in an annotation of the Service.  In both cases the Service works, but a failover to that node
+would break it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from crier.diagnosis.finding import Finding, merge_findings
+from crier.diagnosis.survey import Survey, check
+from crier.election.cluster_state import group_by_service
+from crier.election.moves import find_ready_nodes
+from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
+from crier.kube.model.timestamps import format_time
+from crier.ops.remedies import Remedy, shell, watch_packets
+
+_CAUSES: Final = (
+    "the node's firewall drops the clients' packets",
+    "a switch or hypervisor drops its replies from the VIP",
+    "it has no return path to the clients",
+    "it cannot reach the pods",
+)
+
+
+@check("placement", needs=["services"])
+def failed_moves(survey: Survey) -> Iterator[Finding]:
+    """Report each node that Services avoid after an undone move, or whose test fails."""
+    undone = dict(_find_undone_moves(survey))
+    # An undone move is the better evidence, so it replaces a failed test of the same node.
+    findings = dict(_find_failed_tests(survey)) | undone
+    return merge_findings("Service", ((key, finding) for (key, _), finding in sorted(findings.items())))
+
+
+def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Finding]]:
+    """Yield the Service's key and the node, and the finding, for each node that a Service avoids."""
+    cluster = survey.cluster
+    owners = {key: vip for vip in survey.vips for key in vip.services}
+    avoided = [
+        (key, node)
+        for key, service in cluster.services.items()
+        for node in service.avoided_nodes
+        if cluster.at < node.until and node.name in cluster.nodes and key in owners
+    ]
+    # One time for each node, so that the findings of its Services merge.
+    latest = {node.name: node.until for _, node in sorted(avoided, key=lambda pair: pair[1].until)}
+    for key, node in avoided:
+        words = (
+            f"see whether requests arrive and replies leave after removing the Service's annotation "
+            f"{AVOIDED_NODES_ANNOTATION}, which lets the VIP try again"
+        )
+        finding = Finding(
+            "warning",
+            f"clients got no replies after a move to {node.name}, so the move was undone",
+            watch_packets(words, node.name, "host", owners[key].address),
+            grade="possible",
+            evidence=f"that node is avoided until {format_time(latest[node.name])}, except in a failover",
+            causes=_CAUSES,
+        )
+        yield (key, node.name), finding
+
+
+def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Finding]]:
+    """Yield the same for each node through which the test of a Service fails."""
+    cluster = survey.cluster
+    statuses = [status for status in cluster.l2_statuses if status.failed_targets]
+    if not statuses:
+        return
+    slices = group_by_service(cluster.slices)
+    working = {
+        (key, vip.owner) for vip in survey.vips if vip.health in ("ok", "unknown") for key in vip.services
+    }
+    for status in statuses:
+        key = status.status_service_key
+        # The test of a Service that does not work on its present node says nothing about another node.
+        if (key, status.node) not in working or not find_ready_nodes(slices.get(key, ())):
+            continue
+        for node in cluster.nodes.keys() & status.failed_targets:
+            finding = Finding(
+                "warning",
+                f"test connections through {node} fail, so the VIP does not move there",
+                Remedy("see whether the Service works on its present node", shell("crier", "why", key)),
+                grade="possible",
+                evidence="the speaker that has the VIP repeats the test",
+                causes=(*_CAUSES, "the pods accept no connection from nodes, or none at all"),
+            )
+            yield (key, node), finding

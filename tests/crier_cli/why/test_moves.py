@@ -1,0 +1,46 @@
+"""Tests what `crier why` says about a VIP that should leave its node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import KeepingStatus
+from crier.kube.model.endpoints import Endpoint
+from crier_cli.why.command import explain
+from tests.crier_cli.builders import NODES, avoid, change_documents, cluster, cordon, fail_tests
+from tests.speaker.controlplane.builders import endpoint, slice_of
+
+TERMINATING = replace(endpoint("iris1", ready=False, serving=True), terminating=True)
+
+
+def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
+    state = change_documents(cluster(placed={"web": "iris1"}), keeping=KeepingStatus(True))
+    web = replace(state.services["default/web"], external_traffic_policy=policy)
+    return replace(state, services={web.key: web}, slices=(slice_of("web", *pods),))
+
+
+ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), endpoint("iris3"))
+CASES = {
+    "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
+    "move to iris2 as soon as": fail_tests(cordon(SPREAD, "iris1"), "iris3"),
+    "but no other node can take over (iris2: it is cordoned, iris3: it is cordoned)": cordon(SPREAD, *NODES),
+    "but the addresses stay until its pods terminate": cordon(on_iris1(endpoint("iris1")), "iris1"),
+    "stay until a pod is ready elsewhere": cordon(on_iris1(TERMINATING, policy="Local"), "iris1"),
+    "its pods are terminating, and a ready one runs on iris2": on_iris1(
+        TERMINATING, endpoint("iris2"), policy="Local"
+    ),
+    "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
+    "on iris2, but test connections through it fail": fail_tests(ELSEWHERE, "iris2"),
+    "on iris2, but a move there was undone, and it is avoided until 2027-": avoid(ELSEWHERE, "iris2"),
+    "without connection persistence on iris1, iris2": change_documents(ELSEWHERE, keeping=KeepingStatus()),
+}
+
+
+@pytest.mark.parametrize("text", CASES)
+def test_the_step_says_what_a_move_waits_for(text: str) -> None:
+    state = CASES[text]
+    (step,) = [each for each in explain(state, state.services["default/web"]).steps if each.step == "node"]
+    assert text in step.text
