@@ -18,6 +18,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.election.cluster_state import group_by_service
+from crier.election.moves import should_avoid
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 from crier_cli.common.address_query import check_interface
@@ -118,14 +120,14 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
     if mark.label is None and verify:
         cluster = await read_cluster(command, FOR_ELECTION)
         returning_services = _find_returning_services(cluster, node)
-        remaining = set(mark.drained)
+        remaining, avoiding = set(mark.drained), _find_addresses_that_avoid(cluster, node)
         for group in groups:
             if not set(group.addresses) & mark.drained:
                 continue
             remaining -= set(group.addresses)
             becomes_owner = not returning_services.isdisjoint(group.services)
             outcome = await _restore(
-                command, cluster.speakers, node, group, remaining, becomes_owner=becomes_owner
+                command, cluster.speakers, node, group, remaining | avoiding, becomes_owner=becomes_owner
             )
             if isinstance(outcome, Moved):
                 moved.append(outcome)
@@ -136,6 +138,16 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
     if not stuck:
         await steps.change_mark(command, node, lambda mark: replace(mark, drained=NO_ADDRESSES))
     return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
+
+
+def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
+    """Return the VIPs for which routers prefer other nodes even without a drain, as after a cordon."""
+    slices, found = group_by_service(cluster.slices), cluster.nodes.get(node)
+    return {
+        address
+        for address, keys in cluster.vips.items()
+        if found and all(should_avoid(found, cluster.services[key], slices.get(key, ())) for key in keys)
+    }
 
 
 async def _restore(
@@ -152,7 +164,7 @@ async def _restore(
     Return None if nothing moves, because another node keeps the group and BGP does not announce it.
 
     Args:
-        remaining: the VIPs that the node gets back later.
+        remaining: the VIPs whose routes may keep GRACEFUL_SHUTDOWN, such as those that it gets back later.
         becomes_owner: True if the group moves to the node in layer 2.
     """
     owners_before = await steps.read_owners(command, speakers, group.addresses)

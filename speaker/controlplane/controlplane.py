@@ -26,6 +26,7 @@ from crier.ops import heap, logs, process_metrics
 from crier.ops.gc_tuning import collect_regularly
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import metrics as bgp_metrics
+from speaker.controlplane.bgp.alternatives import OtherNodesWatch
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.partition_timer import PartitionTimer
 from speaker.controlplane.cluster.watches import Listeners, Watches
@@ -88,6 +89,7 @@ class ControlPlane:
             record=self._record_event,
             sessions_changed=self._send_bfd_peers,
             turns_changed=self._publish_node_facts,
+            other_nodes=OtherNodesWatch(dataplane, self._find_persistent_peers, self._plan_due.set),
         )
         # The node's facts list only addresses and subnets that lie in a pool, so they follow the pools.
         self.planner = planner = Planner(
@@ -199,11 +201,14 @@ class ControlPlane:
         self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)
 
     def _send_bfd_peers(self) -> None:
-        # This method and the next exist because their targets are created after their callers.
+        # This method and the next two exist because their targets are created after their callers.
         self.sender.send_bfd_peers()
 
     def _publish_node_facts(self) -> None:
         self.reporter.publish_node_facts()
+
+    def _find_persistent_peers(self) -> frozenset[str]:
+        return self.features.find_persistent_peers()
 
     # --------------------------------------------------------------------------------- changes in Kubernetes
 

@@ -88,6 +88,10 @@ class Feature:
         """Return False to hold back this node's BGP routes.  Call `Context.replan` when that ends."""
         return True
 
+    def find_persistent_peers(self) -> frozenset[str]:
+        """Return the nodes that would forward the open connections of a VIP back to this node."""
+        return frozenset()
+
     def list_metrics(self) -> Iterable[Family]:
         """Return the feature's metrics.  Called once."""
         return ()

@@ -86,6 +86,9 @@ class FeatureSet:
     def may_announce_routes(self) -> bool:
         return all(feature.may_announce_routes() for feature in self)
 
+    def find_persistent_peers(self) -> frozenset[str]:
+        return frozenset[str]().union(*(feature.find_persistent_peers() for feature in self))
+
     def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
         for feature in self:
             document = feature.add_status(document)

@@ -33,6 +33,7 @@ from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
+from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodesWatch
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import BgpBackend, SessionView
 from speaker.controlplane.bgp.bfd import PeerBfd
@@ -69,6 +70,7 @@ class BgpController:
         record: Callable[[events.Event], None],
         sessions_changed: Callable[[], None],
         turns_changed: Callable[[], None],
+        other_nodes: OtherNodesWatch,
     ) -> None:
         """Create the backend that the settings select.
 
@@ -78,6 +80,7 @@ class BgpController:
         self._me = dataplane.hello.node
         self._dataplane = dataplane
         self._watches = watches
+        self._other_nodes = other_nodes
         self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
         """Wakes `_renew_sessions`."""
@@ -127,6 +130,7 @@ class BgpController:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.backend.run)
             nursery.start_soon(self._renew_sessions)
+            nursery.start_soon(self._other_nodes.run)
 
     async def close(self) -> None:
         await self.backend.close()
@@ -171,7 +175,10 @@ class BgpController:
         if view.configuration is None or self._config.active is None:
             return
         node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
-        routes = self._route_planner.plan(view, self._config.active, self._find_substitutes(view))
+        self._other_nodes.forget()
+        routes = self._route_planner.plan(
+            view, self._config.active, self._find_substitutes(view), lambda: self._find_alternatives(view)
+        )
         if routes is not self.routes:
             self.routes = routes
             self._announced_to = {
@@ -194,6 +201,9 @@ class BgpController:
             return Substitutes()
         nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._serving_nodes))
         return Substitutes.read(nodes, self._read_objects(), self._options)
+
+    def _find_alternatives(self, view: ClusterView) -> Alternatives:
+        return Alternatives.read(self._other_nodes.read(), view.nodes, self._read_objects(), self._options)
 
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""

@@ -6,12 +6,16 @@ So BGP needs no election.  If this node does not announce a Service, the `RouteD
 
 A *path* is the set of BGP attributes of a route.  A node that `crier drain` has *drained* announces its
 routes with the community GRACEFUL_SHUTDOWN (RFC 8326), so that routers prefer other nodes.
+
+A node *yields* a Service if new connections would soon be lost on it, as after a cordon, and other nodes can
+take over without a reset (`alternatives.py`).  It then uses that community, too, and a longer AS path for the
+routers that ignore it.  It withdraws nothing, so a router that has no other route keeps this one.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
@@ -21,15 +25,17 @@ from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_only_nodes
 from crier.election.cluster_state import ClusterView, Configuration
+from crier.election.moves import find_ready_nodes, should_avoid
 from crier.election.reasons import NotAnnounceable, Obstacle, Reason, locate_pool
 from crier.kube.model.addresses import Address
-from crier.kube.model.bgpadvertisement import BgpAdvertisement
+from crier.kube.model.bgpadvertisement import MAX_PREPEND, BgpAdvertisement
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import by_age
 from crier.kube.model.node import Node
 from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.service import Service
+from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.config import BgpConfiguration
 from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
 
@@ -151,6 +157,14 @@ class RoutePlanner:
         self._node_addresses: Mapping[Address, AddressUser] = {}
         self._peers: tuple[BgpPeer, ...] = ()
         self._substitutes = NO_SUBSTITUTES
+        self._alternatives: Alternatives | None = None
+        """None unless a Service is in `_should_yield`."""
+        self._should_yield: set[str] = set()
+        """The Services whose new connections should avoid this node."""
+        self._yielded: set[str] = set()
+        """Those of them that other nodes can take over."""
+        self._yielding_paths: dict[tuple[Path, bool], Path] = {}
+        """The cache of `_yield_path`."""
         self._decisions: dict[str, _PlannedService] = {}
         self._paths: dict[tuple[int, bool, bool], Path] = {}
         """The cache of `_path`."""
@@ -162,13 +176,18 @@ class RoutePlanner:
         self._last = Routes()
 
     def plan(
-        self, view: ClusterView, bgp: BgpConfiguration | None, substitutes: Substitutes = NO_SUBSTITUTES
+        self,
+        view: ClusterView,
+        bgp: BgpConfiguration | None,
+        substitutes: Substitutes = NO_SUBSTITUTES,
+        find_alternatives: Callable[[], Alternatives] = Alternatives,
     ) -> Routes:
         """Return the routes for the present state of the cluster.
 
         If several Services share a prefix, the route has the highest local preference and the shortest AS
         path of these Services, and the communities of all of them.  `substitutes` lists other nodes while
         this node's kube-proxy is broken: a Service that one of them announces gets no route here.
+        `find_alternatives` is called only while this node should yield a Service.
         """
         everything_changed = self._reset_if_inputs_changed(view, bgp, substitutes)
         # None: the changes are unknown, or everything has changed, so all Services are visited.
@@ -199,12 +218,44 @@ class RoutePlanner:
                 key, known.grouped_routes if known else (), grouped_routes, touched
             )
             decisions[key] = decision
-        if not everything_changed and not decisions:
+        touched |= self._update_yielded(keys, view, find_alternatives)
+        if not everything_changed and not decisions and not touched:
             return self._last
-        for name in self._tables:
-            self._merge(name, touched)
+        for peer in self._peers:
+            self._merge(peer, touched)
         self._last = Routes(dict(self._tables), _with_changes(self._last.decisions, decisions))
         return self._last
+
+    def _update_yielded(
+        self, changed: Iterable[str], view: ClusterView, find_alternatives: Callable[[], Alternatives]
+    ) -> set[Prefix]:
+        """Decide which Services this node yields.  Return the prefixes whose route may change.
+
+        `changed`: the Services that may have changed since the last plan.
+        """
+        node = view.nodes.get(self._me, Node(name=self._me))
+        keys = set(changed) if node.cordoned == self._node.cordoned else {*changed, *self._decisions}
+        self._node = replace(self._node, cordoned=node.cordoned)
+        self._should_yield -= keys
+        self._should_yield.update(key for key in keys if _should_yield(node, self._decisions.get(key)))
+        before, self._alternatives = self._alternatives, find_alternatives() if self._should_yield else None
+        if self._alternatives != before:
+            keys |= self._should_yield
+        yielded = {key for key in keys & self._should_yield if self._can_yield(self._decisions[key], view)}
+        flipped = yielded ^ (self._yielded & keys)
+        self._yielded ^= flipped
+        remaining = (self._decisions[key] for key in flipped if key in self._decisions)
+        return {prefix for planned in remaining for prefix in _prefixes(planned.grouped_routes)}
+
+    def _can_yield(self, planned: _PlannedService, view: ClusterView) -> bool:
+        """Return whether other nodes can take over a Service that this node announces."""
+        service, slices = planned.service, planned.slices
+        located = locate_pool(service, view.configuration, view.node_addresses, self._options.lb_class)
+        if self._alternatives is None or not isinstance(located, tuple):
+            return False
+        ips, pool = located
+        only_on = find_only_nodes(service, slices)
+        return self._alternatives.can_take_over(service, ips, pool, only_on, find_ready_nodes(slices))
 
     def _reset_if_inputs_changed(
         self, view: ClusterView, bgp: BgpConfiguration | None, substitutes: Substitutes
@@ -231,6 +282,9 @@ class RoutePlanner:
         self._decisions.clear()
         self._services_of_prefix.clear()
         self._paths.clear()
+        self._should_yield.clear()
+        self._yielded.clear()
+        self._yielding_paths.clear()
         self._tables = {peer.name: RouteTable() for peer in self._peers}
         self._last = Routes()
 
@@ -338,6 +392,17 @@ class RoutePlanner:
             path = self._paths[key] = graceful_shutdown_path(path) if is_draining else path
         return path
 
+    def _yield_path(self, path: Path, *, internal: bool) -> Path:
+        """Return the path with which routers prefer other nodes.  Equal paths share one object."""
+        if (path, internal) not in self._yielding_paths:
+            marked = graceful_shutdown_path(path)
+            # An iBGP peer obeys the local preference.  An eBGP peer gets none, and may ignore the community.
+            longer = replace(marked, prepend=min(path.prepend + 1, MAX_PREPEND))
+            self._yielding_paths[path, internal] = (
+                longer if not internal and fits_into_message(longer) else marked
+            )
+        return self._yielding_paths[path, internal]
+
     def _update_services_of_prefix(
         self, key: str, before: _GroupedRoutes, after: _GroupedRoutes, touched: set[Prefix]
     ) -> None:
@@ -355,20 +420,24 @@ class RoutePlanner:
         for prefix in new - old:
             self._services_of_prefix[prefix] = tuple(sorted((*self._services_of_prefix.get(prefix, ()), key)))
 
-    def _merge(self, peer: str, touched: Iterable[Prefix]) -> None:
+    def _merge(self, peer: BgpPeer, touched: Iterable[Prefix]) -> None:
         """Merge the paths of all Services for the touched prefixes, and update the peer's table."""
-        table = self._tables[peer]
+        table = self._tables[peer.name]
         changes: dict[Prefix, Path | None] = {}
         for prefix in touched:
             path: Path | None = None
-            for key in self._services_of_prefix.get(prefix, ()):
-                service_path = _find_path(self._decisions[key].grouped_routes, peer, prefix)
+            keys = self._services_of_prefix.get(prefix, ())
+            for key in keys:
+                service_path = _find_path(self._decisions[key].grouped_routes, peer.name, prefix)
                 merged = path if service_path is None else _merged(path, service_path)
                 if merged is not None and fits_into_message(merged):
                     path = merged  # otherwise the shared route would have too many communities
+            # A shared prefix stays as it is while one of its Services needs this node.
+            if path is not None and self._yielded.issuperset(keys):
+                path = self._yield_path(path, internal=peer.is_internal)
             if table.get(prefix) != path:
                 changes[prefix] = path
-        self._tables[peer] = table.with_changes(changes)
+        self._tables[peer.name] = table.with_changes(changes)
 
 
 _GroupedRoutes = tuple[tuple[tuple[str, ...], tuple[tuple[Prefix, Path], ...]], ...]
@@ -382,6 +451,13 @@ class _PlannedService(Struct, frozen=True):
     service: Service
     slices: tuple[EndpointSlice, ...]
     grouped_routes: _GroupedRoutes
+
+
+def _should_yield(node: Node, planned: _PlannedService | None) -> bool:
+    """Return whether the node announces a Service whose new connections should avoid it."""
+    if planned is None or not planned.grouped_routes:
+        return False
+    return should_avoid(node, planned.service, planned.slices)
 
 
 def _with_changes(old: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K, V]:
@@ -502,7 +578,7 @@ def _is_empty(bgp: BgpConfiguration | None) -> bool:
 
 
 def _find_routing_properties(node: Node) -> object:
-    """Return all properties of a node that its routes depend on.  A cordoned node keeps its routes."""
+    """Return the properties of a node that decide which routes it has.  A cordon changes only paths."""
     return node.labels, node.network_unavailable, node.drained
 
 

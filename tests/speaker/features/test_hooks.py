@@ -150,6 +150,7 @@ async def test_connection_persistence(cluster, monkeypatch):
         assert status["keeping"]["connections"] == {VIP: 7}
         assert "has not loaded its BPF program" in status["keeping"]["problem"]
         assert status["balancing"]["enabled"]
+        assert not speaker.find_feature(ConnectionPersistence).find_persistent_peers(), "it has no program"
         assert status["vips"][0]["shares"] == {"iris1": 0.25, "iris2": 0.75}
         assert b"\ncrier_keep_enabled 1\n" in (await speaker.fetch("/metrics"))[1]
         await until(lambda: leftovers.remove_tables.called)  # only its task does that

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from bgp_lite.prefix import Prefix
-from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
 from crier.kube.model import wire
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
@@ -63,7 +63,9 @@ def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
 
 def ignored_setting(routes: Mapping[Prefix, Path], unknown: AbstractSet[str]) -> str:
     """Return the setting that has no effect on the routes of a peer, or ""."""
-    if PREPEND in unknown and any(path.prepend for path in routes.values()):
+    # A cordoned node prepends once of its own accord, together with GRACEFUL_SHUTDOWN.
+    configured = (path.prepend > int(GRACEFUL_SHUTDOWN in path.communities) for path in routes.values())
+    if PREPEND in unknown and any(configured):
         return f"asPathPrepend has no effect: update FRR-K8s to {_MIN_VERSION[PREPEND]} or newer"
     return ""
 

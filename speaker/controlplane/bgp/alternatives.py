@@ -1,0 +1,122 @@
+"""Finds the *alternatives*: the other nodes that would get a Service's packets if routers avoided this node.
+
+A node that is cordoned, or has only terminating pods, should attract no new connections
+(`crier/election/moves.py`).  But routers move the open connections together with the new ones.  So the node
+asks them to prefer other nodes only if each of these would forward the open connections back to it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+import trio
+
+from crier.election.candidates import ServiceOptions
+from crier.kube.model.addresses import Address
+from crier.kube.model.node import Node
+from crier.kube.model.pool import Pool
+from crier.kube.model.service import Service
+from crier.ops.pacing import Wakeup
+from speaker.controlplane.bgp.config import BgpObjects
+from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes
+from speaker.ipc.dataplane_state import DataPlaneState
+
+RECHECK_INTERVAL: Final = 0.25
+"""Seconds between two checks of the other nodes, while routers should avoid this one."""
+
+
+class OtherNodes(NamedTuple):
+    """The state of the other nodes, as gossip and connection persistence know it."""
+
+    working: AbstractSet[str]
+    serving: AbstractSet[str]
+    """Those whose speaker is reachable, and whose kube-proxy works."""
+    persistent: AbstractSet[str]
+    """Those that would forward this node's open connections back to it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Alternatives:
+    """The other nodes that may announce routes."""
+
+    staying: Substitutes = NO_SUBSTITUTES
+    """Those that can take new connections, and are not leaving."""
+    resetting: Substitutes = NO_SUBSTITUTES
+    """Those that would reset this node's open connections."""
+
+    @classmethod
+    def read(
+        cls, others: OtherNodes, nodes: Mapping[str, Node], objects: BgpObjects, options: ServiceOptions
+    ) -> Alternatives:
+        """Sort the cluster's nodes into both groups."""
+        working = [nodes[name] for name in sorted(nodes.keys() & others.working)]
+        staying = (node for node in working if node.name in others.serving and not node.leaving)
+        # A node still announces its routes during `crier drain`.
+        resetting = (
+            replace(node, drained=frozenset()) for node in working if node.name not in others.persistent
+        )
+        return cls(Substitutes.read(staying, objects, options), Substitutes.read(resetting, objects, options))
+
+    def can_take_over(
+        self,
+        service: Service,
+        addresses: Iterable[Address],
+        pool: Pool,
+        only_on: AbstractSet[str] | None,
+        ready_nodes: AbstractSet[str],
+    ) -> bool:
+        """Return whether routers can send all packets of a Service to other nodes, without a reset.
+
+        `only_on`: the nodes with endpoints if externalTrafficPolicy is Local, otherwise None.
+        """
+        return all(
+            self.staying.announce(service, [address], pool, None if only_on is None else ready_nodes)
+            and not self.resetting.announce(service, [address], pool, only_on)
+            for address in addresses
+        )
+
+
+class OtherNodesWatch:
+    """Reads `OtherNodes`, and asks for a new plan when they differ from those that the last plan has read.
+
+    It polls, because the paths between nodes come up and fail without an event.  It sleeps on a node whose
+    routes do not depend on other nodes.
+    """
+
+    def __init__(
+        self,
+        dataplane: DataPlaneState,
+        find_persistent_peers: Callable[[], frozenset[str]],
+        replan: Callable[[], None],
+    ) -> None:
+        self._dataplane, self._find_persistent_peers, self._replan = dataplane, find_persistent_peers, replan
+        self._in_use: OtherNodes | None = None
+        self._is_in_use = Wakeup()
+
+    def read(self) -> OtherNodes:
+        """Return the present state, and watch it until `forget` is called."""
+        self._in_use = self._find()
+        self._is_in_use.set()
+        return self._in_use
+
+    def forget(self) -> None:
+        self._in_use = None
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            if self._in_use is None:
+                await self._is_in_use.wait(math.inf)
+            await trio.sleep(RECHECK_INTERVAL)
+            if self._in_use is not None and self._in_use != self._find():
+                self._replan()
+
+    def _find(self) -> OtherNodes:
+        nodes = self._dataplane.availability
+        working = nodes.working - {self._dataplane.hello.node}
+        serving = {name for name in working if nodes.is_reachable(name) and nodes.judge(name).verdict}
+        return OtherNodes(working, serving, self._find_persistent_peers())

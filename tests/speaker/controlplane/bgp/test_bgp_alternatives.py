@@ -1,0 +1,129 @@
+"""Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from bgp_lite.prefix import parse_prefix
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
+from crier.election.candidates import ServiceOptions
+from speaker.controlplane.bgp.alternatives import Alternatives, OtherNodes, OtherNodesWatch
+from speaker.controlplane.bgp.config import BgpObjects
+from speaker.controlplane.bgp.frr.k8sdocument import PREPEND, ignored_setting
+from speaker.controlplane.bgp.routes import RoutePlanner
+from speaker.ipc.availability import Availability
+from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, look, peer
+from tests.speaker.controlplane.builders import cordoned, endpoint, node, on_node, service, slice_of
+
+NORMAL = Path()
+YIELDED = Path((GRACEFUL_SHUTDOWN,), local_pref=0, prepend=1)
+TERMINATING = replace(endpoint("a", ready=False, serving=True), terminating=True)
+A, B = endpoint("a"), endpoint("b")
+
+
+def make_view(pods=(A, B), *, local=False, cordon="a"):
+    found = [cordoned(name) if name in cordon else node(name) for name in "abc"]
+    return look(service("web", WEB4, local=local), at=[slice_of("web", *pods)], found=found)
+
+
+class Speaker:
+    """Plans the routes of node a."""
+
+    def __init__(self, its_peer=None, its_ad=None):
+        its_peer, its_ad = its_peer or peer(), its_ad or ad()
+        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp(its_peer, its_ad)
+        self._planner = RoutePlanner("a", ServiceOptions())
+        self.reads = 0
+
+    def plan(self, seen, working="bc", serving="bc", persistent="bc"):
+        def find():
+            self.reads += 1
+            others = OtherNodes(set(working), set(serving), set(persistent))
+            return Alternatives.read(others, seen.nodes, self._objects, ServiceOptions())
+
+        return self._planner.plan(seen, self._configured, find_alternatives=find)
+
+    def path(self, seen, **others):
+        (found,) = self.plan(seen, **others).by_peer["tor"].values()
+        return found
+
+
+@pytest.mark.parametrize(
+    ("seen", "others", "wanted"),
+    [
+        pytest.param(make_view(), {}, YIELDED, id="cordoned"),
+        pytest.param(make_view(local=True), {}, YIELDED, id="cordoned, Local"),
+        pytest.param(make_view([B], cordon=""), {}, NORMAL, id="only the pods are elsewhere"),
+        pytest.param(make_view([A]), {}, NORMAL, id="all pods are here"),
+        pytest.param(make_view([TERMINATING]), {}, YIELDED, id="they terminate"),
+        pytest.param(make_view([TERMINATING], local=True), {}, NORMAL, id="the last resort"),
+        pytest.param(make_view([TERMINATING, B], local=True, cordon=""), {}, YIELDED, id="a ready pod"),
+        pytest.param(make_view(cordon="abc"), {}, NORMAL, id="all are cordoned"),
+        pytest.param(make_view(local=True, cordon="ab"), {}, NORMAL, id="all with pods are cordoned"),
+        pytest.param(make_view(), {"serving": ""}, NORMAL, id="no other serves"),
+        pytest.param(make_view(), {"persistent": "b"}, NORMAL, id="one would reset"),
+        pytest.param(make_view(), {"persistent": "b", "working": "b"}, YIELDED, id="that one is dead"),
+        pytest.param(make_view(local=True), {"persistent": "b"}, YIELDED, id="that one has no route"),
+    ],
+)
+def test_a_node_yields_only_if_others_take_over_without_a_reset(seen, others, wanted):
+    assert Speaker().path(seen, **others) == wanted
+
+
+def test_a_node_that_alone_may_announce_does_not_yield():
+    assert Speaker(its_ad=ad(nodeSelectors=on_node("a"))).path(make_view()) == NORMAL
+
+
+def test_the_as_path_stays_valid():
+    assert Speaker(its_peer=peer(peerASN=64500)).path(make_view()) == replace(YIELDED, prepend=0)
+    assert Speaker(its_ad=ad(asPathPrepend=10)).path(make_view()) == replace(YIELDED, prepend=10)
+
+
+def test_the_path_follows_the_cordon_and_the_other_nodes():
+    speaker, before = Speaker(), make_view(cordon="")
+    after = replace(before, nodes=make_view().nodes)
+    assert speaker.path(before) == NORMAL
+    assert speaker.path(after) == YIELDED
+    assert speaker.path(after, working="", serving="") == NORMAL
+    assert speaker.path(after) == YIELDED
+    assert speaker.path(before) == NORMAL
+
+
+def test_other_nodes_do_not_concern_a_node_that_stays():
+    speaker, before = Speaker(), make_view(cordon="")
+    planned = speaker.plan(before)
+    assert speaker.plan(replace(before, nodes=make_view(cordon="b").nodes), persistent="") is planned
+    assert speaker.reads == 0
+
+
+def test_a_shared_address_stays_while_one_service_needs_the_node():
+    services = [service(name, WEB4, local=True) for name in ("web", "mail")]
+    slices = [slice_of("web", A, B), slice_of("mail", A)]
+    speaker, seen = Speaker(), look(*services, at=slices, found=make_view().nodes.values())
+    assert speaker.path(seen) == NORMAL
+    assert speaker.path(replace(seen, services={"default/web": services[0]})) == YIELDED
+
+
+def test_an_old_frr_k8s_that_cannot_prepend_is_no_fault():
+    assert not ignored_setting({parse_prefix(f"{WEB4}/32"): YIELDED}, {PREPEND})
+
+
+async def test_a_change_of_persistence_causes_a_plan_only_while_it_matters(autojump_clock):
+    dataplane = SimpleNamespace(availability=Availability(frozenset("ab")), hello=SimpleNamespace(node="a"))
+    peers, plans = set(), []
+    watch = OtherNodesWatch(dataplane, lambda: frozenset(peers), lambda: plans.append(watch.read()))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch.run)
+        await trio.sleep(5)
+        watch.read()
+        peers.add("b")
+        await trio.sleep(5)
+        watch.forget()
+        peers.clear()
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    assert plans == [OtherNodes({"b"}, {"b"}, {"b"})]
