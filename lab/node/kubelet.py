@@ -262,6 +262,10 @@ class Kubelet:
         annotations = {"crier.dev/drain": "*" if drained else None}
         self.api.merge(f"/api/v1/nodes/{node}", {"metadata": {"annotations": annotations}})
 
+    def cordon(self, node: str, cordoned: bool) -> None:
+        """Mark a node as unschedulable, as `kubectl cordon` does, or end that."""
+        self.api.merge(f"/api/v1/nodes/{node}", {"spec": {"unschedulable": True if cordoned else None}})
+
     def annotate(self, service: str, annotations: Mapping[str, str | None]) -> None:
         """Change annotations of a Service, as a user does.  None removes one."""
         path = f"/api/v1/namespaces/{NAMESPACE}/services/{service}"

@@ -323,6 +323,10 @@ class Members(_Message, frozen=True):
     """Why gossip does not run, so that this speaker responds for no VIP; "" if gossip runs or is disabled."""
     connectivity: Connectivity = Connectivity()
     """How many of the speakers that gossip knows this speaker reaches."""
+    shutting_down: tuple[str, ...] = ()
+    """The members that have announced the shutdown of their node: it is cordoned, not ready or being deleted,
+    and its speaker has left gossip.
+    """
 
 
 class VipStatus(msgspec.Struct, frozen=True, gc=False):

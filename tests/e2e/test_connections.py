@@ -57,6 +57,30 @@ async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_set
             assert {table.split()[-1] for table in tables} == {datapath.TABLE}
 
 
+async def test_connections_outlive_the_speaker_of_a_cordoned_node_and_are_reset_at_its_power_off():
+    """`--connection-wait` is ten minutes here, so only the announcement can explain the resets."""
+    async with open_client(("IPv4",)) as client:
+        cluster = client.cluster
+        node = await client.settle()
+        await client.connect(5, [node])
+        cluster.kubelet.cordon(node, True)
+        cluster.kubelet.drain(node, True)  # the move proves that the speaker has seen the cordon
+        await client.settle(without=node)
+        await cluster.stop_speaker(node)
+        async for attempt in eventually():
+            with attempt:
+                for name in cluster.lan.nodes.keys() - {node}:
+                    status = await cluster.status(name)
+                    assert status and "left" in [each["state"] for each in status["members"]]  # noqa: PT018
+        client.check()
+
+        cluster.power_off(node)
+        client.send()
+        for sock in client.opened:
+            with pytest.raises(ConnectionResetError):
+                sock.recv(4096)
+
+
 @pytest.mark.parametrize("hook", ["auto", "tc"])
 async def test_the_step_before_an_uninstallation_leaves_nothing(hook):
     async with open_client(("IPv4",), bpffs=True) as client:

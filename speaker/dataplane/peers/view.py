@@ -54,6 +54,16 @@ class PeerView(Availability):
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
     connectivity: Connectivity = field(default_factory=Connectivity)
     """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
+    leaving: AbstractSet[str] = frozenset()
+    """The nodes that are cordoned, not ready or being deleted."""
+
+    def list_shutting_down(self) -> tuple[str, ...]:
+        """Return the nodes that have announced their shutdown.
+
+        To leave gossip is not enough: without stand-ins, a speaker also does that for an upgrade.
+        """
+        known = (self.members[name] for name in self.leaving if name in self.members)
+        return tuple(sorted(node.name for node in known if node.state is State.LEFT))
 
 
 class Peers:
@@ -254,6 +264,7 @@ class Peers:
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,
+            leaving=self.leaving,
         )
 
 

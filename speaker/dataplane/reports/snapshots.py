@@ -257,7 +257,10 @@ class StatusReports:
         peers, joined = self._ownership.peers, self._ownership.may_respond
         members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
-        return Members(members, joined, joined or self._own.knows_members, macs, problem, peers.connectivity)
+        complete = joined or self._own.knows_members
+        return Members(
+            members, joined, complete, macs, problem, peers.connectivity, peers.list_shutting_down()
+        )
 
     async def _addresses(self) -> NodeAddresses:
         addresses = (InterfaceAddress(address, name) for address, name in self._own.addresses.items())

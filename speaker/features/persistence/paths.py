@@ -7,7 +7,8 @@ that drops such frames is noticed.  A path is
 
 - *up* while its tests get replies;
 - *silent* after `MAX_MISSES` tests without one, or when gossip loses the peer.  Its connections wait;
-- *dead*, and forgotten, after `--connection-wait` seconds of silence.
+- *dead*, and forgotten, after `--connection-wait` seconds of silence.  That wait is for hiccups.  A node that
+  has announced its shutdown will not come back, so it gets only `SHUTDOWN_WAIT`.
 
 With `--balance`, a peer *serves*, and so gets new connections, only while it also accepts a test SYN for a
 Service over the path.
@@ -51,7 +52,23 @@ RETRY_INTERVAL: Final = 0.2
 TEST_INTERVAL: Final = 10.0
 """Seconds between two tests of a path that works."""
 SHORT_TEST_INTERVAL: Final = 2.0
-"""Seconds between two test SYNs, and between two tests of a node whose speaker is down."""
+"""Seconds between two test SYNs, and at most between two tests of an unwatched path."""
+UNWATCHED_TEST_INTERVAL: Final = 0.2
+"""Seconds between two tests of an *unwatched* path: one that is up although gossip has lost its node.  Only
+these tests can show that such a node has lost power.
+"""
+MAX_UNWATCHED_TEST_RATE: Final = 100
+"""Limit for those tests per second.  With more such paths, the interval grows up to `SHORT_TEST_INTERVAL`."""
+SHUTDOWN_RETRY_INTERVAL: Final = 0.1
+"""Replaces `RETRY_INTERVAL` for a node that has announced its shutdown."""
+SHUTDOWN_WAIT: Final = 0.4
+"""Replaces `--connection-wait` for such a node, which is then dead 0.6 to 0.8 s after it has lost power.  A
+client retransmits after 0.2, 0.6, 1.4 and 3 s, so it gets its reset at most 0.8 s later.
+"""
+MIN_SHUTDOWN_MISSES: Final = 6
+"""Number of tests in a row that such a node must miss, so that a few lost frames reset no connection."""
+OWN_OUTAGE_TIME: Final = 1.0
+"""Seconds without any frame after which an interface, or its switch, counts as down rather than quiet."""
 MAX_TEST_RATE: Final = 20
 """Limit for the regular tests per second of each kind.  With more paths, the intervals grow."""
 MAX_DISCOVERY_INTERVAL: Final = 300.0
@@ -94,6 +111,10 @@ class _Path(Struct):
     """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
     last_frames: int = 0
     """The number of frames that the interface had received at the last test."""
+    shuts_down: bool = False
+    """True from the node's announcement of its shutdown until it works again.  Gossip forgets it earlier."""
+    had_own_outage: bool = False
+    """True if this node or the switch seemed to be down at some time since the path fell silent."""
     listening: frozenset[bytes] = frozenset()
     """All MAC addresses of the node that have replied.  It may have several interfaces on one LAN."""
     confirms: bool = False
@@ -112,6 +133,27 @@ class _Path(Struct):
     @property
     def is_up(self) -> bool:
         return bool(self.mac) and self.silent_since is None
+
+    @property
+    def expects_power_off(self) -> bool:
+        """True if a silence means that the node is off.  After a fault of the switch it does not: the node's
+        port may come back later than that of this node.
+        """
+        return self.shuts_down and not self.had_own_outage
+
+    @property
+    def retry_interval(self) -> float:
+        return SHUTDOWN_RETRY_INTERVAL if self.expects_power_off else RETRY_INTERVAL
+
+    def is_dead(self, wait: float) -> bool:
+        """Return whether the path has been silent for too long.  `wait`: `--connection-wait`."""
+        if self.silent_since is None or not self.frame.unanswered:
+            return False
+        if self.expects_power_off and self.frame.unanswered >= MIN_SHUTDOWN_MISSES:
+            wait = min(wait, SHUTDOWN_WAIT)
+        # Measure up to the last unanswered test, not up to the present: if this process was paused, the peer
+        # had no test to reply to.
+        return self.frame.sent_at + self.retry_interval >= self.silent_since + wait
 
 
 class Paths:
@@ -138,6 +180,8 @@ class Paths:
         """When each node has last lost a VIP, or a part of the new flows of `--balance`.  Such a node still
         has the open connections, so a search visits the latest ones first.
         """
+        self._unwatched_interval = UNWATCHED_TEST_INTERVAL
+        """Seconds between two tests of an unwatched path, for the present number of such paths."""
         self.version = 0
         """Number that grows whenever the result of `list_entries` may have changed."""
 
@@ -162,10 +206,18 @@ class Paths:
             self._update_paths()
 
     def set_members(
-        self, members: Iterable[MemberStatus], macs: Mapping[str, tuple[bytes, ...]], now: float
+        self,
+        members: Iterable[MemberStatus],
+        macs: Mapping[str, tuple[bytes, ...]],
+        now: float,
+        shutting_down: Iterable[str] = (),
     ) -> None:
-        """Apply the gossip members and their MAC addresses, and retest the paths of those that changed."""
+        """Apply the gossip members and their MAC addresses, and retest the paths of those that changed.
+
+        `shutting_down`: the nodes that have announced their shutdown.
+        """
         before, old_macs = self._members, self._macs
+        announced = set(map(node_id, shutting_down))
         self._members = {node_id(each.name): each for each in members}
         self._shared_macs = _find_shared_macs(self._members.values(), macs)
         self._set_own(self._members.pop(self._me, None))
@@ -174,10 +226,9 @@ class Paths:
             for node, each in self._members.items()
         }
         for (_, node), path in self._paths.items():
-            has_new_macs = self._macs.get(node) != old_macs.get(node)
-            _retest_after_member_change(
-                path, before.get(node), self._members.get(node), now, has_new_macs=has_new_macs
-            )
+            member, has_new_macs = self._members.get(node), self._macs.get(node) != old_macs.get(node)
+            _retest_after_member_change(path, before.get(node), member, now, has_new_macs=has_new_macs)
+            path.shuts_down = (path.shuts_down or node in announced) and not _is_working(member)
         self._update_paths()
 
     def _set_own(self, own: MemberStatus | None) -> None:
@@ -261,7 +312,7 @@ class Paths:
     def _handle_returned_frame(self, path: _Path, mac: bytes, *, confirms: bool) -> None:
         """Mark the path as up, and note that its peer receives at this MAC address."""
         if not path.is_up:
-            path.mac, path.silent_since, path.frames = mac, None, 0
+            path.mac, path.silent_since, path.frames, path.had_own_outage = mac, None, 0, False
             self.version += 1
         if mac not in path.listening or path.confirms != confirms:
             path.listening |= {mac}
@@ -289,8 +340,9 @@ class Paths:
     def _find_due(self, node: bytes, path: _Path) -> tuple[float, float]:
         """Return the times of the next test frame and of the next SYN."""
         member, frame = self._members.get(node), path.frame.due
-        if path.is_up and not _is_working(member) and not path.frame.unanswered:
-            frame = min(frame, path.frame.sent_at + SHORT_TEST_INTERVAL)  # gossip would not notice its death
+        if path.is_up and not _is_working(member) and not path.frame.unanswered and frame > -math.inf:
+            # multiples of the interval, so that the tests of all unwatched paths share one wake-up
+            frame = (round(path.frame.sent_at / self._unwatched_interval) + 1) * self._unwatched_interval
         is_tested = path.is_up and member is not None and member.balances and node in self._ports
         return frame, path.syn.due if is_tested else math.inf
 
@@ -301,6 +353,7 @@ class Paths:
         received.
         """
         self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _REPLY_TIMEOUT}
+        self._unwatched_interval = self._choose_unwatched_interval()
         tests: list[Probe] = []
         all_silent_links = self._find_all_silent_links() if frames else set()
         for (index, node), path in tuple(self._paths.items()):
@@ -315,6 +368,11 @@ class Paths:
                 tests.append(self._test_service(index, self._ports[node], path, now))
         return tests
 
+    def _choose_unwatched_interval(self) -> float:
+        paths = self._paths.items()
+        unwatched = sum(path.is_up and not _is_working(self._members.get(node)) for (_, node), path in paths)
+        return min(max(UNWATCHED_TEST_INTERVAL, unwatched / MAX_UNWATCHED_TEST_RATE), SHORT_TEST_INTERVAL)
+
     def _find_all_silent_links(self) -> set[int]:
         """Return the interfaces that have several paths, and all are silent."""
         known = Counter(index for (index, _), path in self._paths.items() if path.mac)
@@ -327,13 +385,7 @@ class Paths:
         if path.is_up and schedule.unanswered >= MAX_MISSES:
             path.silent_since = now
             self.version += 1
-        # The path is dead if it has been silent for `_dead_after`.  Measure that up to the last unanswered
-        # test, not up to `now`: if this process was paused, the peer had no test to reply to.
-        if (
-            path.silent_since is not None
-            and schedule.unanswered
-            and schedule.sent_at + RETRY_INTERVAL >= path.silent_since + self._dead_after
-        ):
+        if path.is_dead(self._dead_after):
             self._paths[index, node] = path = _Path()
             schedule = path.frame
             self.version += 1
@@ -342,7 +394,7 @@ class Paths:
             return []
         # Without a known MAC address, the path is being discovered, with exponential backoff.
         pause = (
-            RETRY_INTERVAL
+            path.retry_interval
             if path.mac
             else min(RETRY_INTERVAL / 4 * 2 ** min(schedule.unanswered, 20), MAX_DISCOVERY_INTERVAL)
         )
@@ -497,6 +549,10 @@ def _discount_own_outage(path: _Path, received: int, now: float, *, are_all_sile
     that interface are silent.
     """
     assert path.silent_since is not None
+    is_quiet_for_long = (
+        received == path.frames and path.frame.unanswered * path.retry_interval >= OWN_OUTAGE_TIME
+    )
+    path.had_own_outage |= are_all_silent or is_quiet_for_long
     # No frame at all has arrived since the path fell silent, so the silence starts anew.
     if received == path.frames:
         path.silent_since = now

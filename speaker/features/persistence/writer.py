@@ -139,8 +139,8 @@ class MapWriter:
     def update_members(self) -> None:
         state = self._dataplane
         if state.knows_members and state.members is not None and state.members is not self._members:
-            self._members = state.members
-            self.paths.set_members(state.members.members, state.members.macs, trio.current_time())
+            self._members = report = state.members
+            self.paths.set_members(report.members, report.macs, trio.current_time(), report.shutting_down)
         self.wake()
         self.path_tests.wake()
 

@@ -46,6 +46,25 @@ def test_the_speaker_of_a_cordoned_node_hands_its_vips_over_and_leaves_gossip() 
     assert lan.view(lan.second)[lan.owner].state is State.LEFT
 
 
+@pytest.mark.parametrize(
+    ("is_cordoned", "end", "stand_in_time", "shuts_down"),
+    [
+        pytest.param(True, "stop", 300.0, True, id="shutdown"),
+        pytest.param(True, "crash", 300.0, False, id="crash on a cordoned node"),
+        pytest.param(False, "stop", 300.0, False, id="upgrade"),
+        pytest.param(False, "stop", 0.0, False, id="upgrade without stand-ins"),
+    ],
+)
+def test_only_a_speaker_that_stops_on_a_cordoned_node_announces_a_shutdown(
+    is_cordoned: bool, end: str, stand_in_time: float, shuts_down: bool
+) -> None:
+    lan = Cluster(stand_in_time=stand_in_time)
+    lan.set_leaving(*[lan.owner] * is_cordoned)
+    getattr(lan, end)(lan.owner)
+    lan.run(2.0)
+    assert lan.speakers[lan.second].core.peers.view.list_shutting_down() == (lan.owner,) * shuts_down
+
+
 def test_a_stand_in_notices_within_its_deadlines_that_the_owner_has_lost_power() -> None:
     lan = Cluster()
     lan.crash(lan.owner)

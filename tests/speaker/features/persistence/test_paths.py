@@ -13,11 +13,22 @@ from speaker.features.persistence.kernel.keys import number
 from speaker.features.persistence.kernel.layout import Order, Peer, PeerKey
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
-from speaker.features.persistence.paths import MAX_ASKED, MAX_TEST_RATE, MAX_TESTS, RETRY_INTERVAL, Paths
+from speaker.features.persistence.paths import (
+    MAX_ASKED,
+    MAX_TEST_RATE,
+    MAX_TESTS,
+    MAX_UNWATCHED_TEST_RATE,
+    MIN_SHUTDOWN_MISSES,
+    RETRY_INTERVAL,
+    SHORT_TEST_INTERVAL,
+    Paths,
+)
 from speaker.ipc.messages import LanLink, MemberStatus
 
 ETH0 = LanLink(2, "eth0", b"a:eth0")
 WAIT = 5.0
+RETRANSMISSIONS = (0.0, 0.2, 0.6, 1.4, 3.0, 6.2, 12.6)
+"""Seconds after its first attempt at which a client of Linux sends a segment."""
 WEB, DNS = Port("10.0.0.1", "TCP", 80), Port("10.0.0.2", "TCP", 53)
 
 
@@ -44,15 +55,22 @@ class Lan:
         self.refused, self.sent, self.confirming = set(), [], set()
         self.gossip()
 
-    def gossip(self, unreachable="", away="", **more):
+    def gossip(self, unreachable="", away="", shut_down="", **more):
         states = {"balances": self.balances, "keeps": True, **more}
+        away, shut_down = set(away), set(shut_down)
         members = [
             MemberStatus(
-                name, "", 0, "alive", name not in (*unreachable, *away), away=name in tuple(away), **states
+                name,
+                "",
+                0,
+                "left" if name in shut_down else "alive",
+                name not in (*unreachable, *away, *shut_down),
+                away=name in away,
+                **states,
             )
             for name in ("a", *self.names)
         ]
-        self.paths.set_members(members, self.macs, self.now)
+        self.paths.set_members(members, self.macs, self.now, shut_down)
 
     def cut(self, name):
         self.answering.discard((ETH0.index, mac(name)))
@@ -78,6 +96,14 @@ class Lan:
             self.paths.handle_replies([test.number for test in heard], due, confirming)
             assert self.paths.version != before[0] or self.elements() == before[1]
         self.now = end
+
+    def measure_death(self, name):
+        """Cut a node off, and return the seconds until its connections no longer wait for it."""
+        self.cut(name)
+        begin = self.now
+        while node_id(name) in {each.node for each in self.paths.list_known()} and self.now < begin + 60:
+            self.run(0.05)
+        return self.now - begin
 
     def elements(self):
         return self.paths.list_entries() if len(self.names) < 100 else None
@@ -192,6 +218,110 @@ def test_a_node_whose_kernel_answers_keeps_its_connections_without_a_speaker():
     lan.cut("b")
     lan.run(WAIT + 3.0)
     assert lan.order() == ["c"]
+
+
+def shut_down(name="b", **settings):
+    """Return a LAN on which a node has announced its shutdown, and still has power."""
+    lan = Lan(**settings)
+    lan.run(1.0)
+    lan.gossip(shut_down=[name])
+    return lan
+
+
+def find_reset(first_attempt, death):
+    """Return when a client gets its reset: at its first transmission after the node counts as dead."""
+    return next(first_attempt + each for each in RETRANSMISSIONS if first_attempt + each >= death)
+
+
+@pytest.mark.parametrize("settings", [{}, {"balances": True}, {"names": ["b"]}])
+@pytest.mark.parametrize("delay", [0.0, 0.01, 2.0, 2.07, 2.13, 60.0])
+def test_connections_of_a_node_that_has_shut_down_are_reset_within_2_s_of_the_power_off(delay, settings):
+    lan = shut_down(**settings)
+    lan.run(min(delay, 30.0))
+    if delay > 30.0:
+        lan.names.remove("b")  # gossip forgets it
+        lan.gossip()
+        lan.run(delay - 30.0)
+    assert "b" in lan.order()
+    death = lan.measure_death("b")
+    assert max(find_reset(tick / 100, death) for tick in range(200)) <= 2.0
+
+
+def test_a_node_that_has_shut_down_keeps_its_connections_although_it_misses_some_tests():
+    lan = shut_down()
+    for _ in range(20):
+        lan.cut("b")
+        lan.sent.clear()
+        while sum(test.mac == mac("b") for test in lan.sent) < MIN_SHUTDOWN_MISSES - 1:
+            lan.run(0.01)
+        lan.heal("b")
+        lan.run(1.0)
+        assert lan.among("answers") == "bc"
+
+
+def test_a_pause_of_this_process_and_a_lost_test_do_not_end_the_wait_for_a_node_that_shuts_down():
+    lan = shut_down()
+    lan.now += 1.0
+    lan.cut("b")
+    lan.run(0.15)
+    lan.heal("b")
+    lan.run(1.0)
+    assert lan.among("answers") == "bc"
+
+
+@pytest.mark.parametrize("state", [{}, {"away": "b"}])
+def test_a_node_that_comes_back_after_its_shutdown_gets_the_long_wait_again(state):
+    lan = shut_down()
+    lan.run(3.0)
+    lan.gossip(**state)
+    lan.run(3.0)
+    lan.gossip(unreachable="b")
+    assert lan.measure_death("b") >= WAIT
+
+
+@pytest.mark.parametrize("sign", ["no frame arrives", "all other nodes are silent"])
+def test_after_a_fault_of_the_switch_a_node_that_shuts_down_gets_the_long_wait_once(sign):
+    """The ports of a switch do not come back at the same moment."""
+    lan = shut_down(names=["b"] if sign == "no frame arrives" else ["b", "c"])
+    lan.run(1.0)
+    lan.answering, lan.hears_lan = set(), sign != "no frame arrives"
+    lan.gossip(unreachable="c", shut_down="b")
+    lan.run(1.5)
+    lan.heal("c")
+    lan.hears_lan = True
+    lan.gossip(shut_down="b")
+    lan.run(WAIT - 2.0)
+    assert "b" in lan.order()
+    lan.heal("b")
+    lan.run(1.0)
+    assert lan.measure_death("b") < 1.0
+
+
+@pytest.mark.parametrize("delay", [2.0, 2.5, 3.1])
+def test_a_node_that_dies_long_after_its_speaker_holds_its_clients_up_no_longer_than_any_other(delay):
+    """A verdict after the retransmission at 6.2 s would make them hang for 13 s."""
+    lan = Lan()
+    lan.run(1.0)
+    lan.gossip(unreachable="b")
+    lan.run(delay)
+    death = lan.measure_death("b")
+    assert (death >= WAIT, find_reset(0.0, death)) == (True, 6.2)
+
+
+@pytest.mark.parametrize("count", [1, 20, 100, 999])
+def test_in_a_large_cluster_nodes_that_shut_down_cause_few_tests_and_wake_ups(count):
+    lan = Lan([f"n{number}" for number in range(1000)])
+    lan.run(1.0)
+    lan.gossip(shut_down=lan.names[:count])
+    lan.run(2.0)
+    lan.sent.clear()
+    wake_ups, end = set(), lan.now + 10.0
+    while (due := lan.paths.next_deadline()) <= end:
+        wake_ups.add(due)
+        lan.run(due - lan.now)
+    assert len(lan.sent) <= 10 * (max(MAX_UNWATCHED_TEST_RATE, count / SHORT_TEST_INTERVAL) + MAX_TEST_RATE)
+    assert len(wake_ups) <= 10 * 6
+    assert lan.measure_death("n0") < (1.0 if count <= 20 else 3.0)
 
 
 def test_a_pause_of_this_process_declares_no_node_dead():
