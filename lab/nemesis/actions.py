@@ -11,6 +11,8 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import groupby
+from pathlib import Path
 from typing import Final, assert_never
 
 import trio
@@ -18,8 +20,8 @@ import trio
 from lab.cluster import STOP_TIMEOUT
 from lab.host import netns
 from lab.nemesis.cluster import NemesisCluster
-from lab.nemesis.events import PROFILES, Event, Kind
-from lab.nemesis.history import EventRun, Restart
+from lab.nemesis.events import PLACEMENT_TIME, PROFILES, TERMINATION_TIME, Event, Kind
+from lab.nemesis.history import EventRun, Reboot, Restart
 from lab.nemesis.network import SERVICES
 
 _POD_PORTS: Final = ", ".join(str(port.target) for service in SERVICES for port in service.ports)
@@ -27,6 +29,27 @@ BLOCK_PODS: Final = f"""table inet broken {{ chain pods {{ type filter hook inpu
     meta l4proto {{ tcp, udp }} th dport {{ {_POD_PORTS} }} drop; }}; }}"""
 """nftables rules with which a node drops all packets for its backend pods."""
 UNBLOCK_PODS: Final = "delete table inet broken"
+REFUSE_CONNECTIONS: Final = f"""table inet exited {{ chain pods {{ type filter hook input priority 0
+    tcp dport {{ {_POD_PORTS} }} reject with tcp reset; }}; }}"""
+"""nftables rules with which a node's pods seem to have exited.  Their process also replies to heartbeats."""
+
+
+class LoadMeter:
+    """Measures how busy the machine's processors have been since it was created."""
+
+    def __init__(self) -> None:
+        self._idle, self._total = self._read_ticks()
+
+    def read(self) -> float:
+        """Return the share of the processor time that was used, from 0 to 1."""
+        idle, total = self._read_ticks()
+        return 1 - (idle - self._idle) / max(total - self._total, 1)
+
+    @staticmethod
+    def _read_ticks() -> tuple[int, int]:
+        """Return the idle time and the whole time of all processors (proc_stat(5))."""
+        ticks = [int(word) for word in Path("/proc/stat").read_text(encoding="ascii").split()[1:9]]
+        return ticks[3] + ticks[4], sum(ticks)
 
 
 class Actions:
@@ -45,14 +68,19 @@ class Actions:
         If an event needs a part of a node that an earlier event still uses, it waits, and so do all later
         events. So a slow machine keeps their order.
         """
-        previous_start = 0.0
-        async with trio.open_nursery() as nursery:
-            for event in events:
-                await trio.sleep(event.at - previous_start)
-                previous_start = event.at
-                await nursery.start(self._run, event)
+        planned_time = 0.0
+        for is_alone, group in groupby(events, key=lambda event: event.is_alone):
+            async with trio.open_nursery() as nursery:
+                for event in group:
+                    if is_alone:
+                        await self._run(event)
+                        planned_time = event.planned_end
+                    else:
+                        await trio.sleep(max(0.0, event.at - planned_time))
+                        planned_time = event.at
+                        await nursery.start(self._run, event)
 
-    async def _run(self, event: Event, task_status: trio.TaskStatus[None]) -> None:
+    async def _run(self, event: Event, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Lock the parts that an event needs, carry it out, and record its times."""
         locks = {part: self._parts[event.node, part] for part in PROFILES[event.kind].parts}
         for lock in locks.values():
@@ -94,6 +122,8 @@ class Actions:
                 cluster.power_off(node)
                 await trio.sleep(event.seconds)
                 await cluster.power_on(node)
+            case Kind.REBOOT:
+                await self._reboot(event)
             case Kind.UPGRADE:
                 await cluster.stop_speaker(node)
                 if cluster.network.mixed:
@@ -108,6 +138,42 @@ class Actions:
                 await self._restart_proxy(node)
             case _:
                 assert_never(event.kind)
+
+    async def _reboot(self, event: Event) -> None:
+        """Drain and reboot a node as kured does, and record the time of each step."""
+        cluster, kubelet, node = self._cluster, self._cluster.kubelet, event.node
+        begin = time.monotonic()
+        for service in () if cluster.network.bgp else SERVICES:
+            await trio.to_thread.run_sync(kubelet.place, service.name, node)
+        await trio.sleep(PLACEMENT_TIME)
+
+        await trio.to_thread.run_sync(kubelet.cordon, node, True)
+        cordoned, load = time.monotonic(), LoadMeter()
+        await trio.sleep(event.eviction_delay)
+        evicted = time.monotonic()
+        await trio.to_thread.run_sync(kubelet.evict, node)
+        await trio.sleep(TERMINATION_TIME - event.eviction_delay)
+        exited = time.monotonic()
+        await trio.to_thread.run_sync(netns.nft, cluster.lan.nodes[node].netns, REFUSE_CONNECTIONS)
+        await trio.to_thread.run_sync(kubelet.remove_evicted, node)
+
+        stopped = time.monotonic()
+        await cluster.stop_speaker(node)
+        await trio.sleep(event.power_off_delay)
+        off, busy = time.monotonic(), load.read()
+        cluster.power_off(node)
+        await trio.sleep(event.seconds)
+
+        on = time.monotonic()
+        await cluster.power_on(node)
+        booted = time.monotonic()
+        await cluster.wait_for_speaker(node)
+        await trio.to_thread.run_sync(kubelet.cordon, node, False)
+        uncordoned = time.monotonic()
+        await trio.to_thread.run_sync(kubelet.replace_evicted, node)
+        cluster.history.reboots.append(
+            Reboot(node, begin, cordoned, evicted, exited, stopped, off, on, booted, uncordoned, busy)
+        )
 
     async def _hold(self, begin: Callable[[], None], seconds: float, end: Callable[[], None]) -> None:
         """Call `begin`, and `end` some seconds later.

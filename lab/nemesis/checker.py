@@ -9,8 +9,9 @@ conntrack entry.  A node is silent while it does not reply to the client's heart
 2. A flow whose owner and serving node are healthy loses nothing, and keeps its pod.
 3. After each round of faults, each VIP gets one owner that can serve it.
 
-Flows that pods open have the same guarantees, and must have the VIP as their source.  Each breach is a
-`Harm`.  It counts as a violation unless one of the documented limits in `limits.py` allows it.
+Flows that pods open have the same guarantees, and must have the VIP as their source.  `reboots.py` adds
+the guarantees of a planned reboot.  Each breach is a `Harm`.  It counts as a violation unless one of the
+documented limits in `limits.py` allows it.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import BrokenConnection, Frame, History, VipState
 from lab.nemesis.limits import find_limit
 from lab.nemesis.network import Network
+from lab.nemesis.reboots import find_reboot_harm, is_opened_during
 
 UDP_MOVE_GRACE_PERIOD: Final = 3.0
 """Seconds after --connection-wait within which a UDP flow must have left a silent node."""
@@ -84,6 +86,8 @@ class _Checker:
                     for harm in self._judge_loss(flow, request, f"segment {request.number}"):
                         if "S" in request.flags or not self._may_break(flow, request.at):
                             yield harm
+            for reboot in history.reboots:
+                yield from find_reboot_harm(reboot, flow, history)
         yield from self._judge_first_packets(flows)
         for state in history.vip_states:
             if not is_settled(state, self._network):
@@ -141,6 +145,8 @@ class _Checker:
         since = min((each.at for each in requests if each.number == requests[-1].number), default=at)
         since = min([since, *(each.at for each in flow.list_replies(at)[-1:])])
         owners = [each.receiver for each in requests[-1:]]
+        if self._has_lost_its_pod(flow, at):
+            return True
         for node in self._find_needed_nodes(flow, at):
             if self._health.has_event(node, Kind.POWER, flow.start.at, at):
                 return True
@@ -156,6 +162,13 @@ class _Checker:
                     return True
         return False
 
+    def _has_lost_its_pod(self, flow: Flow, at: float) -> bool:
+        """Return whether a planned reboot has ended the flow's pod.  It spares the pods that open flows."""
+        since = max((each.at for each in flow.pod_changes if each.at <= at), default=at)
+        return not flow.is_outgoing and self._health.has_evicted_pod(
+            flow.find_pod(at), since, at, is_udp=flow.is_udp
+        )
+
     def _judge_moves(self, flow: Flow) -> Iterator[Harm]:
         """Yield the harm of a UDP flow that has changed its pod although all nodes involved were healthy."""
         for former, change in pairwise(flow.pod_changes):
@@ -163,6 +176,8 @@ class _Checker:
             request = [each for each in flow.list_requests() if each.at <= reply.at][-1]
             owners = {each.receiver for each in flow.list_requests() if change.before < each.at <= request.at}
             needed_nodes = flow.find_servers(change.before + FORWARDING_TIME) | {former.pod} | owners
+            if self._health.has_evicted_pod(former.pod, former.at, change.at, is_udp=True):
+                continue
             if all(self._health.is_healthy(node, change.before, change.at) for node in needed_nodes):
                 detail = f"from {former.pod} to {change.pod}"
                 yield Harm(change.at, HarmKind.MOVED, detail, flow, frozenset(needed_nodes), request)
@@ -172,6 +187,8 @@ class _Checker:
         sufficient MTU.
         """
         until = request.at + FORWARDING_TIME
+        if self._is_up_to_reboot(flow, request):
+            return
         servers = self._find_needed_nodes(flow, until)
         hops = flow.list_hops(request)
         if flow.is_outgoing:
@@ -192,6 +209,17 @@ class _Checker:
             for node in needed_nodes
         ):
             yield Harm(request.at, HarmKind.LOST, detail, flow, needed_nodes, request)
+
+    def _is_up_to_reboot(self, flow: Flow, request: Frame) -> bool:
+        """Return whether a lost packet was for an evicted pod, or has a stricter rule in `reboots.py`."""
+        if flow.is_outgoing:
+            return False
+        until = request.at + FORWARDING_TIME
+        if "S" in request.flags:
+            return any(is_opened_during(reboot, flow) for reboot in self._history.reboots)
+        if flow.find_pod(until) or flow.any_pod:
+            return self._has_lost_its_pod(flow, until)
+        return self._health.has_evicted_pod(request.receiver, request.at, until, is_udp=flow.is_udp)
 
     def _may_have_moved(self, flow: Flow, request: Frame) -> bool:
         """Return whether a node that served a UDP flow has been unhealthy since the flow's last reply."""

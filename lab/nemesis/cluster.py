@@ -105,6 +105,7 @@ class NemesisCluster(Cluster):
                   stdin=f"{PORTS.stop} 65535")  # fmt: skip
         addresses = await self.addresses()
         self.vips = [vip for service in SERVICES for vip in addresses[service.name]]
+        self.history.services = {vip: each.name for each in SERVICES for vip in addresses[each.name]}
         self.history.any_pod = {vip for each in SERVICES if each.any_pod for vip in addresses[each.name]}
         for node in self.network.nodes:
             await self.wait_for_speaker(node)

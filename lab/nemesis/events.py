@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from lab.errors import LabError
 from lab.nemesis.network import SERVICES, Network
 
 EVENTS_PER_ROUND: Final = 40
@@ -24,6 +25,18 @@ MIN_DURATION: Final = 0.05
 """Seconds that the shortest fault lasts."""
 SPARED_NODES: Final = 1
 """Number of nodes that are free of faults at any moment."""
+PLACEMENT_TIME: Final = 2.5
+"""Seconds before the cordon of a planned reboot in which the VIPs move to the node, and get connections."""
+TERMINATION_TIME: Final = 4.5
+"""Seconds from that cordon until the node's pods exit."""
+EVICTION_DELAYS: Final = (0.0, 2.0)
+"""Seconds from that cordon until the eviction.  A PodDisruptionBudget can delay it."""
+POWER_OFF_DELAYS: Final = (0.0, 2.0)
+"""Seconds from the speaker's exit until the power-off."""
+MIN_OFF_TIME: Final = 2.5
+"""Seconds for which the node stays off at least.  Its booting kernel must not be what resets connections."""
+ALONE_SHARE: Final = 0.5
+"""Share of the planned reboots that no other event overlaps.  Another fault suspends their guarantees."""
 
 
 class Kind(StrEnum):
@@ -39,6 +52,8 @@ class Kind(StrEnum):
     """The node's switch port loses a share of the frames."""
     POWER = "power"
     """The node loses power, and boots again."""
+    REBOOT = "reboot"
+    """The routine of kured: cordon, evict the pods, stop the speaker, power off, boot, and uncordon."""
     PODS = "pods"
     """The node's pods get no packets, and Kubernetes does not notice."""
     DRAIN = "drain"
@@ -75,6 +90,7 @@ PROFILES: Final[Mapping[Kind, EventProfile]] = {
     Kind.CUT: EventProfile(8, ("port",), 2),
     Kind.LOSSY: EventProfile(5, ("port",), 2),
     Kind.POWER: EventProfile(3, ("pods", "port", "programs"), 1.5, starts_programs=True),
+    Kind.REBOOT: EventProfile(5, ("drain", "pods", "port", "programs"), 1, starts_programs=True),
     Kind.PODS: EventProfile(3, ("pods",), 3),
     Kind.DRAIN: EventProfile(14, ("drain",), 3),
     Kind.UPGRADE: EventProfile(6, ("programs",), 0, starts_programs=True),
@@ -98,29 +114,45 @@ class Event(NamedTuple):
     """The Service that moves."""
     share: float = 0.0
     """The share of frames that a lossy port drops."""
+    eviction_delay: float = 0.0
+    power_off_delay: float = 0.0
+    """For a planned reboot: see `EVICTION_DELAYS` and `POWER_OFF_DELAYS`.  The node is off for `seconds`."""
+    is_alone: bool = False
+    """True if the event waits until all earlier ones have ended, and all later ones wait for its end."""
 
     @property
     def planned_end(self) -> float:
-        return self.at + self.seconds + (START_TIME if PROFILES[self.kind].starts_programs else 0)
+        shutdown = PLACEMENT_TIME + TERMINATION_TIME + self.power_off_delay if self.kind is Kind.REBOOT else 0
+        return self.at + shutdown + self.seconds + (START_TIME if PROFILES[self.kind].starts_programs else 0)
 
 
-def draw_rounds(seed: int, network: Network, count: int) -> list[list[Event]]:
-    """Return `count` events in rounds.  A larger count only adds events at the end."""
+def draw_rounds(
+    seed: int, network: Network, count: int, kinds: Collection[Kind] = tuple(Kind)
+) -> list[list[Event]]:
+    """Return `count` events of these kinds in rounds.  A larger count only adds events at the end.
+
+    Raises LabError if the network allows none of the kinds.
+    """
+    impossible = {Kind.MOVE: network.bgp, Kind.FLOOD: not network.floods}
+    possible = [kind for kind in Kind if kind in kinds and not impossible.get(kind)]
+    if not possible:
+        raise LabError(f"the network of seed {seed} allows none of these events: {', '.join(kinds)}")
     rng = random.Random(f"events {seed}")
     return [
-        _draw_round(rng, network, min(EVENTS_PER_ROUND, count - done))
+        _draw_round(rng, network, possible, min(EVENTS_PER_ROUND, count - done))
         for done in range(0, count, EVENTS_PER_ROUND)
     ]
 
 
-def _draw_round(rng: random.Random, network: Network, count: int) -> list[Event]:
-    impossible = {Kind.MOVE: network.bgp, Kind.FLOOD: not network.floods}
-    kinds = [kind for kind in Kind if not impossible.get(kind)]
+def _draw_round(rng: random.Random, network: Network, kinds: Sequence[Kind], count: int) -> list[Event]:
     events: list[Event] = []
     at = 0.0
     while len(events) < count:
         (kind,) = rng.choices(kinds, [PROFILES[kind].weight for kind in kinds])
         event = _draw_event(rng, network, kind, round(at, 2))
+        if event.is_alone:
+            event = event._replace(at=max([event.at, *(each.planned_end for each in events)]))
+            at = event.planned_end
         fits = _fits(event, [each for each in events if each.planned_end > event.at], network)
         if fits:
             events.append(event)
@@ -136,13 +168,21 @@ def _draw_event(rng: random.Random, network: Network, kind: Kind, at: float) -> 
         rng.uniform(MIN_DURATION, longest),
         MIN_DURATION * math.pow(longest / MIN_DURATION, rng.random()),
     )
-    return Event(
+    event = Event(
         at,
         kind,
         "" if kind is Kind.FLOOD else rng.choice(network.nodes),
         round(rng.choice((even, short)), 2) if longest else 0.0,
         rng.choice(SERVICES).name if kind is Kind.MOVE else "",
         rng.choice((0.02, 0.1, 0.3)) if kind is Kind.LOSSY else 0.0,
+    )
+    if kind is not Kind.REBOOT:
+        return event
+    return event._replace(
+        seconds=max(event.seconds, MIN_OFF_TIME),
+        eviction_delay=rng.choice(EVICTION_DELAYS),
+        power_off_delay=rng.choice(POWER_OFF_DELAYS),
+        is_alone=rng.random() < ALONE_SHARE,
     )
 
 

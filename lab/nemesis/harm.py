@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from lab.nemesis.flows import Flow
-from lab.nemesis.history import Frame
+from lab.nemesis.history import Frame, Reboot
 
 
 class HarmKind(StrEnum):
@@ -19,6 +19,9 @@ class HarmKind(StrEnum):
     ENDED = "a connection has ended, and no node that it needs was dead or silent for long"
     MOVED = "a UDP flow has changed its pod, and its owner and serving node were healthy"
     LOST = "a packet is lost, and its owner and serving node were healthy"
+    NEEDS_CORDONED = "a connection that was opened after a cordon has ended with that node, unlike its pod"
+    LATE_RESET = "a connection has ended with a node that has shut down, and was not reset in time"
+    NOT_OPENED = "a new connection has failed during a planned reboot"
     WRONG_SOURCE = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     DIED = "a program has ended by itself"
@@ -35,3 +38,7 @@ class Harm(NamedTuple):
     """The nodes that had to work for the flow to work."""
     request: Frame | None = None
     """The packet that is lost, or the last one before the harm."""
+    reboot: Reboot | None = None
+    """The planned reboot whose guarantee is broken."""
+    late: float = 0.0
+    """Seconds by which a deadline of that reboot was missed."""

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from lab.nemesis.events import Kind
-from lab.nemesis.history import History
+from lab.nemesis.events import Event, Kind
+from lab.nemesis.history import EventRun, History, Restart
 
 MIN_SILENCE: Final = 0.2
 """A gap of more than this many seconds between heartbeat replies is a silence: one reply is missing."""
@@ -62,6 +62,12 @@ class Health:
 
     def __init__(self, history: History) -> None:
         self._history = history
+        self._event_runs, self._restarts = [*history.event_runs], [*history.restarts]
+        for reboot in history.reboots:  # it includes the stop of a speaker, and a loss of power
+            power = Event(0.0, Kind.POWER, reboot.node, reboot.on - reboot.off)
+            self._event_runs.append(EventRun(reboot.off, reboot.booted, power))
+            self._restarts.append(Restart(reboot.stopped, reboot.off, Event(0.0, Kind.UPGRADE, reboot.node)))
+            self._restarts.append(Restart(reboot.off, reboot.uncordoned, power))
         replies: dict[tuple[str, int], list[float]] = defaultdict(list)
         for heartbeat in history.heartbeats:
             replies[heartbeat.node, heartbeat.version].append(heartbeat.at)
@@ -81,23 +87,34 @@ class Health:
 
     def list_event_spans(self, node: str, *kinds: Kind) -> list[Span]:
         """Return the periods in which events of these kinds affected a node."""
-        runs = (run for run in self._history.event_runs if run.event.node == node and run.event.kind in kinds)
+        runs = (run for run in self._event_runs if run.event.node == node and run.event.kind in kinds)
         return [Span(run.begin, run.end) for run in runs]
 
     def list_restarts(self, node: str, *kinds: Kind) -> list[Span]:
         """Return the periods from such an event until the node's speaker worked again."""
-        found = (each for each in self._history.restarts if each.event.node == node)
+        found = (each for each in self._restarts if each.event.node == node)
         return [Span(each.begin, each.end) for each in found if each.event.kind in kinds]
 
     def list_boots(self, node: str) -> list[Span]:
         """Return the periods in which a node had power again, but no working BPF program yet."""
-        found = (each for each in self._history.restarts if each.event.node == node)
+        found = (each for each in self._restarts if each.event.node == node)
         return [
             Span(each.begin + each.event.seconds, each.end) for each in found if each.event.kind is Kind.POWER
         ]
 
     def has_event(self, node: str, kind: Kind, begin: float, end: float) -> bool:
         return any(span.overlaps(begin, end) for span in self.list_event_spans(node, kind))
+
+    def has_evicted_pod(self, node: str, begin: float, end: float, *, is_udp: bool) -> bool:
+        """Return whether a planned reboot had evicted the node's pods at some time in this period.
+
+        kube-proxy may take UDP flows away from a pod as soon as it terminates.  TCP stays until it exits.
+        """
+        reboots = (each for each in self._history.reboots if each.node == node)
+        return any(
+            Span(each.evicted if is_udp else each.exited, each.uncordoned).overlaps(begin, end)
+            for each in reboots
+        )
 
     def is_healthy(self, node: str, begin: float, end: float) -> bool:
         """Return True if a node was healthy for the whole time."""

@@ -8,10 +8,13 @@ node.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from lab.nemesis.events import Event
 from lab.nemesis.network import Network
+
+BUSY_SHARE: Final = 0.9
+"""Share of the processor time from which all cores count as busy."""
 
 
 class EventRun(NamedTuple):
@@ -37,6 +40,29 @@ class Restart(NamedTuple):
     begin: float
     end: float
     event: Event
+
+
+class Reboot(NamedTuple):
+    """The times of the steps of a planned reboot."""
+
+    node: str
+    begin: float
+    """Before the VIPs are put on the node, so that the reboot has something to move."""
+    cordoned: float
+    evicted: float
+    """From now on, the node's pods are terminating, and still serve."""
+    exited: float
+    """From now on, they refuse connections."""
+    stopped: float
+    """The speaker gets SIGTERM."""
+    off: float
+    on: float
+    booted: float
+    """The node's programs run."""
+    uncordoned: float
+    """Its speaker works, and it gets new pods."""
+    busy: float
+    """The share of the machine's processor time that was used from the cordon until the power-off."""
 
 
 class FlowStart(NamedTuple):
@@ -169,6 +195,9 @@ class History:
     event_runs: list[EventRun] = field(default_factory=list)
     speaker_starts: list[SpeakerStart] = field(default_factory=list)
     restarts: list[Restart] = field(default_factory=list)
+    reboots: list[Reboot] = field(default_factory=list)
+    services: dict[str, str] = field(default_factory=dict)
+    """The name of each VIP's Service."""
     flow_starts: list[FlowStart] = field(default_factory=list)
     wrong_sources: list[WrongSource] = field(default_factory=list)
     pod_changes: list[PodChange] = field(default_factory=list)

@@ -22,7 +22,7 @@ from lab.cluster import STOP_TIMEOUT
 from lab.errors import LabError
 from lab.host import run_directory
 from lab.host.process import LabProcess
-from lab.nemesis.actions import Actions
+from lab.nemesis.actions import Actions, LoadMeter
 from lab.nemesis.checker import is_settled
 from lab.nemesis.clients import UDP_TIMEOUT
 from lab.nemesis.cluster import POLL_INTERVAL, SPEAKER_START_TIMEOUT, NemesisCluster, Speakers
@@ -90,10 +90,9 @@ async def _play(cluster: NemesisCluster, rounds: Sequence[Sequence[Event]]) -> N
                 inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
             for events in rounds:
-                before = _read_processor_times()
+                load = LoadMeter()
                 await actions.play(events)
-                idle, total = (now - then for now, then in zip(_read_processor_times(), before, strict=True))
-                history.loads.append(CpuLoad(len(events), 1 - idle / max(total, 1)))
+                history.loads.append(CpuLoad(len(events), load.read()))
                 await _wait_until_settled(cluster, SETTLE_TIMEOUT)
             await trio.sleep(UDP_TIMEOUT)
             history.end = time.monotonic()
@@ -144,12 +143,6 @@ async def _wait_until_settled(cluster: NemesisCluster, timeout: float) -> None:
     for process in cluster.processes.unexpected_deaths():
         last_lines = f"{process.tail()}\nexit status {process.popen.returncode}"
         cluster.history.unexpected_exits.append(UnexpectedExit(time.monotonic(), process.name, last_lines))
-
-
-def _read_processor_times() -> tuple[int, int]:
-    """Return the idle time and the whole time of all processors, in ticks (proc_stat(5))."""
-    ticks = [int(word) for word in Path("/proc/stat").read_text(encoding="ascii").split()[1:9]]
-    return ticks[3] + ticks[4], sum(ticks)
 
 
 def _read_records(log: Path, history: History) -> None:

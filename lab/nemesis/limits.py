@@ -10,7 +10,7 @@ which has the flow's conntrack entry.  A speaker is Crier's pod on a node, which
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
@@ -18,6 +18,7 @@ from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, TESTED_TTL, Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
 from lab.nemesis.history import Frame, History
+from lab.nemesis.reboots import REBOOT_LIMITS
 
 REACTION_TIME: Final = 2.0
 """Seconds in which a speaker moves its tc filter to the front, or tests its paths, also on a busy machine."""
@@ -190,6 +191,14 @@ def _has_lost_path(flow: Flow, request: Frame, harm: Harm, history: History, hea
     )
 
 
+def _leaves_at_shutdown(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
+    """Return whether a UDP flow has left its serving node between that node's shutdown and its power-off."""
+    return harm.kind is HarmKind.MOVED and any(
+        reboot.stopped <= request.at <= reboot.off and reboot.node in flow.find_servers(reboot.stopped)
+        for reboot in history.reboots
+    )
+
+
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
     "repeat": _is_lost_in_search,
     "no-spare": _has_no_spare,
@@ -200,9 +209,12 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "new-filter": _has_new_filter,
     "old-program": _has_old_program,
     "lost-path": _has_lost_path,
+    "shutdown": _leaves_at_shutdown,
 }
 OUTGOING_FLOW_LIMITS: Final = ("booting", "new-filter", "lost-path")
 """The limits that also apply to flows that pods open.  Such flows need no search, and cannot move."""
+NEW_CONNECTION_LIMITS: Final = ("handshake", "booting")
+"""The limits that also apply to a connection that fails to open during a planned reboot."""
 
 
 def _has_no_rules_yet(flow: Flow, health: Health) -> bool:
@@ -217,7 +229,12 @@ def find_limit(harm: Harm, history: History, health: Health) -> str:
     flow, request = harm.flow, harm.request
     if flow is None:
         return ""
+    names: Iterable[str] = OUTGOING_FLOW_LIMITS if flow.is_outgoing else LIMITS
+    if harm.reboot is not None:
+        for name, allows in REBOOT_LIMITS.items():
+            if allows(harm.reboot, flow, harm, history, health):
+                return name
+        names = NEW_CONNECTION_LIMITS if harm.kind is HarmKind.NOT_OPENED else ()
     if request is None:
         return "booting" if flow.is_outgoing and _has_no_rules_yet(flow, health) else ""
-    names = OUTGOING_FLOW_LIMITS if flow.is_outgoing else LIMITS
     return next((name for name in names if LIMITS[name](flow, request, harm, history, health)), "")

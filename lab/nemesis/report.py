@@ -11,8 +11,9 @@ from dataclasses import asdict
 from typing import Final
 
 from lab.nemesis.checker import Verdict
+from lab.nemesis.events import Kind
 from lab.nemesis.harm import Harm
-from lab.nemesis.history import EventRun, Frame, History
+from lab.nemesis.history import BUSY_SHARE, EventRun, Frame, History
 from lab.nemesis.network import Network
 from speaker.features.persistence.kernel.layout import Signal
 
@@ -23,8 +24,6 @@ SAME_CAUSE_INTERVAL: Final = 1.0
 MAX_SHOWN_FRAMES: Final = 24
 TRAILING_TIME: Final = 0.05
 """Seconds after a violation whose frames are shown, too."""
-BUSY_SHARE: Final = 0.9
-"""Share of the processor time from which all cores count as busy."""
 _SIGNALS: Final = {int(signal): signal.name for signal in Signal}
 """The names of the signals that Crier's BPF program puts into the TTL of frames between nodes."""
 
@@ -45,7 +44,8 @@ def summarize(history: History, verdict: Verdict) -> str:
     outgoing = sum(bool(each.node) for each in history.flow_starts)
     return (
         f"{len(history.event_runs)} events in {history.end - history.begin:.0f} s, "
-        f"{count_busy_events(history)} with all cores busy; {len(history.flow_starts)} flows, "
+        f"{count_busy_events(history)} with all cores busy, {len(history.reboots)} planned reboots; "
+        f"{len(history.flow_starts)} flows, "
         f"{outgoing} of them from pods, {len(history.frames)} frames; "
         f"{len(history.broken_connections)} connections ended, "
         f"{len(history.lost_datagrams)} datagrams lost; "
@@ -77,6 +77,10 @@ def describe_event_run(run: EventRun, history: History) -> str:
         each for each in history.speaker_starts if each.node == event.node and run.begin <= each.at <= run.end
     )
     words += ["(the last release starts)" for start in starts if start.is_old]
+    for reboot in history.reboots:
+        if reboot.node == event.node and event.kind is Kind.REBOOT and run.begin <= reboot.begin <= run.end:
+            steps = ("cordoned", "evicted", "exited", "stopped", "off", "on")
+            words += [f"{step} {getattr(reboot, step) - history.begin:.3f}" for step in steps]
     begin, end = run.begin - history.begin, run.end - history.begin
     return f"  {begin:8.3f} to {end:8.3f}  {' '.join(filter(None, words))}"
 

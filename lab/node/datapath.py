@@ -6,6 +6,7 @@ Destination NAT sends a packet for a port of a VIP (the address of a LoadBalance
 endpoint.  With externalTrafficPolicy `Cluster`, it can be any endpoint.  An endpoint on another node sees
 this node as the source, so that its reply comes back through this node.  With `Local`, only endpoints on this
 node are used, and the source stays.  `trafficDistribution: PreferSameNode` prefers endpoints on this node.
+A terminating endpoint that still serves is the last resort.
 Packets for a VIP without an endpoint are dropped.  Each change is one nftables transaction.
 """
 
@@ -101,7 +102,24 @@ def _backends(
     version: int,
     node: str,
 ) -> tuple[Backend, ...]:
-    """Return the ready endpoints of one Service port that the traffic policy allows a node to use."""
+    """Return the endpoints of one Service port that a node uses: the ready ones, or else those that serve."""
+    ready, serving = (
+        _select_backends(spec, endpoint_slices, port, version, node, condition=condition)
+        for condition in ("ready", "serving")
+    )
+    return ready or serving
+
+
+def _select_backends(
+    spec: Mapping[str, Any],
+    endpoint_slices: Iterable[Object],
+    port: Mapping[str, Any],
+    version: int,
+    node: str,
+    *,
+    condition: str,
+) -> tuple[Backend, ...]:
+    """Return the endpoints with this condition that the traffic policy allows a node to use."""
     local: set[Backend] = set()
     remote: set[Backend] = set()
     for endpoint_slice in endpoint_slices:
@@ -112,7 +130,7 @@ def _backends(
             if not same or slice_port.get("protocol", "TCP") != port.get("protocol", "TCP"):
                 continue
             for endpoint in endpoint_slice.get("endpoints") or []:
-                if endpoint.get("conditions", {}).get("ready", True):
+                if endpoint.get("conditions", {}).get(condition, condition == "ready"):
                     place = local if endpoint.get("nodeName") == node else remote
                     place.update(
                         Backend(ip_address(text), slice_port["port"]) for text in endpoint["addresses"]

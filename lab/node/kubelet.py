@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from lab.lan import Host
 from lab.node.datapath import SERVICE_LABEL
+from lab.node.endpoints import TERMINATING
 from lab.rest import Object, Rest, RestError
 from lab.services import NAMESPACE, LabService, pool_manifests
 
@@ -178,6 +179,8 @@ class Kubelet:
         self._secrets = secrets
         self._announcement = announcement
         self._pod_failover = pod_failover
+        self._without_backend: set[str] = set()
+        """The nodes whose backend pod has been evicted and removed."""
 
     def populate(self) -> None:
         """Create all objects that must exist before the programs start, including the Services."""
@@ -266,6 +269,20 @@ class Kubelet:
         """Mark a node as unschedulable, as `kubectl cordon` does, or end that."""
         self.api.merge(f"/api/v1/nodes/{node}", {"spec": {"unschedulable": True if cordoned else None}})
 
+    def evict(self, node: str) -> None:
+        """Let a node's backend pod terminate, as `kubectl drain` does.  It still serves."""
+        self.api.merge(self._backend_path(node), {"metadata": {"annotations": {TERMINATING: "true"}}})
+
+    def remove_evicted(self, node: str) -> None:
+        """Remove a terminating backend pod, as its kubelet does when the containers have exited."""
+        self._without_backend.add(node)
+        self.api.request("DELETE", f"{self._backend_path(node)}?gracePeriodSeconds=0")
+
+    def replace_evicted(self, node: str) -> None:
+        """Give a node a ready backend pod again."""
+        self.run_pod(backend_pod(node), "backend", self._hosts[node], namespace=NAMESPACE)
+        self._without_backend.discard(node)
+
     def annotate(self, service: str, annotations: Mapping[str, str | None]) -> None:
         """Change annotations of a Service, as a user does.  None removes one."""
         path = f"/api/v1/namespaces/{NAMESPACE}/services/{service}"
@@ -276,6 +293,10 @@ class Kubelet:
         for value in (None, node):
             self.annotate(service, {"crier.dev/node": value})
 
+    def place(self, service: str, node: str) -> None:
+        """Move a Service's VIP to a node as Crier's own choice, which the controller may change."""
+        self.annotate(service, {"crier.dev/node": node, "placement.crier.dev/chosen-node": node})
+
     def exclude(self, node: str, excluded: bool) -> None:
         """Take a node out of all load balancers, which is the way to drain it with MetalLB, or end that."""
         labels = {"node.kubernetes.io/exclude-from-external-load-balancers": "" if excluded else None}
@@ -283,8 +304,9 @@ class Kubelet:
 
     def set_pods_ready(self, node: str, ready: bool) -> None:
         status = {"conditions": [{"type": "Ready", "status": str(ready)}]}
-        for namespace, pod in ((NAMESPACE, backend_pod(node)), (SYSTEM, speaker_pod(node))):
-            self.api.merge(f"/api/v1/namespaces/{namespace}/pods/{pod}/status", {"status": status})
+        if node not in self._without_backend:
+            self.api.merge(f"{self._backend_path(node)}/status", {"status": status})
+        self.api.merge(f"/api/v1/namespaces/{SYSTEM}/pods/{speaker_pod(node)}/status", {"status": status})
 
     def addresses(self) -> dict[str, list[str]]:
         """Return the addresses of each Service by name."""
@@ -298,6 +320,9 @@ class Kubelet:
         return addresses
 
     # -- helpers
+
+    def _backend_path(self, node: str) -> str:
+        return f"/api/v1/namespaces/{NAMESPACE}/pods/{backend_pod(node)}"
 
     def _set_node_status(self, host: Host, *, ready: bool) -> None:
         self.api.merge(f"/api/v1/nodes/{host.name}/status", {"status": node_status(host, ready=ready)})

@@ -1,7 +1,7 @@
 """Hunts for harm to connections with random networks and faults; lab/nemesis says how.
 
     python -m tests.e2e.long.nemesis [--seed N] [--seeds 5] [--events 200] [--speakers COMMIT|DIRECTORY]
-                                 [--egress | --no-egress]
+                                 [--egress | --no-egress] [--only KIND]
 
 Needs root.  Each seed is one network with `--events` events.  The exit status is 1 if a promise is broken.
 """
@@ -25,7 +25,7 @@ from lab.cluster import check_machine, our_programs
 from lab.nemesis import report
 from lab.nemesis.checker import check
 from lab.nemesis.cluster import Speakers
-from lab.nemesis.events import draw_rounds
+from lab.nemesis.events import Kind, draw_rounds
 from lab.nemesis.hunt import hunt
 from lab.nemesis.network import draw_network
 from tests.e2e.migration import releases
@@ -55,7 +55,8 @@ def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool
         network = replace(network, egress=False)
     print(f"{time.strftime('%T')} seed {seed}: {report.describe_network(network)}", flush=True)
     logs = options.keep / str(seed) if options.keep else None
-    history = trio.run(hunt, seed, network, draw_rounds(seed, network, options.events), speakers, logs)
+    rounds = draw_rounds(seed, network, options.events, options.only or tuple(Kind))
+    history = trio.run(hunt, seed, network, rounds, speakers, logs)
     if logs:
         (logs / "history.pickle").write_bytes(pickle.dumps(history))
     verdict = check(history)
@@ -63,6 +64,7 @@ def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool
         print("\n".join(report.describe_failure(history, verdict)))
         other = f" --speakers {options.speakers}" if options.speakers else ""
         other += {None: "", True: " --egress", False: " --no-egress"}[options.egress]
+        other += "".join(f" --only {kind}" for kind in options.only or ())
         print(f"repeat: python -m tests.e2e.long.nemesis --seed {seed} --events {options.events}{other}")
     print(f"{time.strftime('%T')} seed {seed}: {report.summarize(history, verdict)}", flush=True)
     return not verdict.violations
@@ -79,6 +81,9 @@ def main() -> int:
         "--egress",
         action=argparse.BooleanOptionalAction,
         help="whether pods open flows, too (the seed decides; with --speakers, they do not)",
+    )
+    parser.add_argument(
+        "--only", action="append", type=Kind, choices=list(Kind), help="draw only this event; may be repeated"
     )
     parser.add_argument("--keep", type=Path, help="write each seed's logs and history to this directory")
     options = parser.parse_args()

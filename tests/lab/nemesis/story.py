@@ -23,11 +23,11 @@ A, B, C = "node-1", "node-2", "node-3"
 
 
 class Story:
-    """One flow, which is opened at 1 s."""
+    """One flow, which is opened at 1 s unless `opened_at` says otherwise."""
 
-    def __init__(self, protocol, *, any_pod=False, opened_by="", **network):
+    def __init__(self, protocol, *, any_pod=False, opened_by="", opened_at=1.0, **network):
         self.history = History(7, Network(**network), 0.0, 60.0, {VIP} if any_pod else set())
-        self.history.flow_starts.append(FlowStart(1.0, PORT, protocol, VIP, opened_by))
+        self.history.flow_starts.append(FlowStart(opened_at, PORT, protocol, VIP, opened_by))
         self.history.heartbeats = [Heartbeat(tick / 10, node, 4) for tick in range(600) for node in (A, B, C)]
         self._data = "D" if protocol == "TCP" else ""
         self._number, self._pod, self._answered = 100, "", 0.0

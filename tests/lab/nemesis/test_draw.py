@@ -5,8 +5,11 @@ from __future__ import annotations
 from dataclasses import asdict
 from itertools import combinations
 
+import pytest
+
+from lab.errors import LabError
 from lab.nemesis.events import EVENTS_PER_ROUND, PROFILES, Kind, draw_rounds
-from lab.nemesis.network import draw_network
+from lab.nemesis.network import Network, draw_network
 
 SEEDS = range(40)
 
@@ -50,3 +53,24 @@ def test_events_overlap_but_never_on_one_part_of_a_node_and_never_on_all_nodes()
         for event in lasting:
             touched = {each.node for each in lasting if each.at <= event.at < each.planned_end}
             assert not touched >= set(network.nodes)
+
+
+def test_some_reboots_overlap_no_other_event_and_some_do():
+    overlaps = set()
+    for seed in SEEDS:
+        (events,) = draw_rounds(seed, draw_network(seed), EVENTS_PER_ROUND)
+        for reboot in (event for event in events if event.kind is Kind.REBOOT):
+            others = (each for each in events if each is not reboot)
+            meets = any(
+                each.at < reboot.planned_end - 0.01 and reboot.at < each.planned_end for each in others
+            )
+            overlaps.add((reboot.is_alone, meets))
+    assert {(True, False), (False, True)} <= overlaps
+    assert (True, True) not in overlaps
+
+
+def test_only_the_chosen_kinds_are_drawn_and_one_must_be_possible():
+    (events,) = draw_rounds(1, Network(), 5, [Kind.REBOOT])
+    assert [event.kind for event in events] == [Kind.REBOOT] * 5
+    with pytest.raises(LabError, match="allows none of these events: move"):
+        draw_rounds(1, Network(bgp=True), 5, [Kind.MOVE])

@@ -11,16 +11,20 @@ from lab.nemesis.events import Kind
 from lab.nemesis.harm import HarmKind
 from lab.nemesis.history import SpeakerStart
 from lab.nemesis.limits import LIMITS
+from lab.nemesis.reboots import REBOOT_LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
 DOCUMENT = Path(__file__).parents[3] / "docs/persistence-internals.md"
 ASK = 10
 
 
-def test_the_manual_names_each_exception_and_no_other():
-    section = DOCUMENT.read_text(encoding="utf-8").partition("\n## Exceptions\n")[2].partition("\n## ")[0]
+@pytest.mark.parametrize(
+    ("title", "limits"), [("Exceptions", LIMITS), ("Exceptions for a reboot", REBOOT_LIMITS)]
+)
+def test_the_manual_names_each_exception_and_no_other(title, limits):
+    section = DOCUMENT.read_text(encoding="utf-8").partition(f"\n## {title}\n")[2].partition("\n## ")[0]
     bullets = re.findall(r"^- (\S+)", section, re.MULTILINE)
-    assert bullets == [f"**`{name}`:**" for name in LIMITS]
+    assert bullets == [f"**`{name}`:**" for name in limits]
 
 
 @pytest.mark.parametrize(

@@ -77,6 +77,13 @@ def test_local_takes_this_nodes_endpoints_or_none() -> None:
     assert nowhere[4, "tcp"] == []
 
 
+def test_a_terminating_endpoint_that_serves_is_the_last_resort() -> None:
+    endpoints = _slice()
+    endpoints["endpoints"][0]["conditions"] = {"ready": False, "serving": True, "terminating": True}
+    assert _backends(endpoints)[4, "tcp"] == ["172.30.0.12:8080"]
+    assert _backends(endpoints, externalTrafficPolicy="Local")[4, "tcp"] == ["172.30.0.11:8080"]
+
+
 def test_prefer_same_node_prefers_and_does_not_insist() -> None:
     preferred = {"trafficDistribution": "PreferSameNode"}
     assert _backends(_slice(), **preferred)[4, "udp"] == ["172.30.0.11:9080"]
