@@ -54,8 +54,6 @@ class PeerView(Availability):
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
     connectivity: Connectivity = field(default_factory=Connectivity)
     """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
-    leaving: AbstractSet[str] = frozenset()
-    """The nodes that are cordoned, not ready or being deleted."""
 
     def list_shutting_down(self) -> tuple[str, ...]:
         """Return the nodes that have announced their shutdown.
@@ -264,7 +262,6 @@ class Peers:
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,
-            leaving=self.leaving,
         )
 
 
