@@ -83,8 +83,10 @@ async def settle(cluster: Cluster, is_expected=lambda owners: True) -> None:
 
 
 async def gather(cluster: Cluster, node: str) -> None:
+    """Move all VIPs to one node, as Crier's own choice.  `crier rebalance` leaves a user's choice alone."""
     for service in SERVICES:
-        change = {"metadata": {"annotations": {"crier.dev/node": node}}}
+        annotations = {"crier.dev/node": node, "placement.crier.dev/chosen-node": node}
+        change = {"metadata": {"annotations": annotations}}
         cluster.kubelet.api.merge(f"/api/v1/namespaces/{NAMESPACE}/services/{service.name}", change)
     await settle(cluster, lambda owners: owners == {node})
 
