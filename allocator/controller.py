@@ -88,6 +88,8 @@ EVENT_REPEAT_INTERVAL: Final = 1800.0
 """Seconds after which warnings that still apply are recorded again.  The API deletes Events after an hour."""
 OPTIONAL_LISTS_TIMEOUT: Final = 2.0
 """Longest time in seconds that the first allocation waits for the objects that only improve its choice."""
+DRAIN_GRACE_PERIOD: Final = 2.5
+"""Seconds by which `finish_drain` delays the controller's end: half of the pod's grace period."""
 MAX_BACKGROUND_WRITES: Final = 32
 """While this many writes are under way, the controller starts none that changes only an annotation.  After
 the failure of a node, thousands of annotations must change, and new Services must not wait for them."""
@@ -231,6 +233,15 @@ class Controller:
             await nursery.start(self._reconcile_changes)
             nursery.start_soon(self._repeat_warnings)
             task_status.started()
+
+    async def finish_drain(self) -> None:
+        """Go on for a moment if VIPs are on a cordoned node.  Call it before the controller stops.
+
+        `kubectl drain` evicts the controller together with the other pods, and its successor would move the
+        VIPs only after seconds, in which clients open connections through the node that is about to go.
+        """
+        if self._placement.has_vips_on_cordoned_nodes:
+            await trio.sleep(DRAIN_GRACE_PERIOD)
 
     def _on_node_change(self) -> None:
         self._nodes_changed = True

@@ -228,4 +228,5 @@ class Terms:
 
     async def stop(self) -> None:
         self._stopping = True
+        await self.current.controller.finish_drain()
         await self.current.stop()

@@ -7,10 +7,12 @@ so that a Service which is restored from a backup is not taken for one that a us
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from itertools import islice
+from typing import Final
 
 from allocator.addresses.status_write import StatusWrite
 from allocator.events import ServiceEvent
@@ -23,6 +25,9 @@ from crier.kube.model.annotations import (
     UNTRIED_ANNOTATION,
 )
 from crier.kube.model.service import Service
+
+MAX_WRITES: Final = 2
+"""Number of attempts to add a mark.  A client or a webhook may remove annotations that it does not know."""
 
 
 def with_node(write: StatusWrite, service: Service, node: str, *events: ServiceEvent) -> StatusWrite:
@@ -67,21 +72,19 @@ class ChoiceMarks:
     def __init__(self) -> None:
         self._wrong: dict[str, None] = {}
         """The Services whose mark must be written, in the order of their observation."""
-        self._had_mark: set[str] = set()
-        """The Services that have had a mark.  If another client removes it, it is not written again."""
+        self._writes: Counter[str] = Counter()
+        """The number of such writes for each Service."""
 
     def observe(self, service: Service) -> None:
         self._wrong.pop(service.key, None)
-        if CHOSEN_NODE_ANNOTATION in service.annotations:
-            self._had_mark.add(service.key)
-        elif service.key in self._had_mark:
-            return
-        if service.annotations.get(NODE_ANNOTATION) and _is_marked(service) == service.is_pinned:
+        is_wrong = bool(service.annotations.get(NODE_ANNOTATION)) and _is_marked(service) == service.is_pinned
+        # The mark of a pinned Service is always removed, or a backup would lose the user's choice.
+        if is_wrong and (service.is_pinned or self._writes[service.key] < MAX_WRITES):
             self._wrong[service.key] = None
 
     def forget(self, service: str) -> None:
         self._wrong.pop(service, None)
-        self._had_mark.discard(service)
+        self._writes.pop(service, None)
 
     def take_writes(
         self, services: Mapping[str, Service], blocked: AbstractSet[str], limit: int
@@ -90,4 +93,5 @@ class ChoiceMarks:
         keys = tuple(islice((key for key in self._wrong if key not in blocked), limit))
         for key in keys:
             del self._wrong[key]
+            self._writes[key] += 1
         return [annotate(services[key], services[key].annotations[NODE_ANNOTATION]) for key in keys]

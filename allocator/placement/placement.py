@@ -81,6 +81,10 @@ class Placement:
         """Unix time at which `plan_moves` must be called even if nothing changes."""
         return min(self._displaced.next_at, self._timing.next_at)
 
+    @property
+    def has_vips_on_cordoned_nodes(self) -> bool:
+        return any(count and self.chooser.is_cordoned(node) for node, count in self.vips.counts.items())
+
     def is_announced(self, service: str) -> bool:
         """Return whether a node announces the Service in layer 2."""
         return bool(self._statuses.groups.get(service))

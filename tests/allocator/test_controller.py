@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from dataclasses import replace
 from functools import partial
@@ -217,6 +218,21 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(opened: Op
             await put_pod("pinned", avoided)
             await put_pod("late", "pods-1")
             await until(lambda: cluster.node_of("late") == "pods-1")
+            await cluster.rest()
+            assert cluster.node_of("pinned") == chosen
+
+            # Another client creates both again, as from a backup.  Now their pods are on the other nodes.
+            for name, pod_node in (("late", "pods-2"), ("pinned", avoided)):
+                saved = json.loads(await cluster.api.get(SERVICES, name, namespace="default"))
+                await cluster.api.delete(SERVICES, name, namespace="default")
+                await cluster.api.delete(ENDPOINT_SLICES, name, namespace="default")
+                await cluster.rest()
+                await put_pod(name, pod_node)
+                metadata = {"name": name, "annotations": saved["metadata"]["annotations"]}
+                spec = {field: saved["spec"][field] for field in ("type", "ports")}
+                body = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
+                await cluster.api.apply(SERVICES, body, namespace="default", field_manager="velero")
+            await until(lambda: cluster.node_of("late") == "pods-2")
             await cluster.rest()
             assert cluster.node_of("pinned") == chosen
         for name in services:

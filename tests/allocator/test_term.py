@@ -17,7 +17,7 @@ from allocator.term import Term
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
 from crier.kube.model.lease import Lease
-from crier.kube.resources import LEASES, PODS
+from crier.kube.resources import ENDPOINT_SLICES, L2_ADVERTISEMENTS, LEASES, NODES, PODS
 from crier.ops.clock import uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.allocator.terms import open_terms
@@ -131,3 +131,26 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
         async with open_terms(cluster):
             await cluster.serve("web")
     assert "other_controllers_not_watched" in caplog.text
+
+
+@on_virtual_clock
+async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cordoned_node() -> None:
+    async with open_cluster() as cluster:
+        for name in ("a", "b"):
+            await cluster.api.create(NODES, {"metadata": {"name": name}})
+        advertisement = {"metadata": {"name": "all"}, "spec": {}}
+        await cluster.api.create(L2_ADVERTISEMENTS, advertisement, namespace=SYSTEM)
+        await cluster.add_pool("one", "192.0.2.0/30")
+        async with open_terms(cluster) as terms, trio.open_nursery() as nursery:
+            await cluster.serve("web")
+            drained, other = sorted("ab", key=cluster.node_of("web").__ne__)
+            await cluster.api.patch(NODES, drained, {"spec": {"unschedulable": True}})
+            await until(lambda: terms.current.controller.nodes.objects[drained].cordoned)
+            await trio.sleep(0.5)
+            nursery.start_soon(terms.stop)
+            await trio.sleep(0.5)
+            metadata = {"name": "web", "labels": {"kubernetes.io/service-name": "web"}}
+            endpoints = [{"addresses": ["10.1.0.1"], "nodeName": other}]
+            new_pod = {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}
+            await cluster.api.create(ENDPOINT_SLICES, new_pod, namespace="default")
+            await until(lambda: cluster.node_of("web") == other)

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from allocator.addresses.status_write import StatusWrite
+from allocator.placement.annotating import MAX_WRITES
 from crier.kube.model.annotations import CHOSEN_NODE_ANNOTATION, NODE_ANNOTATION
 from tests.allocator.placement.world import POOL, World
 
@@ -36,13 +37,12 @@ def test_only_the_choice_of_crier_is_marked(world: World) -> None:
     assert (mark(world), world.node("web")) == ("", "node-1")
 
 
-def test_the_choice_of_an_earlier_release_gets_its_mark_once(world: World) -> None:
-    upgraded = World()
-    upgraded.configure()
-    upgraded.put(without_mark(world.services["default/web"]))
-    assert mark(upgraded) == "node-1"
-    upgraded.put(without_mark(upgraded.services["default/web"]))
-    assert mark(upgraded) == ""
+def test_the_choice_of_an_earlier_release_gets_its_mark_but_not_against_another_client(world: World) -> None:
+    marks = []
+    for _ in range(MAX_WRITES + 1):
+        world.put(without_mark(world.services["default/web"]))
+        marks.append(mark(world))
+    assert marks == ["node-1"] * MAX_WRITES + [""]
 
 
 @pytest.mark.parametrize("saved_node", ["node-1", "of-another-cluster"])
