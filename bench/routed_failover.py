@@ -134,18 +134,6 @@ class Bench:
         others = self.stage.addresses - self.stage.at(self.victim)
         wait_until(self._fib, lambda found: found == {others}, patience=120)
 
-    def expect(self) -> None:
-        for name, process in self.stage.processes.all.items():
-            process.expected = process.expected or name.endswith(self.victim)
-
-    def power_off(self) -> None:
-        self.expect()
-        self.stage.lan.power_off(self.victim)
-
-    def power_on(self) -> None:
-        self.stage.lan.power_on(self.victim)
-        self.stage.start_node(self.victim)
-
     def end_speaker(self, number: signal.Signals) -> None:
         speaker = self.stage.processes.all[f"speaker-{self.victim}"]
         speaker.expected = True
@@ -164,8 +152,8 @@ class Bench:
         ((self.victim, _),) = Counter(self._serving().values()).most_common(1)
         match scenario:
             case "power-off":
-                self.measure("power-off", self.power_off, self.without)
-                self.measure("power-off: return", self.power_on, self.all_there)
+                self.measure("power-off", lambda: self.stage.power_off(self.victim), self.without)
+                self.measure("power-off: return", lambda: self.stage.power_on(self.victim), self.all_there)
             case "stop":
                 self.measure("SIGTERM of the speaker", lambda: self.end_speaker(signal.SIGTERM), self.without)
                 self.measure("SIGTERM: start", self.start_speaker, self.all_there)

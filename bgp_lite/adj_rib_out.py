@@ -69,6 +69,8 @@ class SessionEncoding:
     families: frozenset[Family]
     extended_next_hop: bool = True
     """True if IPv4 routes may have an IPv6 next hop (RFC 8950)."""
+    med: int | None = None
+    """The MULTI_EXIT_DISC of all routes; None if they have none."""
 
     def next_hop(self, family: Family, path: Path) -> bytes | None:
         """Return the next hop of a route, or None if the route cannot be announced in this session."""
@@ -304,7 +306,7 @@ class AdjRibOut:
             if family not in encoding.families or next_hop is None:
                 done.append(prefixes)  # never sent in this session, so there is nothing to withdraw
                 continue
-            before, after = encode_path(path, encoding.as_numbers)
+            before, after = encode_path(path, encoding.as_numbers, encoding.med)
             # IPv4 with an IPv4 next hop uses the NLRI field of RFC 4271.  All else goes into MP_REACH_NLRI.
             classic = family is Family.IPV4 and len(next_hop) == 4
             if classic:

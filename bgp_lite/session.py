@@ -29,7 +29,7 @@ from bgp_lite.errors import Cease, Code, Explanation, PeerError, UsageError, che
 from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
 from bgp_lite.prefix import UNICAST, Family
 from bgp_lite.wire import capabilities
-from bgp_lite.wire.attributes import AsNumbers
+from bgp_lite.wire.attributes import AsNumbers, check_med
 from bgp_lite.wire.codec import KEEPALIVE, MAX_EXTENDED, MAX_MESSAGE, Framer, decode, encode, split_update
 from bgp_lite.wire.messages import (
     AS_TRANS,
@@ -98,6 +98,7 @@ class Session:
         self.explanation = Explanation()
         """The reason why the last connection ended.  Empty while the session is up."""
         self._rng = rng
+        self._med: int | None = None
         self._framer = Framer()
         self._out = bytearray()
         """The encoded messages that wait to be written, ahead of any further UPDATE."""
@@ -195,6 +196,22 @@ class Session:
         self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
         self._encoding = replace(self._encoding, next_hops=hops)
         for family in changed:
+            self.rib.resend(family)
+        return [Flush()]
+
+    def set_med(self, med: int | None) -> list[Effect]:
+        """Give all routes this MULTI_EXIT_DISC (RFC 4271 §5.1.4), or none, and send them again if it is new.
+
+        Of the routes from one AS, routers prefer those with the lowest MED.  It also applies to later routes
+        and connections.  Raises UsageError unless it is None or in 0..4294967295.
+        """
+        check_med(med)
+        before, self._med = self._med, med
+        if self._encoding is None or med == before:
+            return []
+        self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
+        self._encoding = replace(self._encoding, med=med)
+        for family in self._encoding.families:
             self.rib.resend(family)
         return [Flush()]
 
@@ -525,7 +542,7 @@ class Session:
         families = self.config.families & theirs.families
         as_numbers = AsNumbers(self.config.local_as, self.peer_open.real_asn, theirs.asn is not None)
         self._encoding = SessionEncoding(
-            as_numbers, self._next_hops(theirs), families, extended_next_hop=theirs.extended_next_hop
+            as_numbers, self._next_hops(theirs), families, theirs.extended_next_hop, self._med
         )
 
     def _next_hops(self, theirs: Capabilities) -> dict[Family, bytes]:

@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 import trio
 
+from crier.diagnosis.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.nodes import without_pod_failover
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, State
@@ -140,7 +141,8 @@ def print_checks(command: Command, report: Report) -> None:
 async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
     found = (replace(each, check="permissions") for each in await check_permissions(command))
-    checks = tuple(map(Check.of, (*found, *diagnose(cluster), *without_pod_failover(cluster))))
+    advice = (*without_pod_failover(cluster), *describe_bgp_failover(cluster))
+    checks = tuple(map(Check.of, (*found, *diagnose(cluster), *advice)))
     return Report(checks, count_states(checks))
 
 

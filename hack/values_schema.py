@@ -166,6 +166,8 @@ def describe_objects(value: str) -> dict[str, Any]:
     fields = stored["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
     removable = {"type": ["object", "null"]}
     known = {name: {} for name in fields} | {"labels": removable, "annotations": removable}
+    if value == "bgpPeers":
+        known["gossipFailover"] = {"type": ["boolean", "null"]}  # the chart turns it into an annotation
     one = {**removable, "additionalProperties": False, "properties": known}
     return {"type": "object", "additionalProperties": one}
 

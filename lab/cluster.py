@@ -42,7 +42,7 @@ from lab.node.pods import Launch, PodPlacement, Workloads
 from lab.outside import network as outside
 from lab.outside.server import SERVING
 from lab.rest import Object, Rest
-from lab.router import Neighbour, Router
+from lab.router import BgpFailover, Neighbour, Router
 from lab.services import ROUTED_NETWORKS, LabService, routed_manifests
 
 API_PORT: Final = 6443
@@ -95,6 +95,7 @@ class ClusterSettings:
     """
     router: str = ""
     """Router between the client and the nodes, for BGP: a key of `router.KINDS`.  Empty for layer 2."""
+    bgp_failover: BgpFailover = "bfd"
     balance: bool = False
     """If True, the node with a VIP passes each connection on to a node that serves it (--balance)."""
     pod_failover: bool = False
@@ -190,9 +191,10 @@ class Cluster:
         kind = router.KINDS[self.settings.router]
         homes = self.run.directory / "routers"
         started = kind.make(self.lan, self.processes, homes, "router", router.NUMBER, kind.asn)
+        bfd = router.BFD if self.settings.bgp_failover == "bfd" else None
         started.start(
             [
-                Neighbour(address=str(host.ipv4), asn=router.NODES_ASN, bfd=router.BFD)
+                Neighbour(address=str(host.ipv4), asn=router.NODES_ASN, bfd=bfd)
                 for host in self.lan.nodes.values()
             ]
         )
@@ -221,7 +223,7 @@ class Cluster:
             router=self.router.address,
             router_asn=self.router.asn,
             asn=router.NODES_ASN,
-            bfd=router.BFD,
+            failover=self.settings.bgp_failover,
         )
 
     async def _start_api(self) -> str:

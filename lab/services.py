@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from lab.errors import LabError
+from lab.router import BFD, BgpFailover
 
 NAMESPACE: Final = "default"
 POOL: Final = ("172.30.0.200-172.30.0.250", "fd00:c71e:7::200-fd00:c71e:7::250")
@@ -124,24 +126,31 @@ def parse_services(text: str) -> tuple[LabService, ...]:
 
 
 def routed_manifests(
-    system_namespace: str, *, router: str, router_asn: int, asn: int, bfd: tuple[int, int]
+    system_namespace: str, *, router: str, router_asn: int, asn: int, failover: BgpFailover
 ) -> list[dict[str, Any]]:
-    """Return the objects that announce `ROUTED_POOL` to a router.  `bfd`: milliseconds and multiplier."""
-    interval, multiplier = bfd
-    specs: list[tuple[str, str, dict[str, Any]]] = [
-        ("v1beta1", "IPAddressPool", {"addresses": list(ROUTED_POOL)}),
-        ("v1beta1", "BFDProfile",
-         {"receiveInterval": interval, "transmitInterval": interval, "detectMultiplier": multiplier}),
-        ("v1beta2", "BGPPeer",
-         {"myASN": asn, "peerASN": router_asn, "peerAddress": router, "bfdProfile": "router",
-          "dualStackAddressFamily": True, "connectTime": "1s"}),
-        ("v1beta1", "BGPAdvertisement", {"ipAddressPools": ["router"]}),
-    ]  # fmt: skip
+    """Return the objects that announce `ROUTED_POOL` to a router."""
+    peer = {"myASN": asn, "peerASN": router_asn, "peerAddress": router}
+    # MetalLB's native mode, which has only the hold time, refuses IPv6 and the other fields.
+    pool = [each for each in ROUTED_POOL if failover != "hold-time" or ":" not in each]
+    if failover != "hold-time":
+        peer |= {"dualStackAddressFamily": True, "connectTime": "1s"}
+    specs: list[tuple[str, str, dict[str, Any]]] = [("v1beta1", "IPAddressPool", {"addresses": pool})]
+    if failover == "bfd":
+        interval, multiplier = BFD
+        profile = {"receiveInterval": interval, "transmitInterval": interval, "detectMultiplier": multiplier}
+        specs.append(("v1beta1", "BFDProfile", profile))
+        peer["bfdProfile"] = "router"
+    specs += [("v1beta2", "BGPPeer", peer), ("v1beta1", "BGPAdvertisement", {"ipAddressPools": ["router"]})]
+    annotated = {"annotations": {GOSSIP_FAILOVER_ANNOTATION: "true"}} if failover == "gossip" else {}
     return [
         {
             "apiVersion": f"metallb.io/{version}",
             "kind": kind,
-            "metadata": {"name": "router", "namespace": system_namespace},
+            "metadata": {
+                "name": "router",
+                "namespace": system_namespace,
+                **(annotated if spec is peer else {}),
+            },
             "spec": spec,
         }
         for version, kind, spec in specs

@@ -33,6 +33,8 @@ class Situation(NamedTuple):
     """This speaker's Lease; None while it is unknown."""
     has_node_entries: bool = False
     """True if an entry of a pool is exactly the own address of some node."""
+    has_bgp_failover: bool = False
+    """True if a BGPPeer has the annotation for failover by gossip, or this speaker has published a MED."""
 
 
 class FeatureEntry(NamedTuple):
@@ -96,6 +98,9 @@ NODE_ENTRIES: Final = FeatureEntry("node_entries.feature:NodeEntries", _needs_no
 POD_FAILOVER: Final = FeatureEntry(
     "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
 )
+BGP_FAILOVER: Final = FeatureEntry(
+    "bgp_failover.feature:BgpFailover", is_configured=lambda situation: situation.has_bgp_failover
+)
 DYNAMIC_POOLS: Final = FeatureEntry("dynamic_pools.feature:DynamicPools", _has_dynamic_pools)
 LAN_PREFIX: Final = FeatureEntry(
     "lan_prefix.feature:LanPrefix",
@@ -117,6 +122,7 @@ FEATURES: Final = (
     EGRESS_CLEANUP,
     NODE_ENTRIES,
     POD_FAILOVER,
+    BGP_FAILOVER,
     DYNAMIC_POOLS,
     LAN_PREFIX,
     DHCP,

@@ -24,6 +24,7 @@ class Attribute(IntEnum):
     ORIGIN = 1
     AS_PATH = 2
     NEXT_HOP = 3
+    MULTI_EXIT_DISC = 4
     LOCAL_PREF = 5
     COMMUNITIES = 8
     MP_REACH = 14
@@ -180,14 +181,21 @@ class AsNumbers:
         return self.local_as == self.peer_as
 
 
-def encode_path(path: Path, as_numbers: AsNumbers) -> tuple[bytes, bytes]:
+def check_med(med: object) -> None:
+    """Raise UsageError unless a value is None or a valid MULTI_EXIT_DISC."""
+    if med is not None and not _is_u32(med):
+        raise UsageError(f"med: {med!r} is not a number in 0..{_MAX_32}")
+
+
+def encode_path(path: Path, as_numbers: AsNumbers, med: int | None = None) -> tuple[bytes, bytes]:
     """Encode the attributes of a path in two parts: those that come before NEXT_HOP, and those after it.
 
-    The attributes are sorted by their type codes, as RFC 4271 §5 recommends.
+    The attributes are sorted by their type codes, as RFC 4271 §5 recommends.  `med`: the session's
+    MULTI_EXIT_DISC; None leaves this attribute out.
     """
     # Origin 0 is IGP.
     before = _attribute(TRANSITIVE, Attribute.ORIGIN, b"\0")
-    after = b""
+    after = b"" if med is None else _attribute(OPTIONAL, Attribute.MULTI_EXIT_DISC, struct.pack("!I", med))
     if as_numbers.internal:
         before += _attribute(TRANSITIVE, Attribute.AS_PATH, b"")
         preference = DEFAULT_LOCAL_PREF if path.local_pref is None else path.local_pref

@@ -179,6 +179,12 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     counters: dict[str, int] = {}
     """Messages since the start of the process.  The keys are the last parts of MetalLB's metric names, such
     as `updates_total`."""
+    bfd_time: float = 0.0
+    """Seconds after which BFD fails, by the BFDProfile.  The router may ask for more.  0 without BFD."""
+    med: int = 0
+    """The MED of the routes, with failover by gossip; 0 if they have none."""
+    failover_problem: str = ""
+    """Why failover by gossip is not in effect, although the BGPPeer turns it on."""
 
 
 class DataPlaneStatus(msgspec.Struct, frozen=True):

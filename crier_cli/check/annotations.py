@@ -19,6 +19,7 @@ from functools import lru_cache
 from typing import Final
 
 from crier.kube.model import annotations as names
+from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeerObject, parse_switch
 from crier.kube.model.common_mistakes import find_meant
 from crier.kube.model.gateways import InvalidGateways, parse_gateways
 from crier.kube.model.node import parse_drain
@@ -46,6 +47,7 @@ _VALUE_TESTS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
         "a router, such as 192.0.2.1/24",
     ),
     names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),
+    names.GOSSIP_FAILOVER_ANNOTATION: (lambda text: parse_switch(text) is not None, '"true"'),
     names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),
 }
 """For each annotation whose bad values are silently ignored: a test of the value, and what to write."""
@@ -138,3 +140,19 @@ def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
                 why = f"the pool has no IPv{gateway.version} address"
                 cause = f"{_ANNOTATIONS}: {gateway} in {key} has no effect: {why}"
                 yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")
+
+
+def uses_frr_k8s(document: Fields) -> bool:
+    """Return whether an object is a DaemonSet of speakers that give their routes to FRR-K8s."""
+    containers = get_mapping(document, "spec", "template", "spec").get("containers")
+    lists = (get_mapping(each).get("env") for each in containers) if isinstance(containers, list) else ()
+    variables = (get_mapping(each) for env in lists if isinstance(env, list) for each in env)
+    return any((each.get("name"), each.get("value")) == ("METALLB_BGP_TYPE", "frr-k8s") for each in variables)
+
+
+def find_unsupported_failover(document: Fields, peer: BgpPeerObject) -> Iterator[Remark]:
+    """Find the annotation for failover by gossip on a BGPPeer of speakers that use FRR-K8s."""
+    if peer.gossip_failover:
+        annotations, key = get_mapping(document, "metadata", "annotations"), names.GOSSIP_FAILOVER_ANNOTATION
+        cause = f"{_ANNOTATIONS}: {key} has no effect: {NO_MED_IN_FRR_K8S}"
+        yield Remark(annotations.lines[key], cause, "use BFD instead, or another BGP mode")

@@ -48,7 +48,12 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
 from crier.ops.text import find_variable, printable
-from crier_cli.check.annotations import find_useless_annotations, find_useless_gateways
+from crier_cli.check.annotations import (
+    find_unsupported_failover,
+    find_useless_annotations,
+    find_useless_gateways,
+    uses_frr_k8s,
+)
 from crier_cli.check.documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
 from crier_cli.check.egress import Senders, Workload, read_workload
 from crier_cli.check.preflight.command import check_cluster
@@ -139,6 +144,7 @@ class Checker:
         """The kinds of which an object may be missing because of an error."""
         self._old_configurations: list[tuple[_Source, Remark]] = []
         self._workloads: list[tuple[_Source, Workload]] = []
+        self._uses_frr_k8s = False
 
     def read(self, file: str, data: bytes) -> None:
         """Parse one file, and check each of its objects alone."""
@@ -156,6 +162,8 @@ class Checker:
         self._check_services(pools)
         self._check_labels(pools)
         self._check_egress()
+        for source in self._sources[api.BGP_PEERS].values() if self._uses_frr_k8s else ():
+            self._warn(source, find_unsupported_failover(source.document, source.decoded))
         # If pools exist, the ConfigMap of an old MetalLB is only a leftover.
         for source, (line, cause, fix) in self._old_configurations:
             self._report(source, cause, fix, error=not self._sources[api.IP_ADDRESS_POOLS], line=line)
@@ -216,6 +224,7 @@ class Checker:
             self._decode(source, _CORE_KINDS[kind], "default")
         elif workload := read_workload(kind, source.document):
             self._workloads.append((source, workload))
+            self._uses_frr_k8s |= uses_frr_k8s(source.document)
         else:
             self._warn(
                 source,

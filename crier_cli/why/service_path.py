@@ -22,6 +22,7 @@ from itertools import product
 from typing import Final
 
 from crier.diagnosis.admission import Admissions
+from crier.diagnosis.bgp_failover import describe_bgp_failover
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
@@ -308,6 +309,8 @@ class ServicePath:
                 yield step(StepName.BGP, "ok", text)
             elif vip.protocols == ("bgp",) and verdict.cause:
                 yield replace(verdict.cause, check=StepName.BGP, about=vip.address)
+        if any(vip.bgp_nodes for vip in self.vips):
+            yield from describe_bgp_failover(self.cluster, self._planned_peers)
         # The Service works in layer 2, and the BGPAdvertisements may be meant only for other Services.  So
         # the lack of a route is no fault.
         if self.cluster.bgp_advertisements and self._decision.candidates and not self._planned_peers:

@@ -153,9 +153,10 @@ class Connections:
         for connection in self._all:
             connection.end(now)
 
-    def do_nodes(self, _: float) -> dict[str, int]:
-        """Return the number of open connections that the pods of each node have accepted."""
-        return Counter(connection.node for connection in self._all if connection.node)
+    def do_nodes(self, _: float, address: str = "") -> dict[str, int]:
+        """Return the number of open connections to the pods of each node, for one VIP or for all."""
+        connections = self._by_address[address] if address else self._all
+        return Counter(connection.node for connection in connections if connection.node)
 
     def do_result(self, _: float, since: float, until: float) -> dict[str, list[int]]:
         """Return for each VIP the connections open at `since`, and how many of them had ended at `until`.

@@ -187,9 +187,11 @@ class Prober:
             for entry in await self._send_command("segments", since=since)
         }
 
-    async def open_connections(self) -> dict[str, int]:
-        """Return the number of long-lived connections to the pods of each node."""
-        return {} if self.connections is None else dict(await self._send_command("nodes", self.connections))
+    async def open_connections(self, address: str = "") -> dict[str, int]:
+        """Return the number of long-lived connections to the pods of each node, for one VIP or for all."""
+        if self.connections is None:
+            return {}
+        return dict(await self._send_command("nodes", self.connections, address=address))
 
     async def renew_connections(self) -> None:
         """Open all long-lived connections again, so that a node that has just started gets its share."""
@@ -211,12 +213,14 @@ class Prober:
         while self.connections is not None and await self._send_command("missing", self.connections) > 0:  # noqa: ASYNC110
             await trio.sleep(0.05)
 
-    async def _send_command(self, what: str, process: LabProcess | None = None, **arguments: float) -> Any:
+    async def _send_command(
+        self, what: str, process: LabProcess | None = None, **arguments: float | str
+    ) -> Any:
         async with self._lock:
             return await trio.to_thread.run_sync(exchange, process or self.process, what, arguments)
 
 
-def exchange(process: LabProcess, what: str, arguments: Mapping[str, float]) -> Any:
+def exchange(process: LabProcess, what: str, arguments: Mapping[str, float | str]) -> Any:
     """Send a command (see `commands.py`) to a process, and return its result.
 
     Raises LabError if the process does not respond.

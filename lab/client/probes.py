@@ -77,6 +77,8 @@ class Summary:
     """The longest time for which several nodes replied to the same attempts."""
     responders: tuple[str, ...]
     """All nodes that replied, sorted."""
+    first_lost_at: float | None = None
+    """Time at which the first failed attempt was sent."""
 
 
 def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
@@ -87,6 +89,7 @@ def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
     sent = lost = 0
     outage = shared = 0.0
     outage_at: float | None = None
+    first_lost_at: float | None = None
     last_lost_at: float | None = None
     down_since: float | None = None
     shared_since: float | None = None
@@ -96,6 +99,7 @@ def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
         seen.update(attempt.responders)
         if attempt.replied_at is None:
             lost += 1
+            first_lost_at = attempt.sent_at if first_lost_at is None else first_lost_at
             last_lost_at = attempt.sent_at
             down_since = attempt.sent_at if down_since is None else down_since
         elif down_since is not None:
@@ -115,6 +119,7 @@ def summarize(attempts: Iterable[Attempt], until: float) -> Summary:
         lost=lost,
         outage=outage,
         outage_at=outage_at,
+        first_lost_at=first_lost_at,
         last_lost_at=last_lost_at,
         recovered=sent > 0 and down_since is None,
         shared=shared,

@@ -140,6 +140,11 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
         metavar="ROUTER",
         help=f"the client is behind a router: {' or '.join(router.KINDS)}, from Debian (frr)",
     )
+    flags.add_argument(
+        "--no-bfd",
+        action="store_true",
+        help="with --bgp: the router has no BFD, and gossip does the failover",
+    )
 
 
 def _failover_time(text: str) -> str:
@@ -179,6 +184,8 @@ def _parse(argv: list[str]) -> argparse.Namespace:
     options = flags.parse_args(argv)
     if options.data_path == "kube-proxy" and options.api != "kube":
         flags.error("--data-path: kube-proxy needs --api kube")
+    if options.no_bfd and not options.bgp:
+        flags.error("--no-bfd needs --bgp")
     for first, second in CONFLICTS:
         if getattr(options, first) and getattr(options, second):
             flags.error(f"--{first} does not work with --{second}")
@@ -263,6 +270,7 @@ def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, C
         kube=_kube(options.data_path) if options.api == "kube" else None,
         kube_proxy=options.data_path == "kube-proxy",
         router=options.bgp,
+        bgp_failover="gossip" if options.no_bfd else "bfd",
         failover_time=options.failover_time,
         balance=options.balance or (story and has_bpf and not options.bgp),
         # Behind a router, only the replying pod tells the client which node has its flow.  In a comparison,

@@ -53,8 +53,8 @@ class SpeakerStatus:
     synced: bool
     members: tuple[Member, ...]
     vips: Mapping[str, SpeakerVip]
-    bfd: tuple[str, ...] = ()
-    """BFD state of each BGP session."""
+    fails_over: tuple[bool, ...] = ()
+    """For each BGP session, whether BFD is up or failover by gossip is in effect."""
     balancing: frozenset[str] | None = None
     """The nodes that can serve connections of other nodes; None without `--balance`."""
 
@@ -78,7 +78,10 @@ def decode_status(document: Mapping[str, Any]) -> SpeakerStatus:
                 str(vip["address"]): SpeakerVip(str(vip["address"]), vip["owner"], bool(vip["answering"]))
                 for vip in document["vips"] or ()
             },
-            bfd=tuple(str(session["bfd"]) for session in document.get("bgp", ())),
+            fails_over=tuple(
+                each["bfd"] == "Up" or bool(each.get("med") and not each["failover_problem"])
+                for each in document.get("bgp", ())
+            ),
             balancing=frozenset(str(m["name"]) for m in document["members"] or () if m.get("balances"))
             if document.get("balancing", {}).get("enabled")
             else None,
@@ -140,7 +143,7 @@ def find_problem(
     - the client has lost no probe for `MIN_LOSSLESS_TIME`.
 
     With a router, the second condition is that the router sends packets to all running nodes and no others,
-    and BFD is up.
+    and BFD or failover by gossip is up.
 
     `live`: the nodes with a running speaker.  `without_speaker`: the other nodes that run.  They keep their
     VIPs, and the speaker of one other node responds with their MAC address (proxy ARP).
@@ -163,8 +166,8 @@ def find_problem(
         status = snapshot.speakers[node]
         assert status is not None
         if snapshot.routed:
-            if set(status.bfd) != {"Up"}:
-                return f"BFD between {node} and the router is not up yet"
+            if set(status.fails_over) != {True}:
+                return f"BFD or failover by gossip between {node} and the router is not up yet"
             continue
         for address, vip in snapshot.vips.items():
             reported = status.vips.get(address)

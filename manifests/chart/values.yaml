@@ -19,6 +19,8 @@ loadBalancerClass: ""
 ipAddressPools: {}
 l2Advertisements: {}
 bgpAdvertisements: {}
+# With `gossipFailover: true`, a router without BFD drops a dead node at once (docs/failover.md#bgp-without-bfd):
+#   bgpPeers: {tor: {myASN: 64500, peerASN: 64501, peerAddress: 192.0.2.1, gossipFailover: true}}
 bgpPeers: {}
 bfdProfiles: {}
 communities: {}

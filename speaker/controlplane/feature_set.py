@@ -39,11 +39,15 @@ class FeatureSet:
         return iter(self._loaded.values())
 
     def load_configured(self) -> None:
-        """Load the features that the settings, the pools or this speaker's Lease now call for."""
+        """Load the features that the settings, the configuration or this speaker's Lease now call for."""
         settings, watches = self._context.settings, self._context.watches
         # The Lease shows what an earlier speaker of this node has left, and a feature must clean up.
         lease = watches.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
-        situation = Situation(settings, watches.pools.objects.values(), lease, watches.has_node_entries)
+        has_bgp_failover = self._context.dataplane.own_bid.peers != 0 or any(
+            peer.gossip_failover is not False for peer in watches.bgp_peers.objects.values()
+        )
+        pools = watches.pools.objects.values()
+        situation = Situation(settings, pools, lease, watches.has_node_entries, has_bgp_failover)
         for entry in feature_list.FEATURES:
             if entry not in self._loaded and entry.is_configured(situation):
                 self._load(entry)

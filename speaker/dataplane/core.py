@@ -77,7 +77,7 @@ from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.monitor import Query
 from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
-from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, Vip
+from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
 
 _FLUSH_FIRST: Final = 16
 """Number of effects after which the first gratuitous ARP is sent, so that it does not wait for all effects.
@@ -256,6 +256,11 @@ class DataPlaneCore:
 
     def set_kube_proxy(self, state: KubeProxyState, now: float) -> Effects:
         self.own.kube_proxy = state
+        yield from self._publish_metadata(now)
+
+    def set_bid(self, bid: MedBid, now: float) -> Effects:
+        """Publish the MED of this node's BGP routes."""
+        self.own.bid = bid
         yield from self._publish_metadata(now)
 
     def set_bpf_program(self, state: ConnectionRules, now: float) -> Effects:

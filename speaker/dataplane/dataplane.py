@@ -47,6 +47,7 @@ from speaker.ipc.messages import (
     KubeProxyState,
     LazyControlPlaneMessage,
     LazyDesiredState,
+    PublishBid,
     Seeds,
     Successors,
 )
@@ -149,6 +150,8 @@ class DataPlane:
                 self._perform(self.core.set_kube_proxy(message, trio.current_time()))
             case Successors():
                 self.ownership.prefer_successors(message.nodes)
+            case PublishBid(bid):
+                self._perform(self.core.set_bid(bid, trio.current_time()))
             case ConnectionRules():
                 self._perform(self.core.set_bpf_program(message, trio.current_time()))
 

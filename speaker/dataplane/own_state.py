@@ -17,7 +17,7 @@ from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
-from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState
+from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid
 
 
 class OwnState:
@@ -42,6 +42,7 @@ class OwnState:
         """Without Kubernetes: pairs of a VIP's number and this machine's rank among its candidates."""
         self.stopping = False
         """True if this speaker is about to stop and its node keeps its VIPs."""
+        self.bid = MedBid()
         self.failover_time = FailoverTime()
         self.metadata = MemberMetadata()
         """The metadata that was published last."""
@@ -66,6 +67,7 @@ class OwnState:
             missing=tuple(sorted(missing))[: member_metadata.MAX_MISSING],
             stopping=self.stopping,
             ranks=self.ranks,
+            bid=self.bid,
             abilities=int(self._list_abilities()),
         )
 

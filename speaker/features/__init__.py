@@ -5,6 +5,7 @@
     egress/             SNATs pods to their Service's address (`--egress`).  It needs the two above.
     node_entries/       reports what the controller must know before Services get a node's own address
     pod_failover/       reports dead nodes, so that the controller takes their pods out of the Services
+    bgp_failover/       makes a dead node's BGP routes lose, by a lower MED (`crier.dev/gossip-failover`)
     dynamic_pools/      follows the addresses that pools get from the LAN
     lan_prefix/         finds the LAN's IPv6 prefix for pools like `::200-::250`.  It needs dynamic_pools.
     dhcp/               the DHCP client for pools with the entry `0.0.0.0/32`.  It needs dynamic_pools.

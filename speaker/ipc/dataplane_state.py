@@ -20,6 +20,7 @@ from speaker.ipc.messages import (
     Hello,
     InterfaceAddress,
     LanLink,
+    MedBid,
     Members,
     MemberStatus,
     NodeAddresses,
@@ -142,6 +143,11 @@ class DataPlaneState:
     @property
     def member_statuses(self) -> tuple[MemberStatus, ...]:
         return self.members.members if self.members is not None else ()
+
+    @property
+    def own_bid(self) -> MedBid:
+        """The MED that this speaker has published by gossip.  It outlives a control plane."""
+        return next((each.bid for each in self.member_statuses if each.name == self.hello.node), MedBid())
 
     @property
     def links(self) -> tuple[LanLink, ...]:

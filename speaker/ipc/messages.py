@@ -18,14 +18,14 @@ alive when a VIP moves.
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
 from bgp_lite.errors import Explanation
 from speaker.ipc.connectivity import Connectivity
 
-PROTOCOL: Final = 19
+PROTOCOL: Final = 20
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -248,6 +248,25 @@ class Successors(_Message, frozen=True):
     nodes: dict[str, str]
 
 
+class MedBid(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A speaker's state in BGP failover by gossip.  It is a part of the gossip metadata, so add new fields at
+    the end.  The defaults describe a speaker that sends no MED.
+    """
+
+    peers: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    """A hash of the names of the BGPPeers to which the speaker is ready to send a MED; 0 if it is not."""
+    med: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    """The lowest MED that the speaker knows; 0 if it knows none."""
+    is_sent: bool = False
+    """True if its routes to these BGPPeers have this MED."""
+
+
+class PublishBid(_Message, frozen=True):
+    """Makes the data plane publish this speaker's `MedBid` by gossip."""
+
+    bid: MedBid
+
+
 class AskLan(_Message, frozen=True):
     """Makes the data plane send ARP requests for some VIPs soon, because a user wants to see who responds."""
 
@@ -307,6 +326,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """The network IDs in `unheard` in which the member gets no ARP replies from its peers either."""
     missing: tuple[int, ...] = ()
     """The network IDs whose L2Advertisements name only interfaces that the member never had."""
+    stopping: bool = False
+    """True if the speaker has said that it stops although its node stays."""
+    bid: MedBid = MedBid()
 
 
 class Members(_Message, frozen=True):
@@ -561,6 +583,7 @@ ControlPlaneMessage: TypeAlias = (
     | Successors
     | AskLan
     | PingMember
+    | PublishBid
 )
 LazyControlPlaneMessage: TypeAlias = (
     LazyDesiredState
@@ -571,6 +594,7 @@ LazyControlPlaneMessage: TypeAlias = (
     | Successors
     | AskLan
     | PingMember
+    | PublishBid
 )
 DataPlaneMessage: TypeAlias = (
     Hello

@@ -176,10 +176,13 @@ def test_two_nodes_another_port_and_only_ipv6(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("router", "services", "name"), [("frr", "web,web6", "power-off"), ("bird", "dual", "partition")]
+    ("router", "services", "name", "flags"),
+    [("frr", "web,web6", "power-off", ()), ("bird", "dual", "partition", ("--no-bfd",))],
 )
-def test_behind_a_router(tmp_path: Path, router: str, services: str, name: str) -> None:
-    report = run_demo(tmp_path, "--bgp", router, "--services", services, "--scenario", name)
+def test_behind_a_router(
+    tmp_path: Path, router: str, services: str, name: str, flags: tuple[str, ...]
+) -> None:
+    report = run_demo(tmp_path, "--bgp", router, *flags, "--services", services, "--scenario", name)
     assert report["settings"]["router"] == router
     (scenario,) = report["scenarios"]
     assert scenario["name"] == name

@@ -407,6 +407,14 @@ def test_a_pool_carries_its_annotations(tmp_path):
     assert (pool["metadata"]["annotations"], pool["spec"]) == (gateways, spec)
 
 
+def test_a_value_turns_failover_by_gossip_on(tmp_path):
+    spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}
+    peers = {"tor": spec | {"gossipFailover": True, "annotations": {"a": "b"}}}
+    (peer,) = (each for each in helm.render({"bgpPeers": peers}, tmp_path) if each["kind"] == "BGPPeer")
+    assert peer["metadata"]["annotations"] == {"crier.dev/gossip-failover": "true", "a": "b"}
+    assert peer["spec"] == spec
+
+
 def test_the_examples_in_the_values_give_pools_of_all_three_kinds_without_a_range(tmp_path):
     text = (helm.CHART / "values.yaml").read_text(encoding="utf-8")
     examples = [
@@ -502,6 +510,11 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
             "speaker.nodeSelector: needs speaker.memberlist.enabled",
         ),
         ({"speaker": {"balance": True, "keepConnections": False}}, "needs speaker.keepConnections"),
+        ({"bgpPeers": {"tor": {"gossipFailover": "yes"}}}, "at '/bgpPeers/tor/gossipFailover'"),
+        (
+            {"bgpPeers": {"tor": {"gossipFailover": True}}, "frrk8s": {"external": True}},
+            "does not work with frrk8s.external",
+        ),
         ({"speaker": {"connectionWait": 3601}}, "at '/speaker/connectionWait': maximum"),
         ({"podFailover": {"maxNodesDown": 257}}, "at '/podFailover/maxNodesDown': maximum"),
         ({"speaker": {"failoverTime": "9ms"}}, "speaker.failoverTime: 9ms is not in 10ms..10s"),

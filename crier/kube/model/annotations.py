@@ -96,6 +96,8 @@ MAX_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases", kind="IPAddressP
 """Limits the DHCP leases of a pool with the entry `0.0.0.0/32`.  `pool.py` checks its value."""
 MAX_NAMESPACE_LEASES_ANNOTATION: Final = _declare("crier.dev/max-leases-per-namespace", kind="IPAddressPool")
 """Limits those of the leases that the Services of one namespace have."""
+GOSSIP_FAILOVER_ANNOTATION: Final = _declare("crier.dev/gossip-failover", kind="BGPPeer")
+"""With "true", the speakers make a dead node's routes lose by their MED.  `bgppeer.py` checks its value."""
 DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
 """The Service addresses that the node hands over, separated by commas; "*" for all.  `node.py` checks it."""
 

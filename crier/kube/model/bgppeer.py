@@ -19,6 +19,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.errors import quote, read_each
 from crier.kube.model.secret import Secret
@@ -31,11 +32,15 @@ PeerAsn: TypeAlias = int | Literal["internal", "external"]
 MAX_ASN: Final = 0xFFFFFFFF
 DEFAULT_HOLD_TIME: Final = 90
 """Hold time in seconds if none is set. MetalLB's native mode has the same default."""
+RESTART_TIME: Final = 120
+"""Seconds for which a router with graceful restart keeps the routes of a stopped speaker; FRR's default."""
 MAX_PASSWORD: Final = 80
 """Limit for a password, in bytes. The kernel accepts no longer TCP MD5 keys."""
 _LONG_PASSWORD: Final = f"a password has at most {MAX_PASSWORD} bytes"
 _PORT: Final = re.compile(r"([0-9.]+|\[[0-9A-Fa-f:.]+\]):[0-9]+")
 """Matches an address with a port, which users write into `peerAddress` by mistake."""
+NO_MED_IN_FRR_K8S: Final = "the speakers use FRR-K8s, whose FRRConfiguration has no field for the MED"
+"""Why `GOSSIP_FAILOVER_ANNOTATION` has no effect in that mode."""
 BASIC_AUTH: Final = "kubernetes.io/basic-auth"
 
 
@@ -69,10 +74,20 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
         return f"<spec of a BGPPeer at {self.peer_address or self.interface!r}>"  # never the password
 
 
-class BgpPeerObject(SpecObject[_SpecWire], spec=_SpecWire):
+class BgpPeerObject(SpecObject[_SpecWire], spec=_SpecWire, annotations=(GOSSIP_FAILOVER_ANNOTATION,)):
     """A BGPPeer as the API returns it, in version v1beta1 or v1beta2. Its values can be invalid."""
 
     __slots__ = ()
+
+    @property
+    def gossip_failover(self) -> bool | None:
+        """True if the annotation turns failover by gossip on; None if its value is invalid."""
+        return parse_switch(self.annotations.get(GOSSIP_FAILOVER_ANNOTATION, "false"))
+
+
+def parse_switch(text: str) -> bool | None:
+    """Parse "true" or "false".  Return None for any other text."""
+    return {"true": True, "false": False}.get(text.strip().lower())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -243,14 +243,18 @@ class SpecObject(Namespaced, Generic[Spec]):
     name: str
     uid: str = ""
     labels: Mapping[str, str] = field(default=NO_LABELS)
+    annotations: Mapping[str, str] = field(default=NO_LABELS)
+    """Only those that the subclass names."""
     since: str = field(default="", compare=False)
     """See `ConfigMetaWire.since`."""
     spec: Spec
 
     _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Skipped]]
+    _annotation_names: ClassVar[frozenset[str]]
 
     # A subclass names the struct of its spec as a keyword: `class X(SpecObject[S], spec=S)`.
-    def __init_subclass__(cls, *, spec: type) -> None:
+    def __init_subclass__(cls, *, spec: type, annotations: tuple[str, ...] = ()) -> None:
+        cls._annotation_names = frozenset(annotations)
         cls._decoder = ObjectDecoder(ConfigMetaWire, spec, Skipped)
 
     @classmethod
@@ -262,6 +266,7 @@ class SpecObject(Namespaced, Generic[Spec]):
             name=meta.name,
             uid=meta.uid or "",
             labels=meta.labels or NO_LABELS,
+            annotations=select_labels(meta.annotations, cls._annotation_names) or NO_LABELS,
             since=meta.since,
             spec=found,
         )

@@ -17,6 +17,8 @@ from typing import Final
 
 import yaml
 
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.ops.text import some
 from crier_cli.check.preflight.deletions import PROTECTIONS, Deletion, find_deletions
@@ -154,6 +156,10 @@ def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[Cluste
     elif migration.keeps_frr_k8s and snapshot.configuration.peers:
         cause = "if Crier spoke BGP itself, FRR-K8s would keep the sessions, with routes that nobody updates"
         yield ClusterFinding("warning" if migration.release else "error", "FRR-K8s", cause, fix)
+    for peer in snapshot.configuration.peers if migration.keeps_frr_k8s else ():
+        if peer.gossip_failover:
+            cause = f"{GOSSIP_FAILOVER_ANNOTATION} will have no effect: {NO_MED_IN_FRR_K8S}"
+            yield ClusterFinding("warning", f"BGPPeer {peer.name}", cause, "use BFD instead")
 
 
 def _report_user_objects(migration: Migration) -> Iterator[ClusterFinding]:

@@ -5,6 +5,10 @@
 {{- $fields := deepCopy $given }}
 {{- include "crier.dropNulls" $fields }}
 {{- $spec := omit $fields "labels" "annotations" }}
+{{- if and (eq $kind "BGPPeer") (hasKey $spec "gossipFailover") }}
+{{- $_ := set $fields "annotations" (merge (dict "crier.dev/gossip-failover" (toString $spec.gossipFailover)) (default dict $fields.annotations)) }}
+{{- $_ := unset $spec "gossipFailover" }}
+{{- end }}
 {{- include "crier.textSelectors" $spec }}
 ---
 apiVersion: metallb.io/{{ ternary "v1beta2" "v1beta1" (eq $kind "BGPPeer") }}

@@ -76,6 +76,13 @@
 {{- if and .Values.podFailover.enabled (not .Values.rbac.create) }}
 {{- $wrong = append $wrong "podFailover.enabled: needs rbac.create, because its permissions need the chart's admission policies" }}
 {{- end }}
+{{- range $name, $peer := .Values.bgpPeers }}
+{{- if and (kindIs "map" $peer) $peer.gossipFailover }}
+{{- if or $.Values.frrk8s.external (not $.Values.speaker.memberlist.enabled) }}
+{{- $wrong = append $wrong (printf "bgpPeers.%s.gossipFailover: needs speaker.memberlist.enabled, and does not work with frrk8s.external" $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .Values.frrk8s }}
 {{- if .enabled }}
 {{- $wrong = append $wrong "frrk8s.enabled: set `false`, because this chart does not install FRR-K8s; to go on using it, see docs/migrating.md#frr-k8s" }}

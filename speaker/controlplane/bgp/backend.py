@@ -34,6 +34,12 @@ class BgpBackend(Protocol):
         Does not wait for the sessions, and raises no exception.  Errors appear in `sessions` as `last_error`.
         """
 
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Set the MED of all routes to each peer, by the peer's name.  Other peers get none."""
+
+    def explain_no_med(self) -> str:
+        """Return why this backend cannot change a MED at once; "" if it can."""
+
     async def flush(self) -> None:
         """Wait until the changes of the last `apply` have left this process.  The caller limits the time."""
 

@@ -305,7 +305,12 @@ class BgpController:
     def sessions(self) -> Sequence[SessionView]:
         """The state of all sessions.  `held` says why a session still has its old settings."""
         held = self._turns.held
-        return [replace(view, held=held.get(view.peer, "")) for view in self.backend.sessions()]
+        profiles = ((peer.name, peer.bfd) for peer in self._peers if peer.bfd)
+        bfd_times = {name: bfd.transmit_interval * bfd.detect_multiplier / 1000 for name, bfd in profiles}
+        return [
+            replace(view, held=held.get(view.peer, ""), bfd_time=bfd_times.get(view.peer, 0.0))
+            for view in self.backend.sessions()
+        ]
 
     @property
     def sessions_to_renew(self) -> str:

@@ -39,6 +39,7 @@ class NativeBackend:
         self._changed = changed
         self._rng = rng
         self._sessions: dict[str, PeerSession] = {}
+        self._meds: Mapping[str, int] = {}
         self._nursery: trio.Nursery | None = None
         self._closing = False
         self._leaving = False
@@ -75,7 +76,16 @@ class NativeBackend:
                 log.info("bgp_session_renewed", peer=name)
                 self._end(session, None if _keeps_routes(session.peer, peer) else Cease.CONFIG_CHANGE)
                 self._begin(session.successor(peer, peer_routes))
+        self.set_meds(self._meds)
         self._changed()
+
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        self._meds = meds
+        for name, session in self._sessions.items():
+            session.set_med(meds.get(name))
+
+    def explain_no_med(self) -> str:
+        return ""
 
     def _make_session(self, peer: BgpPeer, routes: PeerRoutes, node: Node) -> PeerSession:
         # Imported here, because the BGP library takes a megabyte that a speaker without BGPPeers can save.

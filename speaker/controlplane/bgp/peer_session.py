@@ -21,7 +21,7 @@ from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.session import Changed, Counters, Session
 from bgp_lite.wire.attributes import Path
-from crier.kube.model.bgppeer import BgpPeer
+from crier.kube.model.bgppeer import RESTART_TIME, BgpPeer
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import backoff
@@ -34,8 +34,6 @@ log = logs.get(__name__)
 
 CONNECT_TIME: Final = 30.0
 """Longest pause in seconds between attempts to connect, if the BGPPeer has no value."""
-RESTART_TIME: Final = 120
-"""Seconds for which a router with graceful restart keeps the routes of a stopped speaker; FRR's default."""
 GRACEFUL_SHUTDOWN: Final = 0.4
 """Seconds between the request to prefer other paths (RFC 8326) and the withdrawal of the routes."""
 END_TIMEOUT: Final = 2.0
@@ -69,6 +67,7 @@ class PeerSession:
     before: PeerSession | None = None
     """The previous session with the same router.  It must end first, or the connections would collide."""
     ended: trio.Event = field(default_factory=trio.Event)
+    _med: int | None = None
     _session: Session | None = None
     _driver: Driver | None = None
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -109,6 +108,7 @@ class PeerSession:
                 continue
             session = Session(config, rng=self.rng)
             session.rib.replace(self.routes)
+            session.set_med(self._med)
             driver = Driver(session, self._on_state, self.changed, self.changed)
             self._session, self._driver = session, driver
             return driver
@@ -141,6 +141,11 @@ class PeerSession:
                 else:
                     rib.announce(prefix, path)
             self._driver.send_changes()
+
+    def set_med(self, med: int | None) -> None:
+        before, self._med = self._med, med
+        if med != before and self._session is not None and self._driver is not None:
+            self._driver.perform(self._session.set_med(med))
 
     async def flush(self) -> None:
         if self._driver is not None:

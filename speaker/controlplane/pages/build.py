@@ -313,9 +313,9 @@ def find_portions(weights: NodeWeights) -> dict[str, float]:
 
 
 def _describe_member(member: MemberStatus, bypassed_nodes: Container[str] = ()) -> SpeakerMember:
-    return SpeakerMember(
-        **asdict(member), yields=member.name in bypassed_nodes and (member.reachable or member.away)
-    )
+    fields = asdict(member)
+    del fields["stopping"], fields["bid"]  # only BGP failover reads them, and its result is in the sessions
+    return SpeakerMember(**fields, yields=member.name in bypassed_nodes and (member.reachable or member.away))
 
 
 def _encode_in_pieces(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:

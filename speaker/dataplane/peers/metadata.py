@@ -20,6 +20,7 @@ import msgspec
 from crier.ops import logs
 from speaker.dataplane.l2.links import Link
 from speaker.ipc.availability import ALL_BUT
+from speaker.ipc.messages import MedBid
 
 log = logs.get(__name__)
 
@@ -163,6 +164,8 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """The network IDs whose L2Advertisements name only interfaces that this node never had."""
     failover_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
+    bid: MedBid = MedBid()
+    """The MED of the speaker's BGP routes (`speaker/features/bgp_failover`)."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

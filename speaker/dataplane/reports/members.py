@@ -76,6 +76,8 @@ def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
         unheard=metadata.unheard,
         cut_off=metadata.cut_off,
         missing=metadata.missing,
+        stopping=metadata.stopping,
+        bid=metadata.bid,
     )
 
 

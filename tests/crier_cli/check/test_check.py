@@ -326,6 +326,7 @@ SET_BY_USERS = {
     name: each.kind for name, each in ON_ANY_KIND.items() if each.set_by_users and "crier" in name
 }
 SPECS = {
+    "BGPPeer": ("metallb.io/v1beta2", "myASN: 1, peerASN: 2, peerAddress: 192.0.2.254"),
     "Service": ("v1", "type: LoadBalancer, ports: [{port: 80}]"),
     "IPAddressPool": ("metallb.io/v1beta1", "addresses: [192.0.2.0/28]"),
     "L2Advertisement": ("metallb.io/v1beta1", ""),
@@ -381,3 +382,22 @@ def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
     assert not check(files + service("web", ONE))
     (found,) = check(files + service("git", ONE).replace("port: 80", "port: 22"))
     assert "needs port TCP/22 for SSH" in found.cause
+
+
+@pytest.mark.parametrize(
+    ("value", "mode", "words"),
+    [
+        ("true", "frr", ""),
+        ("false", "frr-k8s", ""),
+        ("true", "frr-k8s", "FRR-K8s"),
+        ("on", "frr", "this value"),
+    ],
+)
+def test_failover_by_gossip_without_effect(value: str, mode: str, words: str) -> None:
+    meta = f"name: one, annotations: {{crier.dev/gossip-failover: '{value}'}}"
+    router = ours("BGPPeer", "myASN: 1, peerASN: 2, peerAddress: 192.0.2.254", meta, "metallb.io/v1beta2")
+    speakers = workload(
+        f"containers: [{{env: [{{name: METALLB_BGP_TYPE, value: {mode}}}]}}]", kind="DaemonSet"
+    )
+    found = [(each.line, words in each.cause) for each in check(router + speakers)]
+    assert found == ([(4, True)] if words else [])

@@ -25,6 +25,7 @@ SMALLEST = {
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
     "migration": "--runs 1",
     "returning_node": "--vips 3 --connections 10 --runs 1",
+    "routed_power_off": "--runs 1",
     "routed_failover": "--runs 1 --scenarios power-off",
     "scale": "--nodes 10 --vips 50",
     "speaker_cost": "--services 2 --seconds 1",

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from crier.inspect.pod_client import VIEWER
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from lab.cluster import API_PORT, STATUS_PORT, _read_line
 from lab.host import netns, run_directory
 from lab.host.process import LabProcess, Processes, entry_point
@@ -49,8 +50,12 @@ class AllProcesses(Processes):
 
 
 class Stage:
-    def __init__(self, run: run_directory.Run, processes: AllProcesses, nodes: int = 3) -> None:
+    def __init__(
+        self, run: run_directory.Run, processes: AllProcesses, nodes: int = 3, flags: Sequence[str] = ()
+    ) -> None:
+        """Start the lab.  `flags`: further ones for the speakers."""
         self.run = run
+        self._flags = flags
         self.lan = Lan(run, nodes)
         self.processes = processes
         self.lan.up()
@@ -157,7 +162,7 @@ class Stage:
             "METALLB_ML_BIND_ADDR": str(host.ipv4),
             "METALLB_ML_LABELS": "app=metallb,component=speaker",
         }
-        command = [entry_point("crier-speaker"), "--log-level=debug"]
+        command = [entry_point("crier-speaker"), "--log-level=debug", *self._flags]
         return self.processes.start(f"speaker-{node}", command, namespace=host.netns, environment=environment)
 
     def _client_routes(self, router: Router) -> None:
@@ -179,6 +184,24 @@ class Stage:
 
     def change(self, kind: str, name: str, **spec: Any) -> None:
         self.rest.merge(f"{_collection(kind)}/{name}", {"spec": spec})
+
+    def set_gossip_failover(self, peer: str, value: str | None = "true") -> None:
+        self.rest.merge(f"{PEERS}/{peer}", {"metadata": {"annotations": {GOSSIP_FAILOVER_ANNOTATION: value}}})
+
+    def power_off(self, node: str) -> None:
+        for name, process in self.processes.all.items():
+            process.expected = process.expected or name.endswith(node)
+        self.lan.power_off(node)
+
+    def forget(self, router: Router, node: str, **more: Any) -> None:
+        """End a router's session with a dead node.  It would refuse the next one until its next KEEPALIVE."""
+        neighbours = self.neighbours(**more)
+        router.configure([each for each in neighbours if each.address not in self.at(node)])
+        router.configure(neighbours)
+
+    def power_on(self, node: str) -> None:
+        self.lan.power_on(node)
+        self.start_node(node)
 
     def delete(self, kind: str, *names: str) -> None:
         for name in names:

@@ -255,8 +255,18 @@ def test_a_dead_nodes_answer_is_trouble() -> None:
         (("node-1", "node-2"), ("Up",), NODES, None),
         (("node-1",), ("Up",), NODES, "the router does not send packets for 172.30.0.200 to node-2"),
         ((), ("Up",), NODES, "the router does not send packets for 172.30.0.200 to node-1, node-2"),
-        (("node-1", "node-2"), (), NODES, "BFD between node-1 and the router is not up yet"),
-        (("node-1", "node-2"), ("Down",), NODES, "BFD between node-1 and the router is not up yet"),
+        (
+            ("node-1", "node-2"),
+            (),
+            NODES,
+            "BFD or failover by gossip between node-1 and the router is not up yet",
+        ),
+        (
+            ("node-1", "node-2"),
+            ("Down",),
+            NODES,
+            "BFD or failover by gossip between node-1 and the router is not up yet",
+        ),
         (("node-1", "node-2"), ("Up",), ALONE, "the router still sends packets for 172.30.0.200 to node-1"),
     ],
 )
@@ -265,7 +275,10 @@ def test_behind_a_router_all_running_nodes_get_packets(
 ) -> None:
     """There, ARP answers and the owners that speakers report have no effect."""
     speakers = {
-        node: _status(node, reach=live, owner="", bfd=bfd) if node in live else None for node in NODES
+        node: _status(node, reach=live, owner="", fails_over=tuple(each == "Up" for each in bfd))
+        if node in live
+        else None
+        for node in NODES
     }
     assert find_problem(replace(_snapshot(speakers, owners), routed=True), live) == complaint
 

@@ -36,6 +36,7 @@ from speaker.ipc.messages import (
     KubeProxyState,
     Members,
     MemberStatus,
+    PublishBid,
     Seeds,
     Successors,
     VipStatus,
@@ -235,7 +236,7 @@ class FakeDataPlane:
                 message = messages.decode(bytes(buffer[messages.HEADER : messages.HEADER + size]))
                 if isinstance(message, DesiredStateChanges):
                     message = self._apply(message)
-                assert isinstance(message, DesiredState | Seeds | KubeProxyState | Successors)
+                assert isinstance(message, DesiredState | Seeds | KubeProxyState | Successors | PublishBid)
                 if isinstance(message, DesiredState):
                     self._received = message
                     message = DesiredState(

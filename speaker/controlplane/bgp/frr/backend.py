@@ -41,6 +41,7 @@ from speaker.controlplane.bgp.frr.changes import (
     build_config,
     changes,
     render_file,
+    resend_commands,
 )
 from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver, to_blocks
 from speaker.controlplane.bgp.frr.reload import Reload, ReloadError
@@ -147,6 +148,7 @@ class FrrBackend:
         self._peers: tuple[BgpPeer, ...] = ()
         self._node = Node(name="")
         self._routes: Routes = {}
+        self._meds: Mapping[str, int] = {}
         self._peer_settings = PeerSettings({}, {}, {})
         """The part of the wanted configuration that depends on the peers, and not on the routes."""
         self._applied = False
@@ -185,6 +187,16 @@ class FrrBackend:
         self._applied = True
         self._update_views()
         self._wakeup.set()
+
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        if meds != self._meds:
+            self._meds = meds
+            self._wakeup.set()
+
+    def explain_no_med(self) -> str:
+        if self._reload.has_reloader and not self._paths.socket(BGPD).exists():
+            return f"{self._paths.socket(BGPD)} does not exist, and FRR's reloader needs seconds for a change"
+        return ""
 
     def sessions(self) -> Sequence[SessionView]:
         return tuple(self._views.values())
@@ -274,8 +286,8 @@ class FrrBackend:
             if trio.current_time() >= retry_at:
                 self._refused.clear()
                 sent = sent_extras = ()
-            if self._applied and not are_same(sent, (self._peer_settings, self._routes)):
-                sent = (self._peer_settings, self._routes)
+            if self._applied and not are_same(sent, (self._peer_settings, self._routes, self._meds)):
+                sent = (self._peer_settings, self._routes, self._meds)
                 await self._reconcile(daemons)
                 retry_at = self._find_retry_time()
             if self._applied and not are_same(sent_extras, (self._peer_settings, self._extras.text)):
@@ -297,10 +309,13 @@ class FrrBackend:
     async def _reconcile(self, daemons: Mapping[str, Vty]) -> None:
         """Send the difference between the wanted and the running configuration.  Raises VtyError."""
         peer_settings = self._without_refused()
-        wanted = build_config(peer_settings, self._routes)
+        wanted = build_config(peer_settings, self._routes, self._meds)
         started = trio.current_time()
         blocks = changes(self._running, wanted)
         refusals = await self._send_blocks(daemons, blocks)
+        if commands := resend_commands(self._running, wanted):
+            # If bgpd refuses one, for example for a session that is down, its own timer does the same.
+            await daemons[BGPD].execute_many(["end", *commands])
         self._running = after_changes(self._running, wanted)
         self._record_refusals(refusals, peer_settings)
         if refusals:
@@ -456,10 +471,10 @@ class FrrBackend:
         retry_at = float("inf")
         self._running = RunningConfig()
         while not self._paths.socket(BGPD).exists():
-            if self._applied and not are_same(sent, (self._peer_settings, self._routes, self._extras.text)):
+            if self._applied and not are_same(sent, self._list_file_inputs()):
                 if sent:
                     await trio.sleep(self._debounce)  # wait for further changes
-                sent = (self._peer_settings, self._routes, self._extras.text)
+                sent = self._list_file_inputs()
                 failure = await self._write_file()
                 retry_at = trio.current_time() + RETRY_INTERVAL if failure else float("inf")
                 self._problem = failure or (
@@ -473,10 +488,13 @@ class FrrBackend:
             self._update_views()
             await self._wakeup.wait(trio.current_time() + POLL_INTERVAL)
 
+    def _list_file_inputs(self) -> tuple[object, ...]:
+        return self._peer_settings, self._routes, self._meds, self._extras.text
+
     async def _write_file(self) -> str:
         """Write the configuration file and let FRR read it.  Return the error, or ""."""
         peer_settings = self._peer_settings  # `apply` may replace it during the write
-        wanted = build_config(peer_settings, self._routes)
+        wanted = build_config(peer_settings, self._routes, self._meds)
         head = Block(ZEBRA, (), NEXT_HOP_TRACKING)
         undo, lines = self._extras.changes(peer_settings)
         extra_text = self._extras.render(peer_settings)

@@ -67,10 +67,20 @@ class FrrConfig:
     """For each class (see the top of this module), the `set` lines of its route-map, the tag first."""
     out_maps: Mapping[str, Mapping[int, tuple[str, ...]]]
     """For each outgoing route-map and each tag, the lines of the entry that matches the tag."""
+    meds: Mapping[str, int]
+    """The MED that all entries of an outgoing route-map set.  It is no part of the tags, so a new MED changes
+    no `network` line."""
 
 
-def build_config(peer_settings: PeerSettings, routes: Mapping[str, Mapping[Prefix, Path]]) -> FrrConfig:
-    """Build the wanted configuration.  Prefixes that are announced alike form a class."""
+def build_config(
+    peer_settings: PeerSettings,
+    routes: Mapping[str, Mapping[Prefix, Path]],
+    meds: Mapping[str, int] | None = None,
+) -> FrrConfig:
+    """Build the wanted configuration.  Prefixes that are announced alike form a class.
+
+    `routes` and `meds` are by the name of the BGPPeer.
+    """
     networks: dict[str, dict[str, int]] = {}
     classes: dict[int, tuple[str, ...]] = {}
     entries: dict[str, dict[int, tuple[str, ...]]] = {}
@@ -85,7 +95,10 @@ def build_config(peer_settings: PeerSettings, routes: Mapping[str, Mapping[Prefi
                 number, lines = _add_class(vrf, [peer_paths[index] for index in indexes], entries)
                 class_of_indexes[indexes], classes[number] = number, lines
             class_of_prefix[_text(*key)] = number
-    return FrrConfig(peer_settings, networks, classes, entries)
+    by_map = {
+        each.out_map: meds[each.peer] for _, each in peer_settings.neighbors if meds and each.peer in meds
+    }
+    return FrrConfig(peer_settings, networks, classes, entries, by_map)
 
 
 def _add_class(
@@ -367,13 +380,30 @@ def _new_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
         for number in sorted(wanted.classes.keys() - running.classes)
     ]
     for out_map, entries in wanted.out_maps.items():
-        current = running.out_maps.get(out_map, {})
-        blocks += [
-            Block(BGPD, (f"route-map {out_map} permit {number}",), entries[tag])
-            for number, tag in entry_numbers(current, entries).items()
-            if current.get(number) != tag
-        ]
+        current, med = running.out_maps.get(out_map, {}), wanted.meds.get(out_map)
+        for number, tag in entry_numbers(current, entries).items():
+            lines = entries[tag] if current.get(number) != tag else ()
+            if running.meds.get((out_map, number)) != med:
+                lines += ("no set metric" if med is None else f"set metric {med}",)
+            if lines:
+                blocks.append(Block(BGPD, (f"route-map {out_map} permit {number}",), lines))
     return blocks
+
+
+def resend_commands(running: RunningConfig, wanted: FrrConfig) -> list[str]:
+    """Return the commands that make bgpd send its routes again to each peer whose MED changes.
+
+    Without them, it applies a changed route-map only after a second.
+    """
+    return [
+        f"clear bgp vrf {router.vrf or 'default'} ipv{version} unicast {neighbor.id} soft out"
+        for router, neighbor in wanted.peer_settings.neighbors
+        if any(
+            running.meds.get((neighbor.out_map, number)) != wanted.meds.get(neighbor.out_map)
+            for number in running.out_maps.get(neighbor.out_map, ())
+        )
+        for version in neighbor.families
+    ]
 
 
 def entry_numbers(current: Mapping[int, int], entries: Mapping[int, object]) -> dict[int, int]:
@@ -433,7 +463,8 @@ def after_changes(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
     lines = (
         running.lines | {*GLOBALS, IN_MAP_ENTRY} if peer_settings.routers else running.lines - {IN_MAP_ENTRY}
     )
-    return RunningConfig(lines, routers, set(wanted.classes), out_maps, dict(peer_settings.profiles))
+    meds = {(out_map, number): med for out_map, med in wanted.meds.items() for number in out_maps[out_map]}
+    return RunningConfig(lines, routers, set(wanted.classes), out_maps, dict(peer_settings.profiles), meds)
 
 
 def _other_neighbors(current: RunningRouter | None, router: Router) -> dict[str, str]:

@@ -18,7 +18,7 @@ from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
-from crier.kube.model.bgppeer import BgpPeer
+from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeer
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
@@ -138,6 +138,12 @@ class FrrK8sBackend:
 
     def sessions(self) -> Sequence[SessionView]:
         return tuple(self._views.values())
+
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Do nothing: see `explain_no_med`."""
+
+    def explain_no_med(self) -> str:
+        return NO_MED_IN_FRR_K8S
 
     async def flush(self) -> None:
         """Return at once.  FRR sends the routes, and takes much longer than a caller would wait."""

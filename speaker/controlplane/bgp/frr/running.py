@@ -24,6 +24,7 @@ _ANY_OUT: Final = re.compile(r"route-map (crier-out-\S+) ")
 _CLASS: Final = re.compile(r"route-map crier-class-(\d{1,10}) permit")
 _TAG: Final = re.compile(r"match tag (\d{1,10})")
 _SET_TAG: Final = re.compile(r"set tag \d{1,10}")
+_SET_METRIC: Final = re.compile(r"set metric (\d{1,10})")
 _PROFILE: Final = re.compile(r"profile (crier-bfd-\S+)")
 
 
@@ -57,6 +58,8 @@ class RunningConfig:
     matches."""
     profiles: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
     """The lines of Crier's BFD profiles by their names; None for those that this process has not sent."""
+    meds: dict[tuple[str, int], int] = field(default_factory=dict)
+    """The MED that an entry of an outgoing route-map sets, by the map's name and the sequence number."""
 
 
 def parse_bgpd(text: str) -> RunningConfig:
@@ -88,6 +91,8 @@ def parse_bgpd(text: str) -> RunningConfig:
             _router_line(router, line)
         elif out_entry is not None and (match := _TAG.fullmatch(line)):
             running.out_maps[out_entry[0]][out_entry[1]] = int(match[1])
+        elif out_entry is not None and (match := _SET_METRIC.fullmatch(line)):
+            running.meds[out_entry] = int(match[1])
         elif class_number and _SET_TAG.fullmatch(line):
             # A class counts only with its tag.  Otherwise it is incomplete, and is sent again.
             running.classes.add(class_number)

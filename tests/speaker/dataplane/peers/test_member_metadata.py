@@ -21,6 +21,7 @@ from speaker.dataplane.peers.metadata import (
     find_abilities,
 )
 from speaker.ipc.availability import Availability
+from speaker.ipc.messages import MedBid
 
 CARDS = st.builds(
     MemberMetadata,
@@ -106,7 +107,8 @@ def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
 
 
 def test_fields_of_later_versions_are_ignored() -> None:
-    longer = bytearray(EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x81\x01\x02")
-    longer[len(b"\xc1crier\x01")] += 6
+    longer = bytearray(EIGHT_FIELDS + b"\x07\x90\x90\x90\x00" + b"\x94\x01\x02\xc3\x09" + b"\x81\x01\x02")
+    longer[len(b"\xc1crier\x01")] += 7
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
+    assert read.bid == MedBid(1, 2, True)

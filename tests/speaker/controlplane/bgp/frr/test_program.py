@@ -62,6 +62,20 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
             await until(lambda: bird.count() == 0)
 
 
+@pytest.mark.netns
+@pytest.mark.system
+async def test_frr_sends_each_new_med(cluster: Cluster, tmp_path: Path) -> None:
+    with rig(tmp_path) as lan:
+        bird, us = Bird(lan, 1), frr.Speaker(lan)
+        async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={us.run_dir}") as speaker:
+            await until(lambda: bird.count() == 1)
+            # Delay FRR's own timer, so that only the speaker's commands make it send the routes again.
+            us.show("configure\nbgp route-map delay-timer 600")
+            for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 4999}, 4999), ({}, 0)):
+                speaker.program.bgp.backend.set_meds(meds)
+                await until(bird.routes, lambda routes, med=wanted: f"BGP.med: {med}\n" in routes)
+
+
 async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
     for crd in yaml.safe_load_all((Path(__file__).parent / "frrk8s-crds.yaml").read_text()):
         await cluster.api.create(CRDS, crd)

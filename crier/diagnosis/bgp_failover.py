@@ -1,0 +1,75 @@
+"""Says for how long routers would send traffic to a dead node, and how to shorten that.
+
+This is no `@check`, because `crier status` runs all checks, and should not remind users each time of an
+option that they have left off.  `crier doctor` and `crier why` call it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from crier.diagnosis.bgp_routes import ESTABLISHED
+from crier.diagnosis.finding import Finding, merge_findings
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from crier.kube.model.bgppeer import BgpPeer, read_bgp_peers
+from crier.ops.remedies import Remedy, kubectl
+
+CHECK: Final = "bgp-failover"
+
+
+def describe_bgp_failover(
+    cluster: ClusterState, peers_of_node: Mapping[str, Collection[str]] | None = None
+) -> Iterator[Finding]:
+    """Yield a finding for each group of BGPPeers with the same outage.  The worst session counts for each.
+
+    `peers_of_node`: the sessions that carry one Service; None for all sessions.
+    """
+    sessions = [
+        (node, session)
+        for node, document in cluster.documents.items()
+        for session in document.bgp
+        if session.state == ESTABLISHED
+        and (peers_of_node is None or session.peer in peers_of_node.get(node, ()))
+    ]
+    if len({node for node, _ in sessions}) < 2:
+        return  # no other node could take the traffic
+    annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
+    peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, {}, None)[0]}
+    findings: dict[str, Finding] = {}
+    # Sessions with a MED come first, so that one with only BFD replaces them.
+    for _, session in sorted(sessions, key=lambda pair: not pair[1].med):
+        known = findings.get(session.peer)
+        if session.peer in peers and (known is None or known.severity == "ok"):
+            peer = peers[session.peer]
+            findings[peer.name] = _describe(
+                session, peer, cluster.namespace, is_annotated=peer.name in annotated
+            )
+    yield from merge_findings("BGPPeer", sorted(findings.items()))
+
+
+def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_annotated: bool) -> Finding:
+    outage = "a dead node would get its share of the traffic"
+    if session.med and not session.failover_problem:
+        text = f"{outage} for less than a second (failover by gossip), if the router compares the MED"
+        return Finding("ok", text, check=CHECK)
+    if session.bfd == "Up" and session.bfd_time:
+        return Finding("ok", f"{outage} for {session.bfd_time:g} s (BFD)", check=CHECK)
+    if session.bfd == "Up":
+        return Finding("ok", f"{outage} until BFD notices it", check=CHECK)
+    text = f"{outage} for up to {peer.hold_time} s, the hold time" if peer.hold_time else f"{outage} for ever"
+    if not is_annotated:
+        command = kubectl(
+            namespace, "annotate", "--overwrite", "bgppeer", peer.name, f"{GOSSIP_FAILOVER_ANNOTATION}=true"
+        )
+        remedy = Remedy(
+            "use BFD, or turn on failover by gossip (docs/failover.md#bgp-without-bfd has its limits)",
+            command,
+        )
+        return Finding("hint", text, remedy, grade="follows", check=CHECK)
+    why = session.failover_problem or "a speaker is too old for it"
+    remedy = Remedy("docs/failover.md#bgp-without-bfd says when it starts; otherwise use BFD")
+    evidence = f"failover by gossip is not in effect: {why}"
+    return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=CHECK)

@@ -1,0 +1,175 @@
+"""Decides which MED this speaker's routes have.  Does no I/O.
+
+Routers share the traffic only between routes with the same MED.  The lowest wins, and a missing MED counts as
+the lowest.  Each speaker publishes a `MedBid` by gossip, and follows these rules:
+
+1. The MED is the lowest that any speaker has published.  So it only falls, and a speaker that was outbid by
+   mistake adopts it.
+2. If a node fails, the MED falls to one below that node's.  All speakers arrive at the same number, however
+   many failures they see and whenever they see them.  So do both sides of a partition: neither wins.
+3. A speaker that reaches less than half of the speakers bids no further.
+4. The routes have the MED only while all running speakers are ready to send it to the same BGPPeers.
+5. They have none while a router may still have a route without MED from a speaker that no longer runs.  That
+   route would get all the traffic.  Other speakers may not know of it, so this one says that it is not ready.
+
+Without a MED, the routes are those of a speaker without this feature.  So that is the answer to each doubt.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from speaker.ipc.connectivity import LARGE
+from speaker.ipc.messages import MedBid
+
+FIRST_MED: Final = 1_000_000_000
+"""The MED before the first failure.  It is below 2^31, because some routers compare with a sign."""
+EPISODE: Final = 2.0
+"""Seconds in which all speakers of a large cluster notice one failure."""
+
+
+class State(Enum):
+    """What gossip knows about another speaker."""
+
+    RUNNING = auto()
+    AWAY = auto()
+    """The speaker is down, but its node works.  With graceful restart, its routes must stay in use."""
+    STOPPED = auto()
+    """The speaker has said that it stops, and nothing is known about its node."""
+    FAILED = auto()
+    UNKNOWN = auto()
+    """The speaker has a pod, but gossip has never known it, or has forgotten it."""
+
+
+class Speaker(NamedTuple):
+    """Another speaker that has sessions with the BGPPeers."""
+
+    state: State
+    bid: MedBid | None = None
+    """None if gossip has no metadata of it."""
+
+
+class _Lost(NamedTuple):
+    """A speaker that does not run, and whose routes the routers may still have."""
+
+    state: State
+    bid: MedBid | None
+    """Describes these routes; None if nothing is known about them."""
+    until: float | None
+    """The time at which the routers remove them.  None afterwards: the entry then only keeps the speaker
+    from counting as newly lost."""
+
+
+class Bidder:
+    """Follows the other speakers, and derives this speaker's MED and the bid that it publishes."""
+
+    def __init__(self, earlier: MedBid) -> None:
+        """Start from the bid that an earlier control plane of this speaker has published."""
+        self.bid = earlier
+        self.med: int | None = None
+        """The MED of the routes; None for none."""
+        self.waits_for: tuple[str, ...] = ()
+        """The nodes because of which failover by gossip is not in effect."""
+        self.lowest = earlier.med or FIRST_MED
+        """The lowest MED so far.  It is kept while the routes have none."""
+        self._running: dict[str, MedBid] = {}
+        self._lost: dict[str, _Lost] = {}
+        self._had_half = False
+        self._before_episode, self._episode_ends = self.lowest, -math.inf
+        """`lowest` before its last fall, and the time from which all running speakers have the new value."""
+
+    def update(self, peers: int, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
+        """Decide again.
+
+        `peers`: see `MedBid.peers`.  `stale_time`: the seconds for which routers keep a dead node's routes.
+        """
+        self._follow(speakers, stale_time, now)
+        working = sum(each.state in (State.RUNNING, State.AWAY) for each in speakers.values())
+        has_half = 2 * (working + 1) >= len(speakers) + 1
+        # A speaker that has just lost half of the others still bids, because the other side does.
+        self._lower(may_bid=has_half or self._had_half, now=now)
+        self._had_half = has_half
+        self._decide(peers, has_half=has_half)
+
+    def next_deadline(self) -> float:
+        """Return the time at which `update` may decide otherwise without any news."""
+        return min((each.until for each in self._lost.values() if each.until is not None), default=math.inf)
+
+    def _follow(self, speakers: Mapping[str, Speaker], stale_time: float, now: float) -> None:
+        """Remember each speaker that does not run, for as long as routers may have its routes."""
+        running = {
+            name: each.bid or MedBid() for name, each in speakers.items() if each.state is State.RUNNING
+        }
+        is_large = len(speakers) >= LARGE
+        lost = {}
+        for name in (speakers.keys() | self._lost.keys()) - running.keys():
+            state, bid = speakers.get(name, Speaker(State.UNKNOWN))
+            if (old := self._lost.get(name)) is None:
+                if name in self._running:
+                    bid = self._find_last_bid(bid or self._running[name], now, is_large=is_large)
+                lost[name] = _Lost(state, bid, now + stale_time)
+                continue
+            # An away node may be behind a partition, and keep its sessions.
+            until = now + stale_time if State.AWAY in (old.state, state) else old.until
+            until = until if until is not None and now < until else None
+            if name in speakers or until is not None:
+                # Newer metadata does not count, or a speaker that still gets it from third ones would outbid
+                # a living node again and again.
+                lost[name] = _Lost(_find_next_state(old.state, state), old.bid, until)
+        self._running, self._lost = running, lost
+
+    def _find_last_bid(self, published: MedBid, now: float, *, is_large: bool) -> MedBid:
+        """Return what routers have from a speaker that was running until now."""
+        med = published.med
+        if is_large and med:  # few speakers publish a MED that they adopt
+            med = min(med, self._before_episode if now < self._episode_ends else self.lowest)
+        # If this speaker sends no MED, the other one may have stopped to send it, too, and not have said so.
+        return MedBid(published.peers, med, published.is_sent and self.bid.is_sent)
+
+    def _lower(self, *, may_bid: bool, now: float) -> None:
+        """Apply the rules 1 to 3."""
+        meds = [bid.med for bid in self._running.values() if bid.med]
+        for state, bid, until in self._lost.values():
+            if bid is not None and bid.med:
+                is_outbid = may_bid and state is State.FAILED and until is not None
+                meds.append(max(bid.med - is_outbid, 1))
+        if (lowest := min(meds, default=FIRST_MED)) < self.lowest:
+            # The first MED that a starting speaker learns is no news for the others.
+            self._before_episode = self.lowest if self.bid.is_sent else lowest
+            self.lowest, self._episode_ends = lowest, now + EPISODE
+
+    def _decide(self, peers: int, *, has_half: bool) -> None:
+        """Apply the rules 4 and 5."""
+
+        def is_in_effect(bid: MedBid | None) -> bool:
+            return bid is not None and bid.is_sent and bid.peers == peers
+
+        # A speaker that sends the MED has made sure that it may, so unknown speakers are no danger.
+        if is_in_effect(self.bid) or any(map(is_in_effect, self._running.values())):
+            assumed = MedBid(peers, self.lowest, True)
+            self._lost |= {
+                name: each._replace(bid=assumed) for name, each in self._lost.items() if not each.bid
+            }
+        unready = [name for name, bid in self._running.items() if bid.peers != peers]
+        stale = {
+            name: each.bid
+            for name, each in self._lost.items()
+            if each.until is not None and not is_in_effect(each.bid)
+        }
+        self.waits_for = tuple(sorted((*unready, *stale))) if peers else ()
+        is_on = bool(peers) and not self.waits_for
+        # A speaker that starts on the small side of a partition must not win all traffic by sending no MED.
+        is_cut_off = bool(peers) and not has_half and not unready and not any(stale.values())
+        self.med = self.lowest if is_on or is_cut_off else None
+        self.bid = MedBid(0 if stale and not is_cut_off else peers, self.lowest, is_on) if peers else MedBid()
+
+
+def _find_next_state(old: State, seen: State) -> State:
+    """Return the state of a speaker that is still lost."""
+    if seen in (State.AWAY, State.FAILED):
+        return seen
+    # A node that was away and no longer is has failed, whatever its speaker has said before.
+    return State.FAILED if old is State.AWAY else old

@@ -1,0 +1,139 @@
+"""Attaches BGP failover by gossip to the control plane.  `bidder.py` decides.
+
+A new MED goes straight to the BGP backend.  No route is planned again, so the time hardly depends on the
+number of Services.
+"""
+
+from __future__ import annotations
+
+import math
+
+import trio
+from msgspec.structs import replace
+
+from crier.election.cluster_state import ClusterView
+from crier.inspect.speaker_documents import SpeakerDocument
+from crier.kube.events import Reference
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.resources import BGP_PEERS
+from crier.ops import logs
+from crier.ops.pacing import Wakeup
+from crier.ops.text import some
+from speaker.controlplane.feature import Context, Feature
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.features.bgp_failover.bidder import FIRST_MED, Bidder
+from speaker.features.bgp_failover.participants import Participants
+from speaker.features.bgp_failover.publisher import Publisher
+from speaker.ipc.messages import MedBid, PublishBid
+
+log = logs.get(__name__)
+
+
+class BgpFailover(Feature):
+    """Sets the MED of this node's routes, and publishes it by gossip."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._me = context.settings.node_name
+        self._participants = Participants()
+        self._bidder: Bidder | None = None
+        """None until the other speakers are known."""
+        self._publisher = Publisher(self._me, context.dataplane.own_bid)
+        self._has_plan = False
+        self._unsupported = ""
+        """Why this speaker cannot take part; "" if it can."""
+        self._meds: dict[str, int] = {}
+        self._warned: set[tuple[str, str]] = set()
+        """The UIDs of the BGPPeers on which the annotation has no effect, each with the reason."""
+        self._deadline_changed = Wakeup()
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._run_timer)
+
+    async def _run_timer(self) -> None:
+        while True:
+            expiry = self._bidder.next_deadline() if self._bidder else math.inf
+            deadline = min(expiry, self._publisher.due_at)
+            await self._deadline_changed.wait(deadline)
+            if trio.current_time() >= deadline:
+                self._update()
+
+    def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
+        context = self._context
+        if not context.watches.bgp_peers.synced:
+            return
+        objects = context.watches.bgp_peers.objects.values()
+        peers = tuple(peer for peer in objects if peer.gossip_failover)
+        if peers != self._participants.peers:
+            self._participants = Participants(peers)
+        has_gossip = context.dataplane.hello.membership
+        self._unsupported = context.bgp.backend.explain_no_med() if has_gossip else "gossip is disabled"
+        self._has_plan = True
+        self._update()
+        warnings = {(peer.uid, why): peer for peer in objects if (why := self._explain_no_effect(peer))}
+        for key in warnings.keys() - self._warned:
+            self._warn(warnings[key], key[1])
+        self._warned = set(warnings)
+
+    def handle_members(self) -> None:
+        self._update()
+
+    def may_announce_routes(self) -> bool:
+        """Hold the first routes back until the MED is known.  Without it, they would get all the traffic."""
+        return self._bidder is not None
+
+    def add_status(self, document: SpeakerDocument) -> SpeakerDocument:
+        problem = self._unsupported
+        if self._bidder is not None and self._bidder.waits_for:
+            problem = f"the routes of {some(self._bidder.waits_for)} may have no MED"
+        sessions = (
+            replace(each, med=self._meds.get(each.peer, 0), failover_problem=problem)
+            if each.peer in self._participants.names
+            else each
+            for each in document.bgp
+        )
+        return replace(document, bgp=tuple(sessions))
+
+    def _update(self) -> None:
+        if not self._has_plan:
+            return
+        context, participants, now = self._context, self._participants, trio.current_time()
+        dataplane, nodes = context.dataplane, context.watches.nodes.objects
+        takes_part = not self._unsupported and participants.includes(nodes.get(self._me))
+        peers = participants.digest if takes_part else 0
+        if self._bidder is None:
+            if not dataplane.knows_members:
+                # The first metadata must say that this speaker is ready, or the others would drop their MED.
+                if dataplane.members is not None and self._publisher.published.peers != peers:
+                    self._publisher.update(MedBid(peers, dataplane.own_bid.med or FIRST_MED), {}, now)
+                    context.send(PublishBid(self._publisher.published))
+                return
+            self._bidder = Bidder(dataplane.own_bid)
+            context.replan()
+        speakers = participants.list_speakers(
+            dataplane.member_statuses, context.watches.speaker_nodes(), nodes
+        )
+        speakers.pop(self._me, None)
+        self._bidder.update(peers, speakers, participants.stale_time, now)
+        med = self._bidder.med
+        meds = {} if med is None else dict.fromkeys(participants.names, med)
+        if meds != self._meds:
+            self._meds = meds
+            context.bgp.backend.set_meds(meds)
+            log.info("bgp_med_changed", med=med, waits_for=some(self._bidder.waits_for) or None)
+        if self._publisher.update(self._bidder.bid, speakers, now):
+            context.send(PublishBid(self._publisher.published))
+        self._deadline_changed.set()
+
+    def _explain_no_effect(self, peer: BgpPeerObject) -> str:
+        if peer.gossip_failover is None:
+            return 'its value must be "true" or "false"'
+        return self._unsupported if peer.gossip_failover else ""
+
+    def _warn(self, peer: BgpPeerObject, why: str) -> None:
+        log.warning("bgp_failover_not_supported", peer=peer.name, why=why)
+        about = Reference(BGP_PEERS.api_version, BGP_PEERS.kind, peer.namespace, peer.name, peer.uid)
+        text = f"{peer.name}: {GOSSIP_FAILOVER_ANNOTATION} has no effect: {why}"
+        self._context.record_event(events.not_supported(about, text))

@@ -1,0 +1,57 @@
+"""Decides when this speaker's bid goes into its gossip metadata.  Does no I/O.
+
+Each change of the metadata is a message to every speaker.  All speakers change their bids at the same moment,
+so 1,000 of them would send a million messages.  In a large cluster they therefore wait in the order of their
+names, and a speaker does not publish a MED that another one has published already.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Final
+
+from speaker.features.bgp_failover.bidder import Speaker, State
+from speaker.ipc.connectivity import LARGE
+from speaker.ipc.messages import MedBid
+
+TURN: Final = 0.02
+"""Seconds between two speakers that publish a change which all of them must publish."""
+ROUND: Final = 0.05
+"""Seconds between the rounds in which speakers may publish a new MED.  Each round has twice as many speakers
+as the one before, so the last of 1,000 waits for 0.5 s."""
+
+
+class Publisher:
+    """Holds a changed bid back until it is this speaker's turn."""
+
+    def __init__(self, me: str, published: MedBid) -> None:
+        self._me = me
+        self.published = published
+        self.due_at = math.inf
+        """The time at which to call `update` again."""
+        self._waiting_since: dict[bool, float] = {}
+        """Since when the MED (True) and the rest of the bid (False) wait to be published."""
+
+    def update(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> bool:
+        """Return True if `published` has changed, and must be sent."""
+        if bid == self.published:
+            self._waiting_since, self.due_at = {}, math.inf
+            return False
+        self.due_at = self._find_turn(bid, speakers, now) if len(speakers) >= LARGE else now
+        if now < self.due_at:
+            return False
+        self.published, self._waiting_since, self.due_at = bid, {}, math.inf
+        return True
+
+    def _find_turn(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> float:
+        """Return the time at which to publish the bid; infinity if no other speaker needs it."""
+        running = {name: each.bid for name, each in speakers.items() if each.state is State.RUNNING}
+        rank = sum(name < self._me for name in running)
+        delays = {}
+        if (bid.peers, bid.is_sent) != (self.published.peers, self.published.is_sent):
+            delays[False] = TURN * rank
+        if bid.med not in (self.published.med, *(each.med for each in running.values() if each)):
+            delays[True] = ROUND * rank.bit_length()
+        self._waiting_since = {part: self._waiting_since.get(part, now) for part in delays}
+        return min((self._waiting_since[part] + delay for part, delay in delays.items()), default=math.inf)

@@ -1,0 +1,58 @@
+"""Tests that real routers without BFD drop a dead node, because the others announce a lower MED."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.routed.stage import Stage
+from tests.tools.waiting import wait_until
+
+pytestmark = [pytest.mark.system, pytest.mark.netns]
+
+WEB, WEB6 = "198.51.100.1", "fd00:c71e:8::1"
+NODE = "node-1"
+PEERS = ("frr", "bird")
+
+
+def wait_for_meds(stage: Stage, *, are_sent: bool) -> None:
+    def read() -> set[bool]:
+        return {bool(stage.session(node, peer).get("med")) for node in stage.lan.nodes for peer in PEERS}
+
+    wait_until(read, lambda found: found == {are_sent})
+
+
+def wait_for_hops(stage: Stage, wanted: frozenset[str]) -> None:
+    for router in stage.routers:
+        stage.hops(router, WEB, wanted)
+        wait_until(router.fib, lambda fib: len(fib.get(WEB6, ())) == len(wanted))
+
+
+def test_routers_drop_a_dead_node_while_its_sessions_are_up(stage: Stage) -> None:
+    """FRR has eBGP and BIRD iBGP.  The hold time is longer than any wait of the test."""
+    for router in stage.routers:
+        router.configure(stage.neighbours(bfd=None))
+    stage.peers(dualStackAddressFamily=True, holdTime="180s")
+    stage.make("BGPAdvertisement", "ad")
+    stage.service("web", WEB, WEB6, local=True)
+    for peer in PEERS:
+        stage.set_gossip_failover(peer)
+    wait_for_meds(stage, are_sent=True)
+    wait_for_hops(stage, stage.addresses)
+
+    stage.power_off(NODE)
+    try:
+        wait_for_hops(stage, stage.addresses - stage.at(NODE))
+        for router in stage.routers:
+            assert {route.next_hop for route in router.known(f"{WEB}/32")} == stage.addresses
+        assert NODE not in stage.serving(WEB, 10)
+    finally:
+        for router in stage.routers:
+            stage.forget(router, NODE, bfd=None)
+        stage.power_on(NODE)
+    wait_for_meds(stage, are_sent=True)
+    wait_for_hops(stage, stage.addresses)
+
+    for peer in PEERS:
+        stage.set_gossip_failover(peer, None)
+    wait_for_meds(stage, are_sent=False)
+    wait_for_hops(stage, stage.addresses)

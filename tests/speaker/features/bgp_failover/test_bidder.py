@@ -1,0 +1,103 @@
+"""Tests the rules for the MED that the search does not reach, and their cost in a large cluster."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+import pytest
+
+from speaker.features.bgp_failover.bidder import EPISODE, FIRST_MED, Bidder, Speaker, State
+from speaker.features.bgp_failover.publisher import TURN, Publisher
+from speaker.ipc.messages import MedBid
+
+PEERS, STALE_TIME, MED = 7, 90.0, 5000
+ON = MedBid(PEERS, MED, True)
+RUNNING, AWAY, STOPPED, FAILED = (
+    Speaker(state, ON) for state in (State.RUNNING, State.AWAY, State.STOPPED, State.FAILED)
+)
+UNKNOWN = Speaker(State.UNKNOWN)
+
+
+def follow(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -> Bidder:
+    """Return a speaker that has seen these views, one each second."""
+    bidder = Bidder(earlier or MedBid())
+    for now, view in enumerate(views):
+        bidder.update(PEERS, view, STALE_TIME, now)
+    return bidder
+
+
+@pytest.mark.parametrize(
+    ("states", "med"),
+    [
+        ((FAILED,), MED - 1),
+        ((FAILED, UNKNOWN), MED - 1),
+        ((AWAY,), MED),
+        ((STOPPED, UNKNOWN), MED),
+        ((AWAY, STOPPED), MED - 1),
+        ((AWAY, Speaker(State.AWAY), UNKNOWN), MED - 1),
+    ],
+)
+def test_only_a_failed_node_is_outbid(states: tuple[Speaker, ...], med: int) -> None:
+    assert follow(*({"b": state, "c": RUNNING} for state in (RUNNING, *states))).med == med
+
+
+def test_a_node_is_outbid_once_although_its_metadata_still_arrives() -> None:
+    adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, True))
+    assert follow({"b": RUNNING}, {"b": FAILED}, {"b": adopted}).med == MED - 1
+
+
+def test_the_small_side_of_a_partition_bids_only_once() -> None:
+    adopted = MedBid(PEERS, MED - 1, True)
+    cut = dict.fromkeys("cde", FAILED)
+    views = [{"b": Speaker(state, adopted), **cut} for state in (State.RUNNING, State.FAILED)]
+    assert follow(dict.fromkeys("bcde", RUNNING), *views).med == MED - 1
+
+
+def test_a_speaker_that_starts_cut_off_has_the_worst_med() -> None:
+    assert follow({"b": UNKNOWN, "c": UNKNOWN}).med == FIRST_MED
+
+
+def test_a_restarted_control_plane_keeps_the_med() -> None:
+    assert follow({"b": UNKNOWN}, earlier=ON).bid == ON
+
+
+def test_the_med_never_reaches_that_of_a_route_without_one() -> None:
+    last = MedBid(PEERS, 1, True)
+    assert follow({"b": Speaker(State.RUNNING, last)}, {"b": Speaker(State.FAILED, last)}).med == 1
+
+
+def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
+    old = MedBid()
+    bidder = follow({"b": Speaker(State.RUNNING, old)}, {"b": Speaker(State.FAILED, old)}, {})
+    assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (None, ("b",), 1 + STALE_TIME)
+    bidder.update(PEERS, {}, STALE_TIME, bidder.next_deadline())
+    assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (FIRST_MED, (), math.inf)
+
+
+LARGE = {f"n{number:03}": RUNNING for number in range(1000)}
+PUBLISHED = {"n000": Speaker(State.RUNNING, MedBid(PEERS, MED - 1, True))}
+
+
+def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_med() -> None:
+    bidder = follow(LARGE, LARGE | PUBLISHED)
+    bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED}, STALE_TIME, 1.5)
+    assert bidder.med == MED - 1, "this is the failure because of which the MED has just fallen"
+    bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED, "n002": FAILED}, STALE_TIME, 1 + EPISODE)
+    assert bidder.med == MED - 2
+
+
+def test_in_a_large_cluster_one_speaker_publishes_a_new_med() -> None:
+    bid = MedBid(PEERS, MED - 1, True)
+    publishers = {name: Publisher(name, ON) for name in list(LARGE)[::37]}
+    assert [name for name, each in publishers.items() if each.update(bid, LARGE, 0)] == ["n000"]
+    del publishers["n000"]
+    assert all(each.due_at <= 0.5 for each in publishers.values()), "if the first one does not know the MED"
+    assert not any(each.update(bid, LARGE | PUBLISHED, 60) for each in publishers.values())
+
+
+def test_in_a_large_cluster_speakers_take_turns_to_publish_that_they_are_ready() -> None:
+    publisher = Publisher("n500", MedBid())
+    assert not publisher.update(ON, LARGE, 0)
+    assert publisher.due_at == 500 * TURN
+    assert publisher.update(ON, LARGE, publisher.due_at)

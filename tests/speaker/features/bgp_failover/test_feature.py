@@ -1,0 +1,117 @@
+"""Tests failover by gossip in a running control plane, from the annotation to the BGP backend."""
+
+from __future__ import annotations
+
+import json
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+from crier.kube import resources
+from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
+from speaker.controlplane.bgp.peer_session import PeerSession
+from speaker.features.bgp_failover.bidder import FIRST_MED
+from speaker.ipc.messages import MedBid, Members, MemberStatus, PublishBid
+from tests.speaker.controlplane.lab import SPACE, open_cluster, running
+from tests.tools.waiting import until
+
+VIP = "10.20.30.1"
+
+
+@pytest.fixture
+async def cluster(virtual_clock, monkeypatch):
+    """A cluster with two BGPPeers, of which `tor` has the annotation.  No session connects."""
+    monkeypatch.setattr(PeerSession, "run", AsyncMock())
+    async with open_cluster() as opened:
+        for number, name in enumerate(("plain", "tor"), 1):
+            spec = {"myASN": 65001, "peerASN": 65000, "peerAddress": f"192.0.2.10{number}"}
+            await opened.make(resources.BGP_PEERS, name, SPACE, spec=spec)
+        await annotate(opened, "true")
+        await opened.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
+        await opened.make_service("web", VIP)
+        yield opened
+
+
+async def annotate(cluster, value, **spec):
+    patch = {"metadata": {"annotations": {GOSSIP_FAILOVER_ANNOTATION: value}}, "spec": spec}
+    await cluster.api.patch(resources.BGP_PEERS, "tor", patch, namespace=SPACE)
+
+
+def list_bids(speaker):
+    return [each.bid for each in speaker.dataplane.down if isinstance(each, PublishBid)]
+
+
+async def tell(speaker, bid, *, reachable=True, **more):
+    """Report the other speaker."""
+    me = MemberStatus("iris1", "192.0.2.1", 7946, "alive", True)
+    other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable, bid=bid, **more)
+    await speaker.dataplane.tell(Members((me, other), True))
+
+
+async def read_meds(speaker):
+    sessions = json.loads((await speaker.fetch("/status"))[1])["bgp"]
+    return {each["peer"]: (each["med"], each["failover_problem"]) for each in sessions}
+
+
+async def join(cluster, speaker):
+    """Let the speaker join a cluster whose MED is 5000.  Return the other speaker's bid."""
+    await speaker.dataplane.tell(Members((), False))
+    (first,) = await until(lambda: list_bids(speaker))
+    assert first == MedBid(first.peers, FIRST_MED, False)
+    await cluster.rest()
+    assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
+    theirs = MedBid(first.peers, 5000, True)
+    await tell(speaker, theirs)
+    await until(lambda: read_meds(speaker), lambda found: found == {"plain": (0, ""), "tor": (5000, "")})
+    return theirs
+
+
+async def test_the_med_falls_when_a_node_fails(cluster):
+    async with running(cluster) as speaker:
+        theirs = await join(cluster, speaker)
+        await tell(speaker, theirs, reachable=False, stopping=True)
+        await cluster.rest()
+        assert list_bids(speaker)[-1] == theirs
+        await tell(speaker, theirs, reachable=False)
+        await until(lambda: list_bids(speaker)[-1] == MedBid(theirs.peers, 4999, True))
+        assert (await read_meds(speaker))["tor"] == (4999, "")
+        await annotate(cluster, None)
+        await until(lambda: list_bids(speaker)[-1] == MedBid())
+        assert (await read_meds(speaker))["tor"] == (0, "")
+
+
+async def test_a_node_that_the_peer_does_not_select_is_ignored(cluster):
+    await annotate(cluster, "true", nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": "iris1"}}])
+    async with running(cluster) as speaker:
+        await tell(speaker, MedBid())
+        await until(lambda: read_meds(speaker), lambda found: found.get("tor") == (FIRST_MED, ""))
+
+
+async def test_a_dead_speaker_without_med_delays_the_start_by_the_hold_time(cluster):
+    await annotate(cluster, "true", holdTime="9s")
+    async with running(cluster) as speaker:
+        await tell(speaker, MedBid(), reachable=False)
+        waiting = (0, "the routes of iris2 may have no MED")
+        await until(lambda: read_meds(speaker), lambda found: found.get("tor") == waiting)
+        await trio.sleep(9)
+        assert (await read_meds(speaker))["tor"] == (FIRST_MED, "")
+
+
+@pytest.mark.parametrize(
+    ("value", "flags", "membership", "why"),
+    [
+        ("yes", (), True, 'must be "true" or "false"'),
+        ("true", ("--bgp-type=frr-k8s",), True, "FRR-K8s"),
+        ("true", (), False, "gossip is disabled"),
+    ],
+)
+async def test_an_event_says_if_the_annotation_has_no_effect(cluster, value, flags, membership, why):
+    await annotate(cluster, value)
+    async with running(cluster, *flags, membership=membership) as speaker:
+        await tell(speaker, MedBid())
+        (event,) = await until(lambda: cluster.listed(resources.EVENTS, SPACE))
+        assert (event["involvedObject"]["name"], event["reason"]) == ("tor", "notSupported")
+        assert why in event["message"]
+        await until(lambda: speaker.program.bgp.routes.by_peer)
+        assert list_bids(speaker) == []

@@ -1,0 +1,109 @@
+"""Searches all cases of one or two faults: failover by gossip must never be worse than none."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from speaker.features.bgp_failover.bidder import State
+from tests.speaker.features.bgp_failover.explorer import (
+    Fault,
+    World,
+    come_back,
+    die,
+    expire,
+    false_alarm,
+    heal,
+    make_world,
+    partition,
+    restart,
+    roll_back,
+    search,
+    stop,
+    toggle,
+)
+from tests.tools.extended import extended
+
+FAULTS = (die, stop, restart, roll_back, false_alarm, toggle)
+STARTS = {
+    "on": make_world,
+    "on after a failure": lambda size: next(come_back(next(die(make_world(size)))[1].settle()))[1].settle(),
+    "off": lambda size: make_world(size, peers=0),
+    "one old speaker": lambda size: make_world(size, old=1),
+}
+
+
+def find_rests(first: World, *faults: Fault) -> list[tuple[World, str]]:
+    found = list(search(first, faults))
+    assert found
+    return found
+
+
+def check_all_share(first: World, *faults: Fault) -> None:
+    for world, story in find_rests(first, *faults):
+        assert world.in_use >= world.select(State.RUNNING), story
+        later = expire(world)
+        assert later.in_use >= later.select(State.RUNNING), story
+
+
+@pytest.mark.parametrize("size", [2, 3, extended(4)])
+@pytest.mark.parametrize("start", ["on", "on after a failure"])
+def test_the_router_drops_a_dead_node(start: str, size: int) -> None:
+    for world, story in find_rests(STARTS[start](size), die):
+        assert world.in_use == world.select(State.RUNNING), story
+
+
+def test_it_drops_each_further_one() -> None:
+    for after_first, _ in find_rests(make_world(3), die):
+        for world, story in find_rests(after_first, die):
+            assert world.in_use == world.select(State.RUNNING), story
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_a_node_whose_speaker_restarts_keeps_its_share(size: int) -> None:
+    first = STARTS["on after a failure"](size)
+    for faults in ((stop,), (stop, come_back)):
+        for world, story in find_rests(first, *faults):
+            assert [node.route for node in world.nodes] == [node.route for node in first.nodes], story
+
+
+@pytest.mark.parametrize("size", [2, 3, extended(4)])
+def test_no_side_of_a_partition_wins(size: int) -> None:
+    check_all_share(make_world(size), partition)
+
+
+@pytest.mark.parametrize("size", [2, extended(3)])
+@pytest.mark.parametrize("start", ["on after a failure", "off", "one old speaker"])
+def test_all_running_nodes_share_after_any_two_faults(start: str, size: int) -> None:
+    pairs = [*product(FAULTS, FAULTS), (die, come_back), (stop, come_back)]
+    for first, second in pairs:
+        if size == 2 and first in (die, stop) and second is false_alarm:
+            continue  # no second speaker runs
+        if (first, second) in ((roll_back, die), (roll_back, stop), (false_alarm, stop)):
+            # No speaker can know of a route whose sender is lost before gossip has carried its bid.
+            for world, _ in find_rests(STARTS[start](size), first):
+                check_all_share(world, second)
+        else:
+            check_all_share(STARTS[start](size), first, second)
+
+
+def test_a_bid_that_gossip_never_carried_wins_only_while_its_node_works() -> None:
+    for world, _ in find_rests(make_world(2), false_alarm, stop):
+        check_all_share(world, come_back)
+        check_all_share(world, die)
+
+
+@pytest.mark.parametrize("size", [2, extended(3)])
+@pytest.mark.parametrize("fault", [die, restart, roll_back, toggle])
+def test_all_running_nodes_share_after_a_partition_with_a_fault(fault: Fault, size: int) -> None:
+    for during, _ in find_rests(STARTS["on after a failure"](size), partition):
+        check_all_share(during, fault, heal)
+
+
+@pytest.mark.parametrize("size", [2, 3])
+def test_failover_starts_when_the_routes_without_med_have_expired(size: int) -> None:
+    for world, story in find_rests(make_world(size, peers=0), die, toggle):
+        running = world.select(State.RUNNING)
+        assert not any(world.nodes[number].route for number in running), story
+        assert all(expire(world).nodes[number].route for number in running), story
