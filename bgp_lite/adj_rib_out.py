@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import repeat
+from operator import itemgetter
 from typing import Final
 
 from bgp_lite.errors import UsageError
@@ -212,6 +213,14 @@ class AdjRibOut:
         """Mark all routes of a family to be sent again, for example because their next hop has changed."""
         self.sent.update((prefix, _RESEND) for prefix in self.sent if prefix.family is family)
         self._changed.update((prefix, None) for prefix in self.wanted if prefix.family is family)
+
+    def resend_sorted(self) -> None:
+        """Mark all routes to be sent again, in an order that is the same on all hosts.
+
+        If several hosts do that at once, the router gets their routes to a prefix at nearly the same time.
+        """
+        self.sent = dict.fromkeys(self.sent, _RESEND)
+        self._changed = dict.fromkeys(sorted(self.wanted, key=itemgetter(1))) | self._changed
 
     def withheld_families(self) -> set[Family]:
         """Return the address families of wanted routes that were not sent although no change is pending."""

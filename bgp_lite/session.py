@@ -211,8 +211,7 @@ class Session:
             return []
         self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
         self._encoding = replace(self._encoding, med=med)
-        for family in self._encoding.families:
-            self.rib.resend(family)
+        self.rib.resend_sorted()
         return [Flush()]
 
     def failed(self, now: float, why: Explanation | str) -> list[Effect]:

@@ -39,15 +39,15 @@ def test_a_new_med_sends_all_routes_again() -> None:
     assert router.session.rib.sent == ROUTES
 
 
-def test_many_routes_share_few_updates() -> None:
+def test_many_routes_share_few_updates_in_sorted_order() -> None:
     router = Router()
     routes = {parse_prefix(f"10.0.{number >> 8}.{number & 255}/32"): Path() for number in range(10_000)}
-    router.session.rib.replace(routes)
+    router.session.rib.replace(dict(reversed(routes.items())))
     router.establish()
     router.received_messages.clear()
     router.do(router.session.set_med(1))
     assert len(router.received_messages) == 13
-    assert take_meds(router).keys() == routes.keys()
+    assert list(take_meds(router)) == list(routes)
 
 
 @pytest.mark.parametrize("med", [-1, 1 << 32, "1"])
