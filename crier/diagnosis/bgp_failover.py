@@ -68,6 +68,7 @@ def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_a
             "use BFD, or turn on failover by gossip (docs/failover.md#bgp-without-bfd has its limits)",
             command,
         )
+        text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
         return Finding("hint", text, remedy, grade="follows", check=CHECK)
     why = session.failover_problem or "a speaker is too old for it"
     remedy = Remedy("docs/failover.md#bgp-without-bfd says when it starts; otherwise use BFD")

@@ -49,6 +49,7 @@ MAIN_STEPS: Final = (
     StepName.BGP,
     StepName.CLIENT,  # a test connection over the LAN, from another node or from this machine
     StepName.REPLIES,  # replies to real clients, seen in a node's conntrack
+    StepName.BGP_FAILOVER,
     StepName.LAN,  # which host has replied to an ARP or NDP request on the LAN
     StepName.PORT,  # a node's own test connection to the VIP
     StepName.HERE,  # a test from this machine that proves nothing, or was not sent

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from crier.diagnosis import bgp_failover
 from crier.diagnosis.checks import egress
 
 
@@ -26,6 +27,8 @@ class StepName(StrEnum):
     LAYER2 = "layer 2"
     """Which nodes may announce the Service by ARP or NDP (its candidates)."""
     BGP = "bgp"
+    BGP_FAILOVER = bgp_failover.CHECK
+    """For how long routers would send traffic to a dead node."""
     NODE = "node"
     """Why the VIP is on this candidate."""
     SUBNET = "subnet"

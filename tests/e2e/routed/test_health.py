@@ -108,3 +108,17 @@ def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
     ((state, advice),) = findings(stage, "bfd")
     assert state == "warn"
     assert advice.endswith("tcpdump -eni any udp port 3784 or 4784")
+
+
+def test_doctor_and_why_say_how_long_a_death_would_last(stage: Stage) -> None:
+    def list_states() -> list[str]:
+        checks, steps = crier(stage, "doctor")["checks"], crier(stage, "why", "web")["steps"]
+        return [each["state"] for each in (*checks, *steps) if "bgp-failover" in each.values()]
+
+    stage.make("BGPPeer", "frr", **stage.towards(stage.frr))
+    stage.make("BGPAdvertisement", "ad")
+    stage.service("web", WEB)
+    wait_until(list_states, lambda found: found == ["warn", "warn"])
+    assert "dead node" not in problems(stage)
+    stage.set_gossip_failover("frr")
+    wait_until(list_states, lambda found: found == ["ok", "ok"])
