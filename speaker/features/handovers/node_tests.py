@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from crier.election.moves import find_ready_nodes
 from crier.inspect.lan_document import LanConnection
+from crier.net.tcp_check import connect
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.controlplane.pages.lan_check import check_targets
@@ -29,6 +30,8 @@ class NodeTest(NamedTuple):
     targets: list[LanConnection]
     needs_accept: bool
     """True if each address must accept a SYN.  Otherwise any reply is enough, also a reset."""
+    has_same_pods: bool = False
+    """True if this node forwards to the same pods as the tested one, as with the policy Cluster."""
 
     def judge(self, results: Iterable[LanConnection]) -> bool:
         """Return whether the test has passed.  It has if no SYN could be sent, which shows no fault."""
@@ -43,7 +46,10 @@ def choose_test(plan: L2Plan, services: Sequence[PlannedService], node: str) -> 
     # With the policy Local, the node's kube-proxy must know a pod that may be new, so that Service is best.
     if planned := max(filter(_is_testable, services), key=lambda each: each.service.is_local, default=None):
         # A terminating pod may have closed its port already.  Then a reset shows that the way works.
-        return NodeTest(_list_targets(planned, node), needs_accept=bool(find_ready_nodes(planned.slices)))
+        needs_accept = bool(find_ready_nodes(planned.slices))
+        return NodeTest(
+            _list_targets(planned, node), needs_accept, has_same_pods=not planned.service.is_local
+        )
     # Other Services on the same LAN show at least that the node may send from the pool's addresses.
     lan = services[0].vips[0].group
     others = (
@@ -67,5 +73,20 @@ def _list_targets(planned: PlannedService, node: str) -> list[LanConnection]:
 
 async def run_test(context: Context, test: NodeTest) -> bool:
     """Send the SYNs of a test, and return whether it has passed."""
-    balance = context.settings.balance
-    return test.judge(await check_targets(context.dataplane, test.targets, SYN_TIMEOUT, balance=balance))
+    return test.judge(await _send(context, test))
+
+
+async def is_no_worse(context: Context, test: NodeTest) -> bool:
+    """Return whether the node passes the test, or refuses connections that this node refuses, too."""
+    results = await _send(context, test)
+    if test.judge(results):
+        return True
+    if not test.has_same_pods or not all(each.refused for each in results):
+        return False
+    # The pods' port may be closed.  Otherwise this completes a connection, which their program sees.
+    outcomes = [await connect(each.address, each.port, SYN_TIMEOUT) for each in results]
+    return all(isinstance(each, ConnectionRefusedError) for each in outcomes)
+
+
+async def _send(context: Context, test: NodeTest) -> list[LanConnection]:
+    return await check_targets(context.dataplane, test.targets, SYN_TIMEOUT, balance=context.settings.balance)

@@ -121,7 +121,7 @@ class HandoverReporter:
             services = [each for each in map(plan.services.get, handover.services) if each and each.vips]
             if services:
                 chosen = node_tests.choose_test(plan, services, handover.target)
-                has_passed = await node_tests.run_test(self._context, chosen)
+                has_passed = await node_tests.is_no_worse(self._context, chosen)
                 self._handovers.note_test(handover, unix_time(), has_passed=has_passed)
 
         async with trio.open_nursery() as nursery:

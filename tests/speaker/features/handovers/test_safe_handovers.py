@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from msgspec.structs import replace as replace_field
@@ -11,6 +12,7 @@ from msgspec.structs import replace as replace_field
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
 from speaker.controlplane.l2.plan import plan
+from speaker.features.handovers import node_tests
 from speaker.features.handovers.node_tests import choose_test
 from speaker.features.handovers.safe_handovers import (
     FAILURES_TO_REPORT,
@@ -194,3 +196,19 @@ def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a:
     assert passes(a)
     a.put("other", "10.20.30.2", ready="c")
     assert [passes(a), passes(a, refused=3)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("local", "own_outcome", "may_move"),
+    [(False, ConnectionRefusedError(), True), (False, None, False), (True, ConnectionRefusedError(), False)],
+    ids=["closed port", "works here", "another pod"],
+)
+async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_node_too(
+    a: NodeA, monkeypatch: pytest.MonkeyPatch, local: bool, own_outcome, may_move: bool
+) -> None:
+    a.put(ready="b", local=local)
+    test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
+    refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
+    monkeypatch.setattr(node_tests, "check_targets", AsyncMock(return_value=refusals))
+    monkeypatch.setattr(node_tests, "connect", AsyncMock(return_value=own_outcome))
+    assert await node_tests.is_no_worse(MagicMock(), test) is may_move
