@@ -20,8 +20,8 @@ HEADLINES: Final = (
     ("power-off", 0, "A node lost power"),
     ("return", 0, "It booted again"),
     ("hiccup", 0, "A cable hiccuped"),
-    ("drain", 0, "A node was drained"),
-    ("drain", 1, "It was undrained"),
+    ("drain", 0, "Node cordoned"),
+    ("drain", 1, "Node uncordoned"),
     ("update", 0, "Speakers upgraded"),
 )
 """Each event of the story, with its scenario and the index of its phase."""

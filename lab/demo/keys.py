@@ -23,7 +23,7 @@ ACTIONS: Final = {
     "p": ("power-off", "pull plug"),
     "c": ("hiccup", "cut cable 1 s"),
     "k": ("kill", "kill speaker"),
-    "d": ("drain", "drain"),
+    "d": ("drain", "cordon"),
     "b": ("return", "bring back"),
 }
 """The scenario and the label of each key."""

@@ -57,6 +57,8 @@ class SpeakerStatus:
     """For each BGP session, whether BFD is up or failover by gossip is in effect."""
     balancing: frozenset[str] | None = None
     """The nodes that can serve connections of other nodes; None without `--balance`."""
+    keeping: frozenset[str] = frozenset()
+    """The nodes with connection persistence."""
 
     @property
     def reachable(self) -> frozenset[str]:
@@ -85,6 +87,7 @@ def decode_status(document: Mapping[str, Any]) -> SpeakerStatus:
             balancing=frozenset(str(m["name"]) for m in document["members"] or () if m.get("balances"))
             if document.get("balancing", {}).get("enabled")
             else None,
+            keeping=frozenset(str(m["name"]) for m in document["members"] or () if m.get("keeps")),
         )
     except (KeyError, TypeError, AttributeError) as problem:
         raise LabError(f"a speaker's /status is not as documented: {problem!r}") from None
@@ -111,12 +114,17 @@ class Snapshot:
 
 
 def find_client_problem(
-    snapshot: Snapshot, live: frozenset[str], without_speaker: frozenset[str] = frozenset()
+    snapshot: Snapshot,
+    live: frozenset[str],
+    without_speaker: frozenset[str] = frozenset(),
+    cordoned: frozenset[str] = frozenset(),
 ) -> str | None:
     """Return the first problem that the client sees, as a sentence, or None.  See `find_problem`."""
     for address, vip in snapshot.vips.items():
+        if remaining := cordoned.intersection(vip.owners):
+            return f"{address} has not left the cordoned {', '.join(sorted(remaining))} yet"
         if snapshot.routed:
-            if missing := live - set(vip.owners):
+            if missing := live - cordoned - set(vip.owners):
                 return f"the router does not send packets for {address} to {', '.join(sorted(missing))}"
             if failed_nodes := set(vip.owners) - live:
                 return f"the router still sends packets for {address} to {', '.join(sorted(failed_nodes))}"
@@ -132,7 +140,10 @@ def find_client_problem(
 
 
 def find_problem(
-    snapshot: Snapshot, live: frozenset[str], without_speaker: frozenset[str] = frozenset()
+    snapshot: Snapshot,
+    live: frozenset[str],
+    without_speaker: frozenset[str] = frozenset(),
+    cordoned: frozenset[str] = frozenset(),
 ) -> str | None:
     """Return why the lab is not steady; None if it is steady.
 
@@ -147,6 +158,7 @@ def find_problem(
 
     `live`: the nodes with a running speaker.  `without_speaker`: the other nodes that run.  They keep their
     VIPs, and the speaker of one other node responds with their MAC address (proxy ARP).
+    `cordoned`: the nodes in `live` that must give up their VIPs and routes, if that resets no connection.
     """
     for node in sorted(live):
         status = snapshot.speakers.get(node)
@@ -160,7 +172,9 @@ def find_problem(
             return f"{node} still reports as reachable: {', '.join(sorted(failed_nodes))}"
         if status.balancing is not None and (missing := live - status.balancing):
             return f"{node} passes no connection on to {', '.join(sorted(missing))} yet"
-    if client_problem := find_client_problem(snapshot, live, without_speaker):
+        if not live <= status.keeping:
+            cordoned = frozenset()
+    if client_problem := find_client_problem(snapshot, live, without_speaker, cordoned):
         return client_problem
     for node in sorted(live):
         status = snapshot.speakers[node]

@@ -55,13 +55,13 @@ class Fault(StrEnum):
     OFF = "no power"
     CUT = "cut off"
     NO_SPEAKER = "no speaker"
-    DRAINED = "drained"
+    CORDONED = "cordoned"
 
 
 FAULT_SCENARIOS: Final = {
     "stop": ("SIGTERM to the speaker on {}", Fault.NO_SPEAKER),
     "kill": ("kill -9 of the speaker on {}", Fault.NO_SPEAKER),
-    "drain": ("{} is drained", Fault.DRAINED),
+    "drain": ("{} is cordoned", Fault.CORDONED),
     "partition": ("{} is cut off, its link stays up", Fault.CUT),
     "power-off": ("{} loses power", Fault.OFF),
     "hiccup": (f"the cable of {{}} is cut for {HICCUP_TIME:g} s", Fault.CUT),
@@ -72,7 +72,7 @@ REPAIR_TEXTS: Final = {
     Fault.OFF: "{} boots",
     Fault.CUT: "{} is back on the LAN",
     Fault.NO_SPEAKER: "the speaker on {} starts again",
-    Fault.DRAINED: "{} is no longer drained",
+    Fault.CORDONED: "{} is uncordoned",
 }
 
 
@@ -205,7 +205,7 @@ class ScenarioRunner:
             case "kill":
                 cluster.kill_speaker(node)
             case "drain":
-                await self._drain(node, True)
+                await self._cordon(node, True)
             case "power-off":
                 cluster.power_off(node)
             case "partition":
@@ -228,8 +228,8 @@ class ScenarioRunner:
             case Fault.NO_SPEAKER:
                 await self._cluster.speaker(node).wait(STEADY_TIMEOUT)
                 self._cluster.start_speaker(node)
-            case Fault.DRAINED:
-                await self._drain(node, False)
+            case Fault.CORDONED:
+                await self._cordon(node, False)
             case Fault.OFF:
                 await self._cluster.power_on(node)
             case Fault.CUT:
@@ -238,11 +238,12 @@ class ScenarioRunner:
             timer.cancel()
             await self._set_ready(node, True)
 
-    async def _drain(self, node: str, drained: bool) -> None:
+    async def _cordon(self, node: str, cordoned: bool) -> None:
+        """Do the first step of `kubectl drain`, or undo it.  MetalLB gets the label that drains it, too."""
         kubelet = self._cluster.kubelet
-        await trio.to_thread.run_sync(
-            kubelet.drain if self._cluster.runs_crier else kubelet.exclude, node, drained
-        )
+        await trio.to_thread.run_sync(kubelet.cordon, node, cordoned)
+        if not self._cluster.runs_crier:
+            await trio.to_thread.run_sync(kubelet.exclude, node, cordoned)
 
     # -- the parts
 
@@ -268,13 +269,14 @@ class ScenarioRunner:
 
     def _find_problem(self, snapshot: Snapshot) -> str | None:
         healthy_nodes = frozenset(self._cluster.lan.nodes.keys() - self.faults.keys())
-        live = healthy_nodes | {node for node, fault in self.faults.items() if fault is Fault.DRAINED}
+        cordoned = frozenset(node for node, fault in self.faults.items() if fault is Fault.CORDONED)
+        live = healthy_nodes | cordoned
         if not self._cluster.runs_crier:
             return find_client_problem(snapshot, live) or find_misplaced_vip(
                 snapshot, self._first_owners, healthy_nodes
             )
         without_speaker = frozenset(node for node, fault in self.faults.items() if fault is Fault.NO_SPEAKER)
-        return find_problem(snapshot, live, without_speaker)
+        return find_problem(snapshot, live, without_speaker, cordoned)
 
     def _list_responders(self, vip: VipView) -> tuple[str, ...]:
         """Return the nodes that respond to ARP or NDP for a VIP.

@@ -137,7 +137,7 @@ def test_keys_cause_faults_in_a_terminal(tmp_path: Path) -> None:
         press(b"b", f"{node} has no fault")
         press(b"p", f"{node}  no power.*(?s:.*)gratuitous ARP: 172.30.0.200")
         press(b"b", rf"{node} boots +\d")
-        press(b"1d", r"node-1 is drained +\d")
+        press(b"1d", r"node-1 is cordoned +\d")
         press(b"\x1b[Bk", r"speaker on node-2 +\d")
         press(b"3c", "node-3 is the last healthy node")
         press(b"q", "failover.pcap")

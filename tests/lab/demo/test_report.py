@@ -245,6 +245,21 @@ def test_each_reason_for_not_being_steady_is_named(
     assert complaint in reason
 
 
+@pytest.mark.parametrize(
+    ("cordoned", "keeping", "complaint"),
+    [
+        ("node-1", NODES, "172.30.0.200 has not left the cordoned node-1 yet"),
+        ("node-1", frozenset(), None),
+        ("node-2", NODES, None),
+    ],
+)
+def test_a_vip_must_leave_a_cordoned_node_if_that_resets_no_connection(
+    cordoned: str, keeping: frozenset[str], complaint: str | None
+) -> None:
+    snapshot = _snapshot({node: _status(node, keeping=keeping) for node in NODES})
+    assert find_problem(snapshot, NODES, cordoned=frozenset({cordoned})) == complaint
+
+
 def test_a_dead_nodes_answer_is_trouble() -> None:
     assert find_problem(_second(reach=ALONE), ALONE) == "node-1 still answers for 172.30.0.200"
 
