@@ -5,16 +5,19 @@ from __future__ import annotations
 import itertools
 import random
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
 from crier.net import bpf
 from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
+from crier.net.lan_client import ETH_P_IP
 from speaker.dataplane.l2.responder import pack
 from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
@@ -106,19 +109,41 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ranges6), wanted6, foreign6),
             (ETH_P_IPV6, bpf.neighbour_discovery(index, ()), [], [*wanted6, *foreign6]),
         ):
-            with a.packet_socket(protocol=protocol) as heard, client.packet_socket() as sock:
-                bpf.attach(heard, program)
-                heard.setblocking(False)
-                with suppress(BlockingIOError):
-                    while True:  # what came before the program was there
-                        heard.recv(2048)
-                heard.settimeout(PATIENCE)
-                for frame in [*foreign, *wanted]:
-                    sock.send(frame)
-                assert [heard.recv(2048) for _ in wanted] == wanted
-                heard.setblocking(False)
-                with pytest.raises(BlockingIOError):
-                    heard.recv(2048)
+            check_filter(client, a, protocol, program, wanted=wanted, foreign=foreign)
+
+
+def check_filter(sender, receiver, protocol: int, program: bytes, *, wanted, foreign) -> None:
+    with receiver.packet_socket(protocol=protocol) as heard, sender.packet_socket() as sock:
+        bpf.attach(heard, program)
+        heard.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:  # what came before the program was there
+                heard.recv(2048)
+        heard.settimeout(PATIENCE)
+        for frame in [*foreign, *wanted]:
+            sock.send(frame)
+        assert [heard.recv(2048) for _ in wanted] == wanted
+        heard.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            heard.recv(2048)
+
+
+@pytest.mark.netns
+def test_of_the_packets_to_a_vip_only_syns_and_datagrams_are_attempts() -> None:
+    with lan(["client", "a"]) as (client, a):
+        index = int(a.run("cat", "/sys/class/net/eth0/ifindex"))
+        ether = Ether(src=SENDER_MAC, dst=a.mac())
+        for version, protocol, ours, other, unusual in (
+            (4, ETH_P_IP, OURS4[0], "10.77.0.90", IP(src="10.9.9.9", dst=OURS4[0], frag=1) / UDP()),
+            (6, ETH_P_IPV6, OURS6[0], "2001:db8::8", IPv6(src="fe80::9", dst=OURS6[0], nh=0) / TCP()),
+        ):
+            ip = partial(IP, src="10.9.9.9") if version == 4 else partial(IPv6, src="fe80::9")
+            wanted = [ip(dst=ours) / each for each in (TCP(flags="S"), TCP(flags="SEC"), UDP())]
+            foreign = [ip(dst=ours) / TCP(flags=flags) for flags in ("SA", "A", "R")]
+            foreign += [ip(dst=other) / TCP(flags="S"), ip(dst=other) / UDP(), unusual]
+            program = bpf.attempts_to(index, version, bpf.ranges({bpf.block(pack(ours))}))
+            wanted, foreign = ([bytes(ether / each) for each in packets] for packets in (wanted, foreign))
+            check_filter(client, a, protocol, program, wanted=wanted, foreign=foreign)
 
 
 def test_the_last_32_bits_of_an_ipv6_address_select_its_block() -> None:
