@@ -8,6 +8,8 @@ replied. `crier verify` and the tests for `crier why` use these classes.
 from __future__ import annotations
 
 import errno
+import fcntl
+import os
 import random
 import socket
 import struct
@@ -30,6 +32,9 @@ ETH_P_IP: Final = 0x0800
 USUAL_TTL: Final = 64
 _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
+_SIOCGIFHWADDR: Final = 0x8927
+_HWADDR_REQUEST: Final = struct.Struct("16s2x6s16x")
+"""`struct ifreq`, with the name of an interface and its MAC address."""
 
 
 class LanAttempt(Struct, frozen=True):
@@ -138,7 +143,7 @@ class SynSender:
         return replies
 
     def close(self) -> None:
-        self._socket.close()
+        _close_in_background(self._socket)
 
 
 def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
@@ -189,7 +194,7 @@ class AddressQuery:
                 return mac
 
     def close(self) -> None:
-        self._socket.close()
+        _close_in_background(self._socket)
 
 
 async def receive(sock: socket.socket) -> bytes:
@@ -202,9 +207,14 @@ async def receive(sock: socket.socket) -> bytes:
 
 def hardware_address(interface: str) -> bytes:
     """Return the MAC address of an interface of this network namespace.  Raises OSError."""
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
-        sock.bind((interface, 0))
-        return bytes(sock.getsockname()[4])
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        result = fcntl.ioctl(sock, _SIOCGIFHWADDR, _HWADDR_REQUEST.pack(os.fsencode(interface), b""))
+    return bytes(_HWADDR_REQUEST.unpack(result)[1])
+
+
+def _close_in_background(sock: socket.socket) -> None:
+    """Close a packet socket in a thread, because the kernel waits some 20 ms for an RCU grace period."""
+    trio.lowlevel.start_thread_soon(sock.close, lambda _: None)
 
 
 def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
