@@ -49,6 +49,10 @@ def find_reboot_harm(reboot: Reboot, flow: Flow, history: History) -> Iterator[H
         detail = f"opened {age:.2f} s after the cordon, with its pod on {pod}"
         late = age - CORDON_TIME
         yield Harm(request.at, HarmKind.NEEDS_CORDONED, detail, flow, needed_nodes, request, reboot, late)
+    # A node with a smaller MTU swallows the segment, and the client's backoff then delays any reset.
+    attempts = (each for each in flow.list_requests() if each.number == request.number)
+    if any(each.size > history.network.mtu_of(each.receiver) for each in attempts):
+        return
     deadline = max(reboot.off + RESET_TIME, request.at + IDLE_RESET_TIME)
     resets = (each.at for each in flow.frames if "R" in each.flags and not each.to_vip)
     reset_at = next(resets, history.end)

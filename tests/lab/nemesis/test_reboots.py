@@ -7,6 +7,7 @@ import pytest
 from lab.nemesis.events import Event, Kind
 from lab.nemesis.harm import HarmKind
 from lab.nemesis.history import EventRun, Reboot, SpeakerStart
+from lab.nemesis.network import Network
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
 REBOOT = Reboot(
@@ -73,6 +74,15 @@ def test_a_connection_that_is_over_before_the_power_off_may_use_the_node():
 )
 def test_a_connection_that_ends_with_the_node_is_reset_within_2_s(sent_at, reset_at, found):
     assert end_with_the_node(5, sent_at=sent_at, reset_at=reset_at).judge() == found
+
+
+@pytest.mark.parametrize(("size", "found"), [(1500, []), (100, [HarmKind.LATE_RESET])])
+def test_a_segment_that_exceeds_the_mtu_of_the_owner_can_get_no_reset(size, found):
+    story = reboot_story(5)
+    story.history.network = Network(small_node=B)
+    story.exchange(5, A, pod=B)
+    story.send(20.1, B, size=size)
+    assert story.judge() == found
 
 
 def test_a_connection_that_hangs_for_ever_is_not_reset_in_time():
