@@ -16,7 +16,12 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.kube.model.node import Node
-from crier.kube.model.states import FAILED_TARGETS_ANNOTATION, IDLE_AT_ANNOTATION, SAFE_HANDOVER_ANNOTATION
+from crier.kube.model.states import (
+    FAILED_TARGETS_ANNOTATION,
+    IDLE_AT_ANNOTATION,
+    SAFE_HANDOVER_ANNOTATION,
+    ServiceL2Status,
+)
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
@@ -36,8 +41,8 @@ MAX_SHORT_INTERVALS: Final = 20
 """Number of such rounds after each change.  Without the API server, the wait would not end."""
 SCAN_PAUSE_FACTOR: Final = 50
 """The pause after a scan is at least this many times as long as the scan, because conntrack is large."""
-REVIEW_PAUSE_FACTOR: Final = 5
-"""The same for a review, whose time grows with the number of waiting VIPs."""
+REVIEW_PAUSE_FACTOR: Final = 10
+"""A round lasts at least this many times as long as a review, whose time grows with the waiting VIPs."""
 BATCH_SIZE: Final = 20
 """Largest number of tests, and of writes, in one round.  A report of idle VIPs gets old while it waits."""
 
@@ -83,11 +88,14 @@ class HandoverReporter:
     async def run(self) -> None:
         """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
         while True:
-            review = await self._review()
+            started_at = trio.current_time()
+            review = self._review()
+            next_round_at = started_at + REVIEW_PAUSE_FACTOR * (trio.current_time() - started_at)
             if review.to_test:
                 await self._test(review.to_test[:BATCH_SIZE])
-                review = await self._review()
+                review = self._review()
             is_done = await self._write_all(await self._make_reports(review))
+            await trio.sleep_until(next_round_at)
             await self._wakeup.wait(trio.current_time() + self._find_pause(is_done=is_done))
 
     def _find_pause(self, *, is_done: bool) -> float:
@@ -102,8 +110,8 @@ class HandoverReporter:
             return min(pause, SHORT_INTERVAL)
         return pause
 
-    async def _review(self) -> Review:
-        context, started_at = self._context, trio.current_time()
+    def _review(self) -> Review:
+        context = self._context
         peers = self._find_persistent_peers() if self._handovers.waiting else frozenset()
         review = self._handovers.review(
             context.announced.services, context.dataplane.availability, peers, unix_time()
@@ -111,7 +119,6 @@ class HandoverReporter:
         if review.successors != self._successors:
             self._successors = review.successors
             context.send(Successors(review.successors))
-        await trio.sleep(REVIEW_PAUSE_FACTOR * (trio.current_time() - started_at))
         return review
 
     async def _test(self, handovers: Iterable[Handover]) -> None:
@@ -174,14 +181,17 @@ class HandoverReporter:
             if report != (status.safe_handover_to, status.idle_at, status.failed_targets)
         ]
         outdated.sort(key=lambda pair: bool(pair[1].target))  # withdraw wrong reports first
-        for status, report in outdated[:BATCH_SIZE]:
-            annotations = {
-                SAFE_HANDOVER_ANNOTATION: report.target,
-                IDLE_AT_ANNOTATION: report.idle_at,
-                FAILED_TARGETS_ANNOTATION: ",".join(report.failed_targets),
-            }
-            if not await statuses.annotate(self._context, status, annotations):
-                await trio.sleep(REVIEW_INTERVAL)
-                return False
+        async with trio.open_nursery() as nursery:
+            for status, report in outdated[:BATCH_SIZE]:
+                nursery.start_soon(self._write, status, report)
         has_all_statuses = reports.keys() <= {status.service_key for status in own}
         return self._context.watches.l2_statuses.synced and has_all_statuses and not outdated
+
+    async def _write(self, status: ServiceL2Status, report: HandoverReport) -> None:
+        annotations = {
+            SAFE_HANDOVER_ANNOTATION: report.target,
+            IDLE_AT_ANNOTATION: report.idle_at,
+            FAILED_TARGETS_ANNOTATION: ",".join(report.failed_targets),
+        }
+        if not await statuses.annotate(self._context, status, annotations):
+            await trio.sleep(REVIEW_INTERVAL)  # delays the next round

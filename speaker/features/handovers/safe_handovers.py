@@ -68,7 +68,7 @@ class _TestResult(NamedTuple):
     """The number of failed tests in a row; 0 after a passed one."""
     next_at: float = -inf
     ready_nodes: frozenset[str] = frozenset()
-    """The nodes with ready pods at the time.  A result does not count for other pods."""
+    """The nodes with ready pods at the time.  With other pods, a failed test is repeated at once."""
 
 
 class _IdlePeriod(NamedTuple):
@@ -194,9 +194,9 @@ class SafeHandovers:
         """Add the targets of one group to the review, up to the first that has not failed."""
         for handover in options:
             result = earlier.get(handover)
-            if result is None or result.ready_nodes != ready_nodes:
-                result = _TestResult(ready_nodes=ready_nodes)
-            self._results[handover] = result
+            if result is None or (result.failures and result.ready_nodes != ready_nodes):
+                result = _TestResult()
+            self._results[handover] = result._replace(ready_nodes=ready_nodes)
             # The second condition holds if the clock was set back.
             if now >= result.next_at or now < result.next_at - RETEST_INTERVAL:
                 review.to_test.append(handover)

@@ -152,14 +152,21 @@ def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: N
     assert a.settle(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
 
 
-def test_a_passed_test_does_not_count_for_ever_or_for_other_pods(a: NodeA) -> None:
+def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
     a.put(ready="b")
     a.settle()
     assert a.settle(failing="b", seconds=RETEST_INTERVAL).tested == []
+
+
+def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
+    a.put(ready="abc")
     a.cordon()
-    a.settle(seconds=RETEST_INTERVAL)
-    a.put(ready="bc")
-    assert a.review().tested == []
+    a.settle(failing="b")
+    a.put(ready="bc", terminating="a")
+    assert targets(a.review().to_test) == "b"
+    a.settle()
+    a.put(ready="b")
+    assert a.review()[:2] == ([TO_B], [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
