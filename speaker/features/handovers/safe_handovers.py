@@ -13,7 +13,7 @@ Services that share an address form a *group*, and move together.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
@@ -61,6 +61,18 @@ class Review(NamedTuple):
     """The targets that keep failing their tests."""
     successors: dict[str, str]
     """For each VIP, the node that gets it if this speaker stops now, safely or not."""
+
+
+class _WaitingGroup(NamedTuple):
+    announced: list[PlannedService]
+    """Those of its Services that this node announces.  One without endpoints has no ServiceL2Status."""
+    addresses: tuple[str, ...]
+    move: Move
+    is_pinned: bool
+
+    @property
+    def services(self) -> Group:
+        return tuple(each.service.key for each in self.announced)
 
 
 class _TestResult(NamedTuple):
@@ -153,35 +165,38 @@ class SafeHandovers:
         review = Review([], [], [], {})
         earlier, self._results = self._results, {}
         vip_counts = Counter(vip.placed_on for vip in self.plan.grouped.vips) if self.waiting else Counter()
-        addresses = (address for key in sorted(self.waiting) for address in self._shared.addresses(key))
-        for group in self._shared.groups(addresses):
-            members = [self.plan.services[key] for key in sorted(group)]
-            served = [each for each in members if each.vips and each.service.key in announced]
-            if not served or (move := self._find_move(group, now)) is None:
-                continue
-            services = tuple(each.service.key for each in served)
-            vips = tuple(dict.fromkeys(address for each in members for address in each.addresses))
+        for group in self._list_waiting(announced, now):
             options = [
-                Handover(services, vips, target)
-                for target in move.rank_targets(vip_counts)
-                if all(can_take_over(self.plan, each, target, availability) for each in served)
+                Handover(group.services, group.addresses, target)
+                for target in group.move.rank_targets(vip_counts)
+                if all(can_take_over(self.plan, each, target, availability) for each in group.announced)
             ]
             # A target that is being tested keeps its place, although the numbers of VIPs change.
             options.sort(
                 key=lambda each: (
                     each.target not in persistent_peers,
-                    each.target not in move.ready_nodes,
+                    each.target not in group.move.ready_nodes,
                     each not in earlier,
                 )
             )
             # The controller never moves a Service whose node a user has chosen, so that needs no test.
-            if not any(each.service.is_pinned for each in members):
-                self._add_tests(review, options[:MAX_TARGETS], earlier, move.ready_nodes, now)
+            if not group.is_pinned:
+                self._add_tests(review, options[:MAX_TARGETS], earlier, group.move.ready_nodes, now)
             if successor := next((each.target for each in options if not self._is_skipped(each)), ""):
-                review.successors.update(dict.fromkeys(vips, successor))
-                vip_counts[successor] += len(vips)
+                review.successors.update(dict.fromkeys(group.addresses, successor))
+                vip_counts[successor] += len(group.addresses)
         review.to_test.sort(key=lambda each: self._results[each].next_at)
         return review
+
+    def _list_waiting(self, announced: Container[str], now: float) -> Iterator[_WaitingGroup]:
+        """Yield the groups that should leave this node, and of which it announces a Service."""
+        addresses = (address for key in sorted(self.waiting) for address in self._shared.addresses(key))
+        for group in self._shared.groups(addresses):
+            members = [self.plan.services[key] for key in sorted(group)]
+            served = [each for each in members if each.vips and each.service.key in announced]
+            if served and (move := self._find_move(group, now)):
+                vips = tuple(dict.fromkeys(address for each in members for address in each.addresses))
+                yield _WaitingGroup(served, vips, move, any(each.service.is_pinned for each in members))
 
     def _add_tests(
         self,
