@@ -88,8 +88,8 @@ EVENT_REPEAT_INTERVAL: Final = 1800.0
 """Seconds after which warnings that still apply are recorded again.  The API deletes Events after an hour."""
 OPTIONAL_LISTS_TIMEOUT: Final = 2.0
 """Longest time in seconds that the first allocation waits for the objects that only improve its choice."""
-DRAIN_GRACE_PERIOD: Final = 2.5
-"""Seconds by which `finish_drain` delays the controller's end: half of the pod's grace period."""
+DRAIN_GRACE_PERIOD: Final = 3.0
+"""Seconds by which `finish_drain` delays the controller's end.  The kubelet kills it after five."""
 MAX_BACKGROUND_WRITES: Final = 32
 """While this many writes are under way, the controller starts none that changes only an annotation.  After
 the failure of a node, thousands of annotations must change, and new Services must not wait for them."""

@@ -32,6 +32,8 @@ ETH_P_IP: Final = 0x0800
 USUAL_TTL: Final = 64
 _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
+_MAX_UNREAD: Final = 256
+"""Limit for the frames that are read after a timeout."""
 _SIOCGIFHWADDR: Final = 0x8927
 _HWADDR_REQUEST: Final = struct.Struct("16s2x6s16x")
 """`struct ifreq`, with the name of an interface and its MAC address."""
@@ -131,15 +133,22 @@ class SynSender:
             waiting[port, syn.source_port, syn.sequence + 1] = place, mac, syn
             send_frame(mac, syn)
         replies = []
+
+        def read_reply(frame: bytes) -> None:
+            syn_key, flags = _decode_tcp(frame)
+            if flags & ACK and flags & (SYN | RST) and syn_key in waiting:
+                place, mac, syn = waiting.pop(syn_key)
+                replies.append(Reply(place, not flags & RST, frame[6:12].hex(":")))
+                if not flags & RST:  # this kernel's own reset would not go to that MAC address
+                    send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
+
         with trio.move_on_after(timeout):
             while waiting:
-                frame = await receive(self._socket)
-                syn_key, flags = _decode_tcp(frame)
-                if flags & ACK and flags & (SYN | RST) and syn_key in waiting:
-                    place, mac, syn = waiting.pop(syn_key)
-                    replies.append(Reply(place, not flags & RST, frame[6:12].hex(":")))
-                    if not flags & RST:  # this kernel's own reset would not go to that MAC address
-                        send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
+                read_reply(await receive(self._socket))
+        # On a busy node, the timeout can pass before this task has read the replies that came in time.
+        with suppress(BlockingIOError):
+            for _ in range(_MAX_UNREAD if waiting else 0):
+                read_reply(self._socket.recv(MAX_FRAME))
         return replies
 
     def close(self) -> None:

@@ -41,8 +41,8 @@ MAX_SHORT_INTERVALS: Final = 20
 """Number of such rounds after each change.  Without the API server, the wait would not end."""
 SCAN_PAUSE_FACTOR: Final = 50
 """The pause after a scan is at least this many times as long as the scan, because conntrack is large."""
-REVIEW_PAUSE_FACTOR: Final = 10
-"""A round lasts at least this many times as long as a review, whose time grows with the waiting VIPs."""
+ROUND_TIME_PER_SERVICE: Final = 0.0003
+"""Seconds that a round lasts at least for each waiting Service.  Thousands must not take all CPU time."""
 BATCH_SIZE: Final = 20
 """Largest number of tests, and of writes, in one round.  A report of idle VIPs gets old while it waits."""
 
@@ -88,9 +88,8 @@ class HandoverReporter:
     async def run(self) -> None:
         """Test and report until cancelled.  The first round removes an earlier speaker's reports."""
         while True:
-            started_at = trio.current_time()
+            next_round_at = trio.current_time() + ROUND_TIME_PER_SERVICE * len(self._handovers.waiting)
             review = self._review()
-            next_round_at = started_at + REVIEW_PAUSE_FACTOR * (trio.current_time() - started_at)
             if review.to_test:
                 await self._test(review.to_test[:BATCH_SIZE])
                 review = self._review()
