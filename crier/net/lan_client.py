@@ -8,8 +8,6 @@ replied. `crier verify` and the tests for `crier why` use these classes.
 from __future__ import annotations
 
 import errno
-import fcntl
-import os
 import random
 import socket
 import struct
@@ -34,9 +32,6 @@ _PORTS: Final = range(20000, 60000)
 """The range for the source port of the first SYN."""
 _MAX_UNREAD: Final = 256
 """Limit for the frames that are read after a timeout."""
-_SIOCGIFHWADDR: Final = 0x8927
-_HWADDR_REQUEST: Final = struct.Struct("16s2x6s16x")
-"""`struct ifreq`, with the name of an interface and its MAC address."""
 
 
 class LanAttempt(Struct, frozen=True):
@@ -215,10 +210,13 @@ async def receive(sock: socket.socket) -> bytes:
 
 
 def hardware_address(interface: str) -> bytes:
-    """Return the MAC address of an interface of this network namespace.  Raises OSError."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-        result = fcntl.ioctl(sock, _SIOCGIFHWADDR, _HWADDR_REQUEST.pack(os.fsencode(interface), b""))
-    return bytes(_HWADDR_REQUEST.unpack(result)[1])
+    """Return the MAC address of an interface.  Raises OSError, also without the right to send frames."""
+    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
+    try:
+        sock.bind((interface, 0))
+        return bytes(sock.getsockname()[4])
+    finally:
+        _close_in_background(sock)
 
 
 def _close_in_background(sock: socket.socket) -> None:
