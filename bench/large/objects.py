@@ -20,7 +20,7 @@ import trio
 
 from crier.kube import resources
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
-from crier.kube.model.node_facts import record_document
+from crier.kube.model.node_facts import facts_document
 from crier.kube.model.states import NODE_NAME_LABEL, NODE_SUBNETS_ANNOTATION
 from crier.kube.resources import Resource
 from lab.api.cluster import new_cluster
@@ -87,7 +87,7 @@ def list_node(
     pod["spec"]["nodeName"] = name
     yield resources.PODS, SYSTEM, pod
     facts = {NODE_SUBNETS_ANNOTATION: f"{subnet}=eth0"}
-    yield resources.LEASES, SYSTEM, record_document(name, name, facts, {}, ())
+    yield resources.LEASES, SYSTEM, facts_document(name, name, facts, {}, ())
     state = {"metadata": {"name": f"speaker-{name}", "labels": {NODE_NAME_LABEL: name}}}
     yield resources.CONFIGURATION_STATES, SYSTEM, state
 

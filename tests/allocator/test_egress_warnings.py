@@ -9,7 +9,7 @@ import trio
 
 from allocator.controller import EVENT_REPEAT_INTERVAL
 from allocator.egress_warnings import WARNING_GRACE_PERIOD, EgressWarnings
-from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, NodeFacts, record_document
+from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, NodeFacts, facts_document
 from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_NAME_LABEL, ConfigurationState
 from crier.kube.resources import CONFIGURATION_STATES, LEASES
@@ -24,8 +24,8 @@ MAIL = Service(namespace="default", name="mail", type="LoadBalancer", annotation
 
 def run_speakers(warnings: EgressWarnings, now: float, *running: str, able: str = "") -> None:
     states = [ConfigurationState(namespace=SYSTEM, name=node or "controller", node=node) for node in running]
-    records = [NodeFacts(node=node, egress_ports="" if node == able else None) for node in ("a", "b")]
-    warnings.set_speakers(states, records, now)
+    leases = [NodeFacts(node=node, egress_ports="" if node == able else None) for node in ("a", "b")]
+    warnings.set_speakers(states, leases, now)
 
 
 def review(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]:
@@ -102,7 +102,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         assert "add the component egress" in message
         await trio.sleep(EVENT_REPEAT_INTERVAL)
         await until(lambda: sum(count for *_, count in cluster.events_with("EgressOff")) == 2)
-        lease = record_document("a", "uid-a", {EGRESS_PORTS_ANNOTATION: ""}, {}, ())
+        lease = facts_document("a", "uid-a", {EGRESS_PORTS_ANNOTATION: ""}, {}, ())
         await cluster.api.create(LEASES, lease, namespace=SYSTEM)
         await trio.sleep(EVENT_REPEAT_INTERVAL)
         assert sum(count for *_, count in cluster.events_with("EgressOff")) == 2

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from crier.kube.model.node_facts import record_document
+from crier.kube.model.node_facts import facts_document
 from crier.kube.model.taken_addresses import TAKEN_TIME, Taken
 from crier_cli.common.command import Exit
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier, document
@@ -62,7 +62,7 @@ def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
     mac, now = "02:00:00:00:00:3c", time.time()
     taken = {ip_address("192.0.2.2"): Taken(mac, now), ip_address("192.0.2.3"): Taken(mac, now - TAKEN_TIME)}
     leases = "/apis/coordination.k8s.io/v1/namespaces/metallb-system/leases"
-    stage.rest.create(leases, record_document("prober", "uid", {}, {}, (), taken=taken))
+    stage.rest.create(leases, facts_document("prober", "uid", {}, {}, (), taken=taken))
     try:
         (line,) = document(stage, "pools", status=Exit.OK)["taken"]
         assert (line["address"], line["pool"], line["mac"]) == ("192.0.2.2", "one", mac)

@@ -1,8 +1,7 @@
 """Decodes the Lease with which the replicas of Crier's controller elect their leader.
 
-The controller allocates the Services' addresses.  The speakers, Crier's pods on the nodes, publish *facts*
-for it, such as their nodes' addresses and subnets.  "Records" in the annotation's name is an older word for
-the Leases with these facts.
+The controller allocates the Services' addresses.  The speakers, Crier's pods on the nodes, publish facts for
+it, such as their nodes' addresses and subnets.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Lease(Namespaced):
     """Time of the last renewal, as text (RFC 3339)."""
     transitions: int = 0
     """How often the leader has changed."""
-    reads_records: bool = False
+    reads_node_facts: bool = False
     """True if the Lease has `READS_NODE_FACTS_ANNOTATION`."""
 
     @classmethod
@@ -68,5 +67,5 @@ class Lease(Namespaced):
             acquired=spec.acquire_time or "",
             renewed=spec.renew_time or "",
             transitions=spec.lease_transitions or 0,
-            reads_records=READS_NODE_FACTS_ANNOTATION in (meta.annotations or {}),
+            reads_node_facts=READS_NODE_FACTS_ANNOTATION in (meta.annotations or {}),
         )

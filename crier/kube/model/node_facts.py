@@ -7,8 +7,7 @@ read them.  The Lease belongs to the Node, not to the pod, so the facts stay kno
 Older speakers write the facts to their ConfigurationState object instead.  `combine` reads both.
 
 `NodeFacts` inherits the node's addresses, its subnets, the state of its BGP sessions and `in_minority` (the
-speaker does not reach most other speakers) from `PublishedFacts`.  "Record" in `LABEL` and `record_document`
-is an older word for this Lease.  Egress is the SNAT of pods to their Service's address, and a dynamic pool
+speaker does not reach most other speakers) from `PublishedFacts`.  Egress is the SNAT of pods to their Service's address, and a dynamic pool
 gets its addresses from the LAN.
 """
 
@@ -128,7 +127,7 @@ def combine(leases: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -
     return tuple(found.values())
 
 
-def record_document(
+def facts_document(
     node: str,
     uid: str,
     facts: Mapping[str, str | None],

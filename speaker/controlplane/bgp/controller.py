@@ -241,9 +241,9 @@ class BgpController:
         """Decide with which settings the sessions run now.  Return whether they have changed."""
         before, published = self._peers, self._turns.states
         was_busy = self._turns.is_busy
-        # Each speaker publishes its pending renewals in its node's Lease.  `find_records` reads all these
+        # Each speaker publishes its pending renewals in its node's Lease.  `find_node_facts` reads all these
         # Leases.
-        states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_records()}
+        states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_node_facts()}
         self._peers = self._turns.choose(
             self._wanted,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},

@@ -1,7 +1,7 @@
 """Watches all Kubernetes objects that the speaker needs, and makes a `ClusterView` of them.
 
 A `ClusterView` is the input from which the speaker *plans* its VIPs and routes.  Each speaker publishes
-*facts* about its node, such as addresses and subnets, in a Lease (`NodeFacts`, also called a *record* here).
+*facts* about its node, such as addresses and subnets, in a Lease (`NodeFacts`).
 An address that one speaker reports for its node or for another host is *claimed*.  It is *confirmed*, and
 then announced for no Service, once there is a second source, such as the kubelet or another speaker.
 """
@@ -123,7 +123,7 @@ class Watches:
         self.has_node_entries = False
         """True if an entry of a pool is exactly the own address of some node."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
-        self._records: frozenset[NodeFacts] = frozenset()
+        self._node_facts: frozenset[NodeFacts] = frozenset()
 
     @property
     def synced(self) -> bool:
@@ -182,8 +182,8 @@ class Watches:
             start(self.passwords.run, api, listeners.plan)
             start(ours, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
             start(ours, resources.CONFIGURATION_STATES, self.config_states, self._config_states_changed)
-            records = functools.partial(ours, label_selector=SELECTOR)
-            start(records, resources.LEASES, self.node_leases, self._node_leases_changed)
+            node_leases = functools.partial(ours, label_selector=SELECTOR)
+            start(node_leases, resources.LEASES, self.node_leases, self._node_leases_changed)
             api_slices = functools.partial(follow, namespace="default", label_selector=_API_SERVICE)
             start(api_slices, resources.ENDPOINT_SLICES, self.api_endpoints, listeners.node_leases)
             own = functools.partial(ours, label_selector=own_label)
@@ -208,19 +208,19 @@ class Watches:
         self._update_node_facts()
         self._listeners.node_leases()
 
-    def find_records(self) -> tuple[NodeFacts, ...]:
+    def find_node_facts(self) -> tuple[NodeFacts, ...]:
         """Return what the speakers have published about their nodes."""
         return combine(self.node_leases.objects.values(), self.config_states.objects.values())
 
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
-        records = frozenset(
+        facts = frozenset(
             # Blank the fields on which no plan depends, so that their changes cause none.
             replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None, lan_report="")
-            for each in self.find_records()
+            for each in self.find_node_facts()
         )
-        if records != self._records:
-            self._records = records
+        if facts != self._node_facts:
+            self._node_facts = facts
             self._listeners.plan()
 
     # ------------------------------------------------------------------------------ the objects for the plans
@@ -267,18 +267,18 @@ class Watches:
         changed = {key for mirror in mirrors for key in mirror.take_changes()}
         if not changed and configuration is self._configuration:
             return
-        nodes, records = self.nodes.objects, self.find_records()
+        nodes, facts = self.nodes.objects, self.find_node_facts()
         if changed:
             # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
             # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
             known = {node: subnets for node, subnets in self._subnets.items() if node in nodes}
-            self._subnets = {**known, **find_node_subnets(nodes, records)}
+            self._subnets = {**known, **find_node_subnets(nodes, facts)}
         if configuration is not None:
             self._configuration = configuration
-            hosts = find_confirmed_hosts(records, self.bgp_peers.objects.values())
+            hosts = find_confirmed_hosts(facts, self.bgp_peers.objects.values())
             # () leaves out the Node objects, so that only the speakers' claims count.
-            claimed = find_other_hosts(records) | find_node_addresses((), records)
-            confirmed = hosts | find_confirmed_addresses(nodes.values(), records)
+            claimed = find_other_hosts(facts) | find_node_addresses((), facts)
+            confirmed = hosts | find_confirmed_addresses(nodes.values(), facts)
             self.claimed_addresses, self._node_addresses = (
                 {each: user for each, user in found.items() if configuration.pools.containing(each)}
                 for found in (claimed, confirmed)
@@ -332,10 +332,10 @@ class Watches:
         pods = {pod.node_name for pod in self.pods.objects.values() if pod.phase not in _ENDED}
         return frozenset(pods.union(state.node for state in self.config_states.objects.values()) - {""})
 
-    def speakers_without_record(self) -> frozenset[str]:
+    def speakers_without_lease(self) -> frozenset[str]:
         """Return the nodes whose speakers run, but publish nothing in a Lease."""
-        records = {record.node for record in self.node_leases.objects.values()}
-        return frozenset(state.node for state in self.config_states.objects.values()) - records - {""}
+        with_lease = {lease.node for lease in self.node_leases.objects.values()}
+        return frozenset(state.node for state in self.config_states.objects.values()) - with_lease - {""}
 
     def speaker_addresses(self) -> dict[str, str]:
         """Return the address of each other node's speaker."""

@@ -87,7 +87,7 @@ class FactCollector:
         if self._dataplane.hello.membership:
             is_needed |= self._dataplane.has_older_speaker(self._watches.nodes.objects)
         else:
-            is_needed |= bool(self._watches.speakers_without_record() - {self._node})
+            is_needed |= bool(self._watches.speakers_without_lease() - {self._node})
         return facts if is_needed else dict.fromkeys(facts)
 
     def find_claimed(self, plan: L2Plan) -> tuple[str, ...]:

@@ -29,7 +29,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
-from crier.kube.model.node_facts import NodeFacts, record_document
+from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.kube.model.other_hosts import Role, find_other_hosts
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
 from crier.kube.model.taken_addresses import Taken, find_taken, keep_newest
@@ -209,7 +209,7 @@ class NodeLeaseWriter(Writer):
             return
         try:
             raw = await self._api.get(resources.LEASES, CONTROLLER_LEASE, namespace=self._namespace)
-            self._has_old_controller = not Lease.decode(raw).reads_records
+            self._has_old_controller = not Lease.decode(raw).reads_node_facts
         except (NotFound, DecodeError):  # there is no leader election, or another program's
             self._has_old_controller = False
         self._controller_read_at = trio.current_time()
@@ -235,7 +235,7 @@ class NodeLeaseWriter(Writer):
             or self._is_forbidden
         ):
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
-            lease = record_document(
+            lease = facts_document(
                 self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken, node_macs=macs
             )
             await self._api.apply(

@@ -13,7 +13,7 @@ from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.node import Node
-from crier.kube.model.node_facts import record_document
+from crier.kube.model.node_facts import facts_document
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
 from crier.kube.model.taken_addresses import TAKEN_TIME, Taken, format_taken, parse_taken
@@ -41,7 +41,7 @@ async def add_lan(cluster: Cluster, *addresses: str) -> None:
 async def report(cluster: Cluster, *addresses: str, age: float = 0.0, node: str = "") -> None:
     """Do what a speaker does if the printer answers its probes."""
     taken = {ip_address(address): Taken(PRINTER, unix_time() - age) for address in addresses}
-    body = record_document("a", "uid", {}, {}, (), taken=taken, node_macs={PRINTER: node})
+    body = facts_document("a", "uid", {}, {}, (), taken=taken, node_macs={PRINTER: node})
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
     await until(
         lambda: all(each.allocator.table.taken.keys() == taken.keys() for each in cluster.controllers)
@@ -234,7 +234,7 @@ async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_s
         await make(cluster, resources.NODES, "a")
         await add_lan(cluster, "192.0.2.63/32", "192.0.2.62/32")
         await cluster.serve("web")
-        body = record_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
+        body = facts_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
         await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
         await until(lambda: cluster.ips("web") == ["192.0.2.62"])
         await cluster.serve("late")

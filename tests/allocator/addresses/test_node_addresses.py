@@ -9,7 +9,7 @@ from crier.kube import resources
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
-from crier.kube.model.node_facts import NodeFacts, record_document
+from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
@@ -21,27 +21,27 @@ NOW = 1_800_000_000.0
 
 def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
     reserved = ReservedNodeAddresses()
-    record = NodeFacts(node="a", former={VIP: NOW})
-    assert reserved.update([], [record], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
+    lease = NodeFacts(node="a", former={VIP: NOW})
+    assert reserved.update([], [lease], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
     assert reserved.next_at == NOW + FORMER_ADDRESS_GRACE_PERIOD
-    assert reserved.update([], [record], NOW + FORMER_ADDRESS_GRACE_PERIOD) == {}
-    assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [record], NOW) == {
+    assert reserved.update([], [lease], NOW + FORMER_ADDRESS_GRACE_PERIOD) == {}
+    assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [lease], NOW) == {
         VIP: NodeAddress("b")
     }
 
 
 def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None:
     reserved = ReservedNodeAddresses()
-    record = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", from_annotations=True)
-    assert reserved.update([], [record], NOW) == {VIP: NodeAddress("a", "eth0")}
+    lease = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", from_annotations=True)
+    assert reserved.update([], [lease], NOW) == {VIP: NodeAddress("a", "eth0")}
     assert reserved.update([], [], NOW + 5) == {VIP: NodeAddress("a", "eth0", is_former=True)}
-    assert reserved.update([], [record], NOW + 9) == {VIP: NodeAddress("a", "eth0")}
+    assert reserved.update([], [lease], NOW + 9) == {VIP: NodeAddress("a", "eth0")}
     assert reserved.update([], [], NOW + 10)
     assert reserved.update([], [], NOW + 10 + FORMER_ADDRESS_GRACE_PERIOD) == {}
 
 
 async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
-    body = record_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
+    body = facts_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
-from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION, record_document
+from crier.kube.model.node_facts import NODE_ENTRY_REPORT_ANNOTATION, facts_document
 from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
@@ -25,7 +25,7 @@ async def add_node(cluster, name, address):
 
 
 async def report(cluster, text="gossip=7946"):
-    body = record_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
+    body = facts_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from crier.kube import resources
-from crier.kube.model.node_facts import record_document
+from crier.kube.model.node_facts import facts_document
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
 
 async def publish(cluster: Cluster, other_hosts: str) -> None:
-    body = record_document("a", "uid", {}, {}, (), other_hosts)
+    body = facts_document("a", "uid", {}, {}, (), other_hosts)
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 

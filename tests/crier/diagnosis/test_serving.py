@@ -30,9 +30,9 @@ def test_a_node_that_cannot_serve_is_named_once(reason: str, severity: str, word
 
 
 def test_a_pool_that_contains_a_gateway_should_be_smaller() -> None:
-    record = NodeFacts(node="iris1", other_hosts="10.20.30.254=gateway,198.51.100.1=gateway")
+    lease = NodeFacts(node="iris1", other_hosts="10.20.30.254=gateway,198.51.100.1=gateway")
     (finding,) = (
-        each for each in diagnose(replace(cluster(), leases=(record,))) if each.check == "other-hosts"
+        each for each in diagnose(replace(cluster(), leases=(lease,))) if each.check == "other-hosts"
     )
     assert "10.20.30.254, the address of a gateway" in finding.text
     assert "edit ipaddresspool default" in finding.remedy.command

@@ -186,7 +186,7 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
         await until(lambda: speaker.program.metrics.conflicts.value("10.20.30.2", mac))
 
 
-async def record(cluster: Cluster, node: str) -> dict[str, str]:
+async def read_node_lease(cluster: Cluster, node: str) -> dict[str, str]:
     """Return the annotations of the Lease with the facts about a node."""
     found = await cluster.found(resources.LEASES, f"speaker-{node}", SPACE) or {"metadata": {}}
     return dict(found["metadata"].get("annotations", {}))
@@ -201,7 +201,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
     await cluster.make_service("web", "10.20.30.2")
 
     async def subnets_of(node: str) -> str | None:
-        return (await record(cluster, node)).get("crier.dev/node-subnets")
+        return (await read_node_lease(cluster, node)).get("crier.dev/node-subnets")
 
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
@@ -233,7 +233,8 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
         await one.dataplane.tell(NodeAddresses(()))
         await two.dataplane.tell(NodeAddresses(addresses))
         await until(
-            partial(record, cluster, "iris2"), lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1"
+            partial(read_node_lease, cluster, "iris2"),
+            lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1",
         )
         # a stolen token of iris2 suffices for that, so the VIP stays until another speaker confirms it
         await until(lambda: one.dataplane.desired_state.claimed == (vip,))
@@ -251,7 +252,7 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
         await two.dataplane.tell(NodeAddresses(addresses[1:]))
         for speaker in (one, two):
             await speaker.settle(vip)
-        lost = await record(cluster, "iris2")
+        lost = await read_node_lease(cluster, "iris2")
         assert lost["crier.dev/former-node-addresses"].startswith(f"{vip}=20")
         assert lost["crier.dev/node-addresses"] == ""
 
@@ -260,7 +261,7 @@ async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Clus
     async with running(cluster) as speaker:
         await until(lambda: speaker.dataplane.desired_states)
         await speaker.dataplane.tell(NodeAddresses(()))
-        look = partial(record, cluster, "iris1")
+        look = partial(read_node_lease, cluster, "iris1")
         before = await until(look, bool)
         claims = dict.fromkeys(
             ("crier.dev/node-addresses", "crier.dev/node-subnets", "crier.dev/minority"), "10.20.30.2=eth0"

@@ -9,7 +9,7 @@ import pytest
 
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses
-from crier.kube.model.node_facts import NodeFacts, combine, record_document
+from crier.kube.model.node_facts import NodeFacts, combine, facts_document
 from crier.kube.model.states import ConfigurationState
 from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
@@ -24,7 +24,7 @@ def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> Vi
     return msgspec.structs.replace(found, answered_by=answered_by, anomaly=anomaly)
 
 
-def test_a_lost_address_stays_in_the_record_for_ten_minutes() -> None:
+def test_a_lost_address_stays_in_the_lease_for_ten_minutes() -> None:
     before = NodeFacts(node="a", node_addresses=f"{VIP}=eth0,{OTHER}=eth1")
     assert find_former(None, (), NOW) == {}
     assert find_former(before, (VIP, OTHER), NOW) == {}
@@ -36,17 +36,17 @@ def test_a_lost_address_stays_in_the_record_for_ten_minutes() -> None:
     assert find_former(later, (OTHER,), NOW + FORMER_ADDRESS_LIFETIME) == {}
 
 
-def test_the_record_is_read_back_from_its_lease() -> None:
+def test_the_facts_are_read_back_from_the_lease() -> None:
     facts = {
         "crier.dev/node-addresses": f"{VIP}=eth0",
         "crier.dev/node-subnets": "",
         "crier.dev/minority": None,
     }
-    body = record_document("a", "uid", facts, {OTHER: NOW}, [VIP])
+    body = facts_document("a", "uid", facts, {OTHER: NOW}, [VIP])
     body["metadata"]["namespace"] = "metallb-system"
-    record = NodeFacts.decode(msgspec.json.encode(body))
-    assert (record.node, record.former, record.confirmed) == ("a", {OTHER: NOW}, frozenset({VIP}))
-    assert {name: record.facts[name] for name in facts} == facts
+    decoded = NodeFacts.decode(msgspec.json.encode(body))
+    assert (decoded.node, decoded.former, decoded.confirmed) == ("a", {OTHER: NOW}, frozenset({VIP}))
+    assert {name: decoded.facts[name] for name in facts} == facts
 
 
 @pytest.mark.parametrize(
