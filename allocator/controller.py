@@ -50,20 +50,14 @@ from crier.kube.events import Recorder, Reference
 from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.announcement import WHY
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.errors import find_object
-from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_entries import find_node_entries
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
-from crier.kube.model.node_subnets import find_node_subnets
-from crier.kube.model.other_hosts import find_other_hosts
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
-from crier.kube.model.taken_addresses import find_taken
 from crier.kube.resources import (
     BGP_PEERS,
     CONFIGURATION_STATES,
@@ -81,6 +75,12 @@ from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import monotonic, unix_time
 from crier.ops.pacing import Wakeup
+from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
+from crier.policy.last_valid import LastValid
+from crier.policy.node_entries import find_node_entries
+from crier.policy.node_subnets import find_node_subnets
+from crier.policy.other_hosts import find_other_hosts
+from crier.policy.taken_addresses import find_expiry, find_taken
 
 log = logs.get(__name__)
 
@@ -423,7 +423,7 @@ class Controller:
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         # The addresses at which another host has replied to a speaker's ARP probe.
         taken = find_taken((lease.taken for lease in node_leases), now)
-        self._next_conflict_expiry = min((each.until for each in taken.values()), default=inf)
+        self._next_conflict_expiry = min(map(find_expiry, taken.values()), default=inf)
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, node_leases)

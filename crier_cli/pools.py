@@ -15,7 +15,7 @@ from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import pool_index, read_node_entries, vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
-from crier.kube.model.taken_addresses import find_taken
+from crier.policy.taken_addresses import find_expiry, find_taken
 from crier_cli.common import tables
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
@@ -129,7 +129,7 @@ def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
     )
     for address in sorted(taken, key=lambda address: (address.version, int(address))):
         if (pool := pools.containing(address)) is not None:
-            yield TakenLine(str(address), pool.name, taken[address].mac, taken[address].until)
+            yield TakenLine(str(address), pool.name, taken[address].mac, find_expiry(taken[address]))
 
 
 def _taken_table(taken: list[TakenLine], now: float) -> Table:

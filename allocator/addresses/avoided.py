@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 from allocator import events
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address, Network
-from crier.kube.model.node_entries import NodeEntry
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.node_entries import NodeEntry
+from crier.policy.other_hosts import AddressUser
 
 
 class Risk(IntEnum):

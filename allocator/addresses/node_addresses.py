@@ -15,8 +15,8 @@ from typing import Final
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress, find_node_addresses
 from crier.kube.model.node_facts import NodeFacts
+from crier.policy.node_addresses import NodeAddress, find_node_addresses
 
 FORMER_ADDRESS_GRACE_PERIOD: Final = 600.0
 """Seconds for which an address that a node has lost stays reserved."""

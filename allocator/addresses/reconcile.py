@@ -40,12 +40,12 @@ from allocator.addresses.status_write import (
 from allocator.events import ReportedEvents, ServiceEvent
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, valid_addresses
-from crier.kube.model.common_mistakes import useless_on_node_address
-from crier.kube.model.node_entries import NodeEntry, keep_lost_entries
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.common_mistakes import useless_on_node_address
+from crier.policy.node_entries import NodeEntry, keep_lost_entries
+from crier.policy.other_hosts import AddressUser
 
 NamespaceLabels: TypeAlias = Mapping[str, Mapping[str, str]]
 """The labels of every namespace, by its name."""

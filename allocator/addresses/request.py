@@ -15,9 +15,9 @@ from allocator.addresses.assignment import NO_KEY, SharingKey
 from allocator.addresses.avoided import Risk
 from crier.kube.model import annotations as names
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
-from crier.kube.model.common_mistakes import useless_annotations
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
+from crier.policy.common_mistakes import useless_annotations
 
 _ONE: Final = "must be an IP address"
 _ONE_OF_EACH: Final = (

@@ -25,12 +25,13 @@ from allocator.addresses.renumber import renumber
 from allocator.addresses.sharing import HolderIndex, name_some
 from allocator.steps import Steps, run_at_once
 from crier.kube.model.addresses import Address, Network, family_of_all, quoted
-from crier.kube.model.node_addresses import NodeAddress
-from crier.kube.model.node_entries import NodeEntry
-from crier.kube.model.other_hosts import AddressUser, OtherHost
+from crier.kube.model.other_hosts import OtherHost
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import ServicePort
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_entries import NodeEntry
+from crier.policy.other_hosts import AddressUser
 
 MAX_RESERVATIONS: Final = 10_000
 """Largest number of reservations.  This limits the memory for Services that were deleted recently."""

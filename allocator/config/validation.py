@@ -25,16 +25,16 @@ from crier.kube.model.bgpadvertisement import (
     read_bgp_advertisements,
 )
 from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
-from crier.kube.model.common_mistakes import misaligned_cidr
 from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import quote
 from crier.kube.model.gateways import explain_invalid
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import PoolIndex, PoolObject
 from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.model.wire import SpecObject
 from crier.kube.resources import Resource
+from crier.policy.common_mistakes import misaligned_cidr
+from crier.policy.node_addresses import find_node_addresses
 
 UNKNOWN_REFERENCE: Final = "UnknownReference"
 """Reason of a finding about a missing object.  The configuration is still valid, as in MetalLB."""

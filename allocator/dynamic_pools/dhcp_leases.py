@@ -27,16 +27,10 @@ from allocator.addresses.table import AllocationTable
 from allocator.dynamic_pools.conflict_limit import ConflictLimit
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import MAX_LEASES_ANNOTATION, MAX_NAMESPACE_LEASES_ANNOTATION
-from crier.kube.model.dynamic_pools import (
-    Conflict,
-    Grant,
-    LanReport,
-    LeaseResult,
-    WantedLease,
-    find_newest_results,
-)
+from crier.kube.model.dynamic_pools import Conflict, Grant, LanReport, LeaseResult, WantedLease
 from crier.kube.model.pool import MAX_LEASES, is_buggy
 from crier.kube.model.service import Service
+from crier.policy.dynamic_pools import find_newest_results
 
 RELEASE_DURATION: Final = 60.0
 """Seconds for which a released lease stays in the list."""

@@ -39,6 +39,7 @@ from crier.kube.model.service import Service
 from crier.kube.resources import LEASES
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, backoff
+from crier.policy.dynamic_pools import resolve_pools
 
 log = logs.get(__name__)
 
@@ -73,7 +74,7 @@ class DynamicPools:
 
     def resolve(self, pools: Iterable[Pool]) -> tuple[Pool, ...]:
         """Return the pools with their published addresses from the LAN."""
-        resolved = self._watch.state.resolve(pools)
+        resolved = resolve_pools(self._watch.state, pools)
         if any(pool.is_dynamic for pool in resolved):
             self._is_needed.set()
         return resolved

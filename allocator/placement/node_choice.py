@@ -19,11 +19,12 @@ from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts, combine
-from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
+from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import Pool
-from crier.kube.model.scheduling import REPELLING
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState
+from crier.policy.node_subnets import find_node_subnets
+from crier.policy.scheduling import REPELLING
 
 _TOLERATED_TAINTS: Final = ("node.kubernetes.io/", "node-role.kubernetes.io/")
 """Prefixes of the taints that speakers tolerate."""

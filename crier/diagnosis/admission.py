@@ -15,10 +15,11 @@ from dataclasses import dataclass
 
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointPort, EndpointSlice
-from crier.kube.model.network_policy import NetworkPolicy, is_within
+from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.selector import Selector, parse_selector
 from crier.kube.model.service import Service
 from crier.ops.text import some
+from crier.policy.network_policy import admits, admits_all, find_networks, is_within
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,7 @@ class Admission:
     def blocks_all_clients(self) -> bool:
         """True if the policies admit no address outside the cluster."""
         all_policies = (*self.policies, *self.possible_policies)
-        return bool(self.policies) and not any(policy.find_networks(self.ports) for policy in all_policies)
+        return bool(self.policies) and not any(find_networks(policy, self.ports) for policy in all_policies)
 
     @property
     def blocks_some_clients(self) -> bool:
@@ -49,21 +50,21 @@ class Admission:
     @property
     def networks(self) -> tuple[str, ...]:
         """The networks that the policies admit."""
-        return tuple(network for policy in self.policies for network in policy.find_networks(self.ports))
+        return tuple(network for policy in self.policies for network in find_networks(policy, self.ports))
 
     def is_open_by(self, policies: Sequence[NetworkPolicy]) -> bool:
         """Return whether these policies admit every client, in each IP family of the Service."""
         of_vips = {"IPv6" if ":" in vip else "IPv4" for vip in self.service.ingress_ips if vip}
         families = of_vips or self.service.ip_families or ("IPv4",)
         return all(
-            any(policy.admits_all(self.ports, is_ipv6=family == "IPv6") for policy in policies)
+            any(admits_all(policy, self.ports, is_ipv6=family == "IPv6") for policy in policies)
             for family in families
         )
 
     def may_admit(self, address: str) -> bool:
         """Return False if the policies certainly block packets from this address to the pods."""
         all_policies = (*self.policies, *self.possible_policies)
-        return not self.policies or any(policy.admits(address, self.ports) for policy in all_policies)
+        return not self.policies or any(admits(policy, address, self.ports) for policy in all_policies)
 
     def find_blocking_policy(self, sources: Sequence[str], target: str) -> str:
         """Return the name of the setting that may block a host's connections to the VIP `target`, or "".
@@ -83,9 +84,9 @@ class Admission:
         # one may be the blocker.
         relevant_policies = self.policies or self.possible_policies
         for policy in relevant_policies:
-            if sources and all(policy.admits(source, self.ports) for source in sources):
+            if sources and all(admits(policy, source, self.ports) for source in sources):
                 return ""
-            if policy.admits_all(self.ports, is_ipv6=":" in target):
+            if admits_all(policy, self.ports, is_ipv6=":" in target):
                 return ""
         return f"NetworkPolicy {name_policies(relevant_policies)}" if relevant_policies else ""
 

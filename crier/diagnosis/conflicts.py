@@ -14,8 +14,8 @@ from typing import Final
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.verdict import Verdict, unhealthy
-from crier.kube.model.node_addresses import NodeAddress
 from crier.ops.remedies import Remedy, edit, shell
+from crier.policy.node_addresses import NodeAddress
 
 DUPLICATES_CHECK: Final = "duplicates"
 """The name under which `crier doctor` lists address conflicts."""

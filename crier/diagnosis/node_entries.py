@@ -1,6 +1,6 @@
 """Judges whether clients reach a Service that has a node's own address from its pool.
 
-A pool entry that is exactly a node's address is a *node entry* (`crier/kube/model/node_entries.py`).  The
+A pool entry that is exactly a node's address is a *node entry* (`crier/policy/node_entries.py`).  The
 node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) announces the address.  So the
 evidence is that the node runs, and that it has a ready pod to forward to.  `vips.py` calls this module, and
 `health.py` then judges the node's kube-proxy as for any other address.
@@ -21,9 +21,9 @@ from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
 from crier.election.candidates import find_only_nodes, serving_endpoints
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.node_entries import NodeEntry
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, shell
+from crier.policy.node_entries import NodeEntry
 
 
 def describe_entry(node: str) -> str:

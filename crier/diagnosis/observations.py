@@ -20,8 +20,8 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.verdict import Verdict
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.distributions import KUBEADM, Distribution
-from crier.kube.model.node_addresses import NodeAddress
 from crier.ops.remedies import Remedy, shell
+from crier.policy.node_addresses import NodeAddress
 
 MAX_REPLY_AGE: Final = 180.0
 """Seconds for which the result of a self-check counts.  Speakers check each VIP once a minute."""

@@ -28,10 +28,10 @@ from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
 from crier.kube.model.node import EXCLUDE_LABEL, Node
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
+from crier.policy.node_addresses import NodeAddress
 
 
 class Fix(Enum):

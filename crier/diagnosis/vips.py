@@ -47,12 +47,13 @@ from crier.inspect.speaker_documents import (
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.network_policy import is_within
-from crier.kube.model.node_addresses import find_node_addresses
-from crier.kube.model.node_entries import NodeEntry, find_node_entries
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.states import ServiceStatus
 from crier.ops.text import some
+from crier.policy.dynamic_pools import resolve_pools
+from crier.policy.network_policy import is_within
+from crier.policy.node_addresses import find_node_addresses
+from crier.policy.node_entries import NodeEntry, find_node_entries
 
 NODE_PROTOCOL: Final = "node"
 """In `VipLine.protocols`: the address is a node's own, so that its kernel replies to ARP and NDP."""
@@ -485,7 +486,7 @@ def _find_owner(observed: Observations, layer2: Sequence[str]) -> str:
 
 def pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of what is valid in the pools."""
-    return PoolIndex(cluster.dynamic_pools.resolve(read_pools(cluster.pools.values())[0]))
+    return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values())[0]))
 
 
 def read_node_entries(cluster: ClusterState, pools: PoolIndex) -> dict[Address, NodeEntry]:

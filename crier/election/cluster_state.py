@@ -18,9 +18,9 @@ from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObjec
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool, PoolIndex, PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
+from crier.policy.other_hosts import AddressUser
 
 
 class Configuration(Struct, frozen=True, eq=False):

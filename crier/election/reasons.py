@@ -10,10 +10,10 @@ from msgspec import Struct
 
 from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.addresses import Address
-from crier.kube.model.node_addresses import NodeAddress
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import Service
+from crier.policy.node_addresses import NodeAddress
+from crier.policy.other_hosts import AddressUser
 
 
 class Reason(Enum):
@@ -90,7 +90,7 @@ def locate_pool(
 ) -> tuple[tuple[Address, ...], Pool] | Obstacle:
     """Return the Service's addresses and the pool that has them all, or why it cannot be announced.
 
-    Omits a node's own address that the pool offers on purpose (`crier/kube/model/node_entries.py`).
+    Omits a node's own address that the pool offers on purpose (`crier/policy/node_entries.py`).
     The order of the checks is MetalLB's, so that the reasons are the same.
 
     `node_addresses`: the addresses in pools that a node or another host has itself, each with that user.

@@ -17,11 +17,11 @@ import msgspec
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
-from crier.kube.model.common_mistakes import is_old_configuration
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.webhooks import Webhook, decode_webhooks
 from crier.kube.model.wire import decode_meta
+from crier.policy.common_mistakes import is_old_configuration
 
 CONFIGURATION: Final = (
     resources.IP_ADDRESS_POOLS,

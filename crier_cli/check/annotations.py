@@ -20,11 +20,11 @@ from typing import Final
 
 from crier.kube.model import annotations as names
 from crier.kube.model.bgppeer import NO_MED_IN_FRR_K8S, BgpPeerObject, parse_switch
-from crier.kube.model.common_mistakes import find_meant
 from crier.kube.model.gateways import InvalidGateways, parse_gateways
 from crier.kube.model.node import parse_drain
 from crier.kube.model.pool import Pool
 from crier.ops.text import find_variable, printable
+from crier.policy.common_mistakes import find_meant
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, get_mapping
 

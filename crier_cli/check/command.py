@@ -37,21 +37,17 @@ from crier.kube import resources as api
 from crier.kube.model.addresses import Family, family_of_all
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, OF_EGRESS
 from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
-from crier.kube.model.common_mistakes import (
-    annotations_as_labels,
-    useless_annotations,
-    useless_on_node_address,
-)
 from crier.kube.model.egress import EgressMistake
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_entries import find_node_entries
 from crier.kube.model.pool import Pool, PoolIndex, read_pools
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
 from crier.ops.text import find_variable, printable
+from crier.policy.common_mistakes import annotations_as_labels, useless_annotations, useless_on_node_address
+from crier.policy.node_entries import find_node_entries
 from crier_cli.check.annotations import (
     find_unsupported_failover,
     find_useless_annotations,

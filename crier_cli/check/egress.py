@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.annotations import ALLOW_SHARED_IP, EGRESS_ANNOTATION
 from crier.kube.model.egress import read_egress
-from crier.kube.model.selector_index import SelectorIndex
 from crier.kube.model.service import Service
 from crier.ops.text import some
+from crier.policy.selector_index import SelectorIndex
 from crier_cli.check.documents import Fields
 from crier_cli.check.without_effect import Remark, get_mapping
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from crier.kube.model.annotations import ALLOW_SHARED_IP, SET_BY_USERS
-from crier.kube.model.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_old_configuration
 from crier.kube.resources import Resource
 from crier.ops.text import find_variable, printable
+from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_old_configuration
 from crier_cli.check.documents import Entries, Fields
 
 _FIELDS: Final = (

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from crier.diagnosis.spread import find_failed_targets
@@ -29,11 +30,12 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
-from crier.kube.model.node_addresses import find_confirmed_addresses
-from crier.kube.model.node_subnets import find_node_subnets
-from crier.kube.model.other_hosts import find_confirmed_hosts, without_own_api_servers
 from crier.kube.model.timestamps import format_time
 from crier.ops.text import some
+from crier.policy.dynamic_pools import resolve_pools
+from crier.policy.node_addresses import find_confirmed_addresses
+from crier.policy.node_subnets import find_node_subnets
+from crier.policy.other_hosts import find_confirmed_hosts, without_own_api_servers
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability
@@ -189,7 +191,7 @@ def _find_preferred(decision: ServiceDecision) -> frozenset[str] | None:
 def elect(cluster: ClusterState) -> Election:
     """Run the election for the cluster as it is."""
     configuration, faults = Configuration.read(
-        cluster.pools.values(), cluster.l2_advertisements, cluster.dynamic_pools.resolve
+        cluster.pools.values(), cluster.l2_advertisements, partial(resolve_pools, cluster.dynamic_pools)
     )
     pools = configuration.pools
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}

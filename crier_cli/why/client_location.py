@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from crier.diagnosis.vips import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import KernelRoute
-from crier.kube.model.network_policy import is_within
+from crier.policy.network_policy import is_within
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes
 
 

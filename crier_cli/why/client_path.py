@@ -29,10 +29,10 @@ from crier.diagnosis.finding import Finding, Severity, Symptom, named, step
 from crier.diagnosis.vips import VipLine, find_addresses, find_skip_reason
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
-from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
 from crier.ops.text import format_age, format_ranges, some
+from crier.policy.network_policy import is_within
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.port_table import Outcome, PortRow, combine

@@ -13,11 +13,11 @@ from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.errors import find_object
-from crier.kube.model.last_valid import LastValid
 from crier.kube.model.pool import PoolObject, ResolvePools, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, find_condition
 from crier.kube.resources import IP_ADDRESS_POOLS
+from crier.policy.last_valid import LastValid
 from speaker.controlplane.status import configuration_state as configstate
 
 

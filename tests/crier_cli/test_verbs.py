@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 
 from crier.kube.model.node_facts import facts_document
-from crier.kube.model.taken_addresses import TAKEN_TIME, Taken
+from crier.kube.model.taken_addresses import Taken
+from crier.policy.taken_addresses import TAKEN_TIME
 from crier_cli.common.command import Exit
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier, document
 from tests.crier_cli.conftest import NODES, SECRETS, Stage

@@ -31,12 +31,12 @@ from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_only_nodes
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX, SHARE_ACROSS_NAMESPACES
-from crier.kube.model.cluster_networks import find_pod_ranges
-from crier.kube.model.common_mistakes import shared_across_namespaces
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.node_addresses import find_node_addresses
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
+from crier.policy.cluster_networks import find_pod_ranges
+from crier.policy.common_mistakes import shared_across_namespaces
+from crier.policy.node_addresses import find_node_addresses
 
 VIPS_PER_REPORTED_MOVE: Final = 10
 """An uneven spread is reported if `crier rebalance` would move at least one in ten VIPs."""

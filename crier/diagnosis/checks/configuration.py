@@ -27,7 +27,9 @@ from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
-from crier.kube.model.common_mistakes import (
+from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
+from crier.ops.text import some
+from crier.policy.common_mistakes import (
     OLD_CONFIG_MAP,
     OLD_CONFIG_MAP_FIX,
     annotations_as_labels,
@@ -35,9 +37,7 @@ from crier.kube.model.common_mistakes import (
     useless_annotations,
     useless_on_node_address,
 )
-from crier.kube.model.node_addresses import find_node_addresses
-from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
-from crier.ops.text import some
+from crier.policy.node_addresses import find_node_addresses
 
 _POLICY_SYMPTOMS: Final = Symptom.PORT_FAILS | Symptom.PODS_FAIL
 """The failures of the nodes' own test connections that a NetworkPolicy can cause."""

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 
 from crier.diagnosis.finding import Finding, named
 from crier.diagnosis.survey import Survey, check
-from crier.kube.model.dynamic_pools import decode_report, find_newest_results
+from crier.kube.model.dynamic_pools import decode_report
 from crier.ops.remedies import Remedy
 from crier.ops.text import printable, some
+from crier.policy.dynamic_pools import find_newest_results
 
 
 @check("dhcp")

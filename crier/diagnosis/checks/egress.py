@@ -33,10 +33,10 @@ from crier.inspect.speaker_documents import EgressAddress, EgressProblem, Egress
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packets
 from crier.ops.text import printable, some
+from crier.policy.network_policy import is_within
 
 EGRESS: Final = "egress"
 EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})

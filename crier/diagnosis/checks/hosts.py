@@ -30,11 +30,11 @@ from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine, try_parse
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network
-from crier.kube.model.network_policy import is_within
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.settings import go_regexp
 from crier.ops.subnet_edge import subnet_edge
 from crier.ops.text import some
+from crier.policy.network_policy import is_within
 
 _CONTAINER_INTERFACE: Final = re.compile(
     r"^(docker|cbr|dummy|virbr|lxcbr|veth|cali|tunl|flannel|kube-ipvs|cni|nodelocaldns|lxc)"

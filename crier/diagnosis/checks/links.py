@@ -22,9 +22,9 @@ from typing import Final, TypeAlias
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import HostDocument, PortCheck
-from crier.kube.model.network_policy import is_within
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
+from crier.policy.network_policy import is_within
 
 Link: TypeAlias = frozenset[str]
 """The names of two nodes."""

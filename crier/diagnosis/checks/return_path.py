@@ -26,8 +26,8 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION, explain_invalid
-from crier.kube.model.network_policy import is_within
 from crier.ops.remedies import Remedy, edit
+from crier.policy.network_policy import is_within
 
 GUIDE: Final = "docs/symmetric-routing.md"
 _EBPF_PLUGIN_INTERFACES: Final = frozenset({"cilium_host", "bpfin.cali"})

@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import CannotServe
-from crier.kube.model.node_addresses import find_node_addresses
-from crier.kube.model.other_hosts import find_other_hosts
 from crier.ops.remedies import Remedy, edit, shell
 from crier.ops.text import some
+from crier.policy.node_addresses import find_node_addresses
+from crier.policy.other_hosts import find_other_hosts
 
 
 @check("serving", needs=["speakers"])

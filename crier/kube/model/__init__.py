@@ -1,4 +1,6 @@
-"""Decodes the API objects that Crier reads, and validates its configuration: MetalLB's custom resources.
+"""Decodes, encodes and validates the API objects that Crier uses, including MetalLB's custom resources.
+
+It does no I/O and decides nothing: what follows from the objects is in `crier/policy/`.
 
 Most modules cover one kind of object.  The `node_*` modules define what each speaker, Crier's pod on a node,
 publishes about its node in a Lease.  `wire.py` has the common decoding.

@@ -7,8 +7,8 @@ in annotations of Kubernetes Leases describe the addresses:
 - Each speaker (Crier's pod on a node) writes a `LanReport` into its own Lease: what it sees on the LAN.
 - The controller decides, and writes the `DynamicState` into the Lease `crier-dynamic-pools`.
 
-Controller, speakers and the command `crier` all pass their pools through `DynamicState.resolve`, which turns
-a dynamic pool into one with ordinary addresses.  Unknown fields are ignored, so later versions may add some.
+`crier/policy/dynamic_pools.py` turns a dynamic pool and this state into a pool with ordinary addresses.
+Unknown fields are ignored, so later versions may add some.
 
 A sharing key is the annotation with which several Services share one address, and so one DHCP lease.  "Lease"
 with a capital letter is the Kubernetes object.
@@ -16,18 +16,15 @@ with a capital letter is the Kubernetes object.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from ipaddress import IPv4Address, IPv6Network
 from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from crier.kube.model.address_ranges import PREFIX_LENGTH, ClaimedAddresses
-from crier.kube.model.addresses import Network
+from crier.kube.model.address_ranges import PREFIX_LENGTH
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.pool import Pool
 from crier.kube.model.wire import Namespaced, decode_meta
 
 STATE_LEASE: Final = "crier-dynamic-pools"
@@ -125,7 +122,7 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def addresses(self) -> object:
-        """A value that is equal for two states if `resolve` has the same results with both."""
+        """A value that is equal for two states if they give each pool the same addresses."""
         return self.prefixes, {
             pool: self.find_granted(pool) for pool in {each.pool for each in self.leases if each.grant}
         }
@@ -134,36 +131,6 @@ class DynamicState(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return the address of each DHCP client of a pool."""
         held = (each for each in self.leases if each.pool == pool and not each.is_released)
         return {each.client: each.grant.address for each in held if each.grant}
-
-    def resolve(self, pools: Iterable[Pool]) -> tuple[Pool, ...]:
-        """Return the pools with their addresses from the LAN, except those that a pool lists explicitly."""
-        pools = tuple(pools)
-        if not any(pool.is_dynamic for pool in pools):
-            return pools
-        # An address from the LAN may also be listed in another pool, and pools must not overlap.  So
-        # `claimed` first collects all listed addresses; its `add` then returns only the parts of a network
-        # that are still free.  Such an overlap is no mistake of the user, so the errors go to a list that is
-        # dropped.
-        claimed = ClaimedAddresses()
-        for pool in pools:
-            for network in pool.networks:
-                claimed.add(network, pool.name, [])
-        return tuple(self._resolve_pool(pool, claimed) if pool.is_dynamic else pool for pool in pools)
-
-    def _resolve_pool(self, pool: Pool, claimed: ClaimedAddresses) -> Pool:
-        prefix = self.prefixes.get(pool.name) if pool.suffixes else None
-        pool = replace(pool, prefix=prefix, leases=self.find_granted(pool.name) if pool.uses_dhcp else {})
-        unclaimed = (part for each in _list_lan_networks(pool) for part in claimed.add(each, pool.name, []))
-        return replace(pool, networks=(*pool.networks, *unclaimed))
-
-
-def _list_lan_networks(pool: Pool) -> Iterator[Network]:
-    yield from map(IPv4Network, pool.leases.values())
-    if pool.prefix is not None:
-        first = int(pool.prefix.network_address)
-        yield from (
-            IPv6Network((first | int(each.network_address), each.prefixlen)) for each in pool.suffixes
-        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -199,15 +166,6 @@ def decode_report(text: str) -> LanReport:
         return _decode(text, LanReport)
     except DecodeError:
         return LanReport()
-
-
-def find_newest_results(reports: Iterable[LanReport]) -> dict[int, LeaseResult]:
-    """Return the newest result of each lease, by its revision.
-
-    Two nodes can report the same lease, because the last report of a dead node stays in the API.
-    """
-    results = (result for report in reports for result in report.leases)
-    return {result.revision: result for result in sorted(results, key=lambda each: each.at)}
 
 
 def encode(document: LanReport | DynamicState) -> str:

@@ -4,7 +4,7 @@ The annotation names the node of the Service's VIPs.  Both the controller and us
 controller must not move a VIP that a user has *pinned*.  The API server records which client, or *field
 manager*, has written each field.  That also covers the annotations of earlier releases.
 
-That knowledge is lost when a Service is restored from a backup or copied: the client that creates it manages all
+That is forgotten when a Service is restored from a backup or copied: the client that creates it manages all
 its annotations.  So Crier repeats its own choice in a second annotation, `placement.crier.dev/chosen-node`.
 A client that has written both, with the same node, has only copied Crier's choice.
 

@@ -7,8 +7,8 @@ read them.  The Lease belongs to the Node, not to the pod, so the facts stay kno
 Older speakers write the facts to their ConfigurationState object instead.  `combine` reads both.
 
 `NodeFacts` inherits the node's addresses, its subnets, the state of its BGP sessions and `in_minority` (the
-speaker does not reach most other speakers) from `PublishedFacts`.  Egress is the SNAT of pods to their Service's address, and a dynamic pool
-gets its addresses from the LAN.
+speaker does not reach most other speakers) from `PublishedFacts`.  Egress is the SNAT of pods to their
+Service's address, and a dynamic pool gets its addresses from the LAN.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
 NODE_ENTRY_REPORT_ANNOTATION: Final = "crier.dev/node-entry-report"
-"""While a pool offers a node's own address: the speaker's report for that; see `node_entries.py`."""
+"""While a pool offers a node's own address: the node's ports; see `node_entry_report.py`."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 """With `--egress`: the source ports that the node has reserved for SNAT; see `egress_ports.py`."""
 LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"

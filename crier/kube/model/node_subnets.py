@@ -3,13 +3,11 @@
 A Service address in such a subnet is announced in layer 2 only by the nodes in that subnet.  Each speaker
 (Crier's pod on a node) publishes its subnets that overlap a pool, in an annotation of its Lease.  An empty
 text means that there is none.  MetalLB's speakers publish nothing.
-
-`PublishedFacts.node_subnets` is the text of that annotation, or None if the node's subnets are unknown.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_network
@@ -17,12 +15,9 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Network
 from crier.kube.model.node_addresses import MAX_INTERFACE
-from crier.kube.model.states import PublishedFacts
 
 MAX_SUBNETS: Final = 256
 """Limit for the entries in one annotation.  A speaker with more writes no annotation."""
-MAX_LENGTH: Final = MAX_SUBNETS * 64
-"""Limit for the length of one annotation in characters.  A longer one is ignored."""
 
 
 class NodeSubnet(NamedTuple):
@@ -53,19 +48,3 @@ def parse_annotation(text: str) -> tuple[NodeSubnet, ...]:
             with suppress(ValueError):
                 subnets.append(NodeSubnet(ip_network(network), interface))
     return tuple(subnets)
-
-
-def find_node_subnets(
-    nodes: Iterable[str], leases: Iterable[PublishedFacts]
-) -> Mapping[str, tuple[NodeSubnet, ...]]:
-    """Return the subnets of each of these nodes whose speaker has published them.
-
-    The subnets of a node also count while its speaker does not run: the node may return, and meanwhile no
-    node outside these subnets could serve their addresses.
-    """
-    existing = frozenset(nodes)
-    return {
-        found.node: parse_annotation(found.node_subnets)
-        for found in leases
-        if found.node in existing and found.node_subnets is not None and len(found.node_subnets) <= MAX_LENGTH
-    }

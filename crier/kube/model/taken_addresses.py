@@ -2,7 +2,6 @@
 
 A speaker (Crier's pod on a node) probes each new Service address (RFC 5227), and publishes a conflict in an
 annotation of its Lease: `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the entries.
-Any host can forge the reply.  So the controller does not exclude a taken address, but allocates it last.
 
 The host that replies may be a node of the cluster that runs no speaker.  A second annotation names such nodes
 by their MAC addresses: `02:00:00:00:00:14=gpu-1`.
@@ -11,7 +10,7 @@ by their MAC addresses: `02:00:00:00:00:14=gpu-1`.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -21,8 +20,6 @@ from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.timestamps import format_time, parse_time
 
 TAKEN_ANNOTATION: Final = "crier.dev/taken-addresses"
-TAKEN_TIME: Final = 3600.0
-"""Seconds for which an address counts as taken."""
 MAX_TAKEN: Final = 100
 """Limit for the entries of one annotation.  The newest ones stay."""
 NODE_MACS_ANNOTATION: Final = "crier.dev/node-macs"
@@ -44,21 +41,6 @@ class Taken(Struct, frozen=True):
     def host(self) -> str:
         """Names the host in a message."""
         return f"node {self.node} ({self.mac})" if self.node else f"the host with the MAC address {self.mac}"
-
-    @property
-    def until(self) -> float:
-        return self.at + TAKEN_TIME
-
-
-def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
-    """Return the addresses that count as taken at this Unix time, each with its newest report."""
-    found: dict[Address, Taken] = {}
-    for report in reports:
-        for address, taken in report.items():
-            is_recent = abs(now - taken.at) < TAKEN_TIME  # the clock of a node may be wrong
-            if is_recent and taken.at >= found.get(address, taken).at:
-                found[address] = taken
-    return found
 
 
 def keep_newest(taken: Mapping[Address, Taken]) -> dict[Address, Taken]:

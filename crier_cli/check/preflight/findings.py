@@ -14,11 +14,11 @@ from typing import Final, Literal
 
 from allocator.config.validation import validate
 from crier.inspect.objects import flag_of
-from crier.kube.model.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, useless_annotations
 from crier.kube.model.distributions import GUIDE, choose_for_cluster
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import CONFIGURATION_ERROR
+from crier.policy.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, useless_annotations
 from crier_cli.check.preflight.managers import (
     find_tool,
     find_unsupported_manager,

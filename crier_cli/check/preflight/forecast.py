@@ -18,13 +18,13 @@ from allocator.events import ServiceEvent
 from allocator.steps import run_at_once
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
-from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.errors import find_object
-from crier.kube.model.node_addresses import find_node_addresses
-from crier.kube.model.node_entries import find_node_entries
-from crier.kube.model.other_hosts import AddressUser, find_other_hosts
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
+from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
+from crier.policy.node_addresses import find_node_addresses
+from crier.policy.node_entries import find_node_entries
+from crier.policy.other_hosts import AddressUser, find_other_hosts
 from crier_cli.check.preflight.snapshot import Snapshot
 
 

@@ -17,6 +17,7 @@ import msgspec
 from crier.inspect.objects import flag_of
 from crier.kube.model.node import Node
 from crier.kube.model.scheduling import Affinity, Scheduling, Toleration
+from crier.policy.scheduling import can_run_on
 from crier_cli.check.preflight.workloads import Workload
 
 _MAPS: Final = frozenset({"labels", "annotations", "nodeSelector", "securityContext"})
@@ -88,7 +89,9 @@ def find_scheduled(scheduling: Scheduling | None, nodes: Iterable[Node]) -> froz
 
     def fits(node: Node) -> bool:
         taints = (each for each in node.taints if not each.key.startswith(_CONDITION_TAINTS))
-        return scheduling is None or scheduling.fits({**node.labels, "metadata.name": node.name}, taints)
+        return scheduling is None or can_run_on(
+            scheduling, {**node.labels, "metadata.name": node.name}, taints
+        )
 
     return frozenset(node.name for node in nodes if node.ready and fits(node))
 

@@ -28,11 +28,11 @@ from crier.kube.model.bgpadvertisement import (
 from crier.kube.model.bgppeer import BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import by_age, find_object
-from crier.kube.model.last_valid import PreviousVersions
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import any_matches, parse_selectors
+from crier.policy.last_valid import PreviousVersions
 
 T = TypeVar("T")
 

@@ -33,8 +33,8 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import by_age
 from crier.kube.model.node import Node
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.service import Service
+from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.bgp.alternatives import Alternatives
 from speaker.controlplane.bgp.config import BgpConfiguration
 from speaker.controlplane.bgp.substitutes import NO_SUBSTITUTES, Substitutes

@@ -12,6 +12,7 @@ from typing import Final
 
 from crier.kube.model.node import Node
 from crier.kube.model.pod import Pod
+from crier.policy.scheduling import can_run_on
 
 REPLACE_TIME: Final = 10.0
 """Seconds in which the DaemonSet controller creates a new pod for a node, if it does at all."""
@@ -57,5 +58,5 @@ def _find_repelled(nodes: Mapping[str, Node], pods: tuple[Pod, ...]) -> set[str]
     return {
         name
         for name, node in nodes.items()
-        if name not in staying and not newest.scheduling.fits(node.labels, node.taints)
+        if name not in staying and not can_run_on(newest.scheduling, node.labels, node.taints)
     }

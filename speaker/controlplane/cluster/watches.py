@@ -32,15 +32,8 @@ from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import find_confirmed_addresses, find_node_addresses
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
-from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
-from crier.kube.model.other_hosts import (
-    AddressUser,
-    find_confirmed_hosts,
-    find_other_hosts,
-    without_own_api_servers,
-)
+from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject, ResolvePools
 from crier.kube.model.selector import label_keys
@@ -49,6 +42,14 @@ from crier.kube.model.states import NODE_LABEL, ConfigurationState, ServiceBgpSt
 from crier.kube.resources import Resource
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
+from crier.policy.node_addresses import find_confirmed_addresses, find_node_addresses
+from crier.policy.node_subnets import find_node_subnets
+from crier.policy.other_hosts import (
+    AddressUser,
+    find_confirmed_hosts,
+    find_other_hosts,
+    without_own_api_servers,
+)
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
 from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses

@@ -41,8 +41,8 @@ from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
-from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.service import Service
+from crier.policy.other_hosts import AddressUser
 from speaker.controlplane.l2.vip_room import MessageBudget
 from speaker.controlplane.l2.vip_table import VipTable
 from speaker.ipc.candidates import add_candidates, list_vips

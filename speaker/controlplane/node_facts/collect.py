@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 
 from crier.election.cluster_state import Configuration
 from crier.kube.model.addresses import Address, parse_address
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.other_hosts import format_annotation
+from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.node_facts import other_hosts

@@ -28,13 +28,16 @@ from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_name
-from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
+from crier.kube.model.node_addresses import parse_annotation
 from crier.kube.model.node_facts import NodeFacts, facts_document
-from crier.kube.model.other_hosts import Role, find_other_hosts
+from crier.kube.model.other_hosts import Role
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
-from crier.kube.model.taken_addresses import Taken, find_taken, keep_newest
+from crier.kube.model.taken_addresses import Taken, keep_newest
 from crier.ops import logs
 from crier.ops.clock import unix_time
+from crier.policy.node_addresses import find_node_addresses
+from crier.policy.other_hosts import find_other_hosts
+from crier.policy.taken_addresses import find_taken
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.node_facts.node_macs import NodeMacs

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
 from crier.ops import logs
+from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.l2.announced_services import (
     AddressUsedByNode,
     Assigned,

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from functools import partial
 from ipaddress import IPv6Network
 from typing import NamedTuple
 
@@ -22,6 +23,7 @@ from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult,
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
 from crier.kube.model.pool import Pool
+from crier.policy.dynamic_pools import resolve_pools
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status.writers import Writer
@@ -94,7 +96,7 @@ class DynamicPools(Feature):
         state = self._watch.state
         if state.addresses != self._addresses:
             self._addresses = state.addresses
-            self._context.watches.resolve_pools = state.resolve
+            self._context.watches.resolve_pools = partial(resolve_pools, state)
             self._context.replan()
         self._notify()
 

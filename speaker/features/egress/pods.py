@@ -12,7 +12,7 @@ from itertools import islice
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import MAX_ADDRESSES
 from crier.kube.model.local_pod import LocalPod
-from crier.kube.model.selector_index import SelectorIndex
+from crier.policy.selector_index import SelectorIndex
 from speaker.features.egress.sources import Source, Sources
 
 

@@ -19,10 +19,10 @@ from ipaddress import ip_network
 from typing import Final
 
 from crier.kube.model.addresses import Address, Network, valid_addresses
-from crier.kube.model.cluster_networks import find_pod_ranges
 from crier.kube.model.egress_ports import CATCH_ALL, PORTS_IN_BLOCK, Blocks, list_blocks
 from crier.kube.model.node import Node
 from crier.kube.model.service import ServicePort
+from crier.policy.cluster_networks import find_pod_ranges
 from speaker.features.egress.pods import NodePods
 from speaker.features.egress.ports import BOOTSTRAP_BLOCKS, UNPRIVILEGED, block_mask
 from speaker.features.egress.rules import ClusterBoundary, PodSnat, SourcePorts

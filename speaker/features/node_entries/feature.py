@@ -20,12 +20,13 @@ from crier.election.cluster_state import ClusterView
 from crier.kube import resources
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.names import speaker_name
-from crier.kube.model.node_entries import MAX_LISTENING_PORTS, SpeakerReport, list_node_addresses
+from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.node_report import lease_document
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import ServicePort
 from crier.ops import logs
+from crier.policy.node_entries import list_node_addresses
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.l2.plan import L2Plan

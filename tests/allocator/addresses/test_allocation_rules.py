@@ -24,9 +24,9 @@ from allocator.addresses.table import AllocationTable, AssignmentError
 from allocator.events import NO_POOL
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.service import Service, ServicePort
+from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 
 FIRST, SECOND, SPARE, SIX = "192.0.2.0", "192.0.2.1", "198.51.100.0", "2001:db8::"

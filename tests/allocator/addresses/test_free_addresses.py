@@ -11,13 +11,14 @@ import trio
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT, MAX_RETRIES
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
-from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import facts_document
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
-from crier.kube.model.taken_addresses import TAKEN_TIME, Taken, format_taken, parse_taken
+from crier.kube.model.taken_addresses import Taken, format_taken, parse_taken
 from crier.ops.clock import unix_time
+from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
+from crier.policy.taken_addresses import TAKEN_TIME
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until

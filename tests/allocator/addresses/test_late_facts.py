@@ -8,8 +8,8 @@ from ipaddress import IPv4Address
 import pytest
 
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress
-from crier.kube.model.node_entries import find_node_entries
+from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_entries import find_node_entries
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, service
 
 FIRST = "192.0.2.1"

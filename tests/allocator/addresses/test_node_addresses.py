@@ -8,9 +8,9 @@ from allocator.addresses.node_addresses import FORMER_ADDRESS_GRACE_PERIOD, Rese
 from crier.kube import resources
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.node_facts import NodeFacts, facts_document
 from crier.ops.clock import unix_time
+from crier.policy.node_addresses import NodeAddress
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until

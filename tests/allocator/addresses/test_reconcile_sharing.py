@@ -10,9 +10,9 @@ import pytest
 
 from allocator.addresses.assignment import Assignment, SharingKey
 from allocator.addresses.table import AllocationTable
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
+from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 from tests.tools.strict import ConfigError
 

@@ -11,10 +11,11 @@ from allocator.addresses.reconcile import Allocator
 from allocator.dynamic_pools.conflict_limit import CONFLICT_LIFETIME, MAX_CONFLICTS, RATE_LIMIT_INTERVAL
 from allocator.dynamic_pools.dhcp_leases import NO_CLIENT, RELEASE_DURATION, REPORT_TIMEOUT, DhcpLeases
 from crier.kube.model.dynamic_pools import DynamicState, Grant, LanReport, LeaseResult
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import ServicePort
 from crier.kube.model.taken_addresses import Taken
+from crier.policy.dynamic_pools import resolve_pools
+from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
 
 SERVER = IPv4Address("192.0.2.1")
@@ -35,7 +36,7 @@ class DhcpCluster(SimulatedCluster):
         """Run the controller's passes until the leases and their problems are published."""
         for _ in range(3):
             state = DynamicState(self.prefixes, tuple(self.dhcp.leases.values()))
-            self.allocator.configure(state.resolve(self.pools), self.now)
+            self.allocator.configure(resolve_pools(state, self.pools), self.now)
             self.put(*self.services.values()).settle()
             reports = [LanReport(leases=tuple(self.results))]
             self.dhcp.update(self.allocator, self.services, reports, cluster_id="a cluster", now=self.now)

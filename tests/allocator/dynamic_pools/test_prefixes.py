@@ -11,6 +11,7 @@ from allocator.addresses.reconcile import Allocator
 from allocator.dynamic_pools.prefixes import choose_prefixes
 from crier.kube.model.dynamic_pools import DynamicState, LanReport, PoolReport, decode_report, encode
 from crier.kube.model.pool import read_pools
+from crier.policy.dynamic_pools import resolve_pools
 from crier_cli.check.command import Checker
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
 
@@ -19,7 +20,9 @@ HOME = pools(pool("home", "::200-::250", "192.0.2.0/28"))
 
 
 def use_prefix(cluster, prefix):
-    cluster.allocator.configure(DynamicState({"home": prefix} if prefix else {}).resolve(HOME), cluster.now)
+    cluster.allocator.configure(
+        resolve_pools(DynamicState({"home": prefix} if prefix else {}), HOME), cluster.now
+    )
     cluster.put(*cluster.services.values()).settle()
     return {each.name: each.ingress_ips for each in cluster.services.values()}
 
@@ -52,7 +55,7 @@ def test_without_a_prefix_services_are_pending_with_that_reason():
 
 def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
     both = pools(pool("fixed", "2001:db8:1::200/128"), pool("home", "::200-::201"))
-    _, home = DynamicState({"home": ONE}).resolve(both)
+    _, home = resolve_pools(DynamicState({"home": ONE}), both)
     assert home.networks == (IPv6Network("2001:db8:1::201/128"),)
 
 

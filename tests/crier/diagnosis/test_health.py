@@ -19,7 +19,7 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     SpeakerVip,
 )
-from crier.kube.model.node_addresses import NodeAddress
+from crier.policy.node_addresses import NodeAddress
 from tests.crier_cli.builders import AT, change_documents, cluster
 
 NOW = 1_800_000_000.0

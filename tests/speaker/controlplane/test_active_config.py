@@ -1,10 +1,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv6Network
 
 from crier.kube.model.dynamic_pools import DynamicState
 from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, find_condition
+from crier.policy.dynamic_pools import resolve_pools
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.status.configuration_state import CONDITION
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
@@ -197,10 +199,11 @@ def test_a_new_cluster_without_pools_and_one_with_bgp_only_are_usable() -> None:
 
 def test_a_new_prefix_of_the_lan_is_no_error_while_the_services_follow() -> None:
     config, suffixes = ActiveConfig(), [pool_object("p", "::200-::250")]
-    old, new = (DynamicState({"p": IPv6Network(f"2001:db8:{number}::/64")}) for number in (1, 2))
-    for state in (old, new):
-        config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:1::200")], state.resolve)
+    old = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:1::/64")}))
+    new = partial(resolve_pools, DynamicState({"p": IPv6Network("2001:db8:2::/64")}))
+    for resolve in (old, new):
+        config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:1::200")], resolve)
         assert (config.condition, config.waiting) == (VALID, "")
         assert pools(config)["p"][0].startswith("2001:db8:1:")
-    config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:2::200")], new.resolve)
+    config.update(suffixes, [ad_object()], {}, [service("web", "2001:db8:2::200")], new)
     assert pools(config)["p"][0].startswith("2001:db8:2:")

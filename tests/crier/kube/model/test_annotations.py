@@ -5,8 +5,8 @@ import json
 import pytest
 
 from crier.kube.model.annotations import BY_LOWER_CASE, DECLARED, Declaration, read_choice
-from crier.kube.model.common_mistakes import unknown_annotations
 from crier.kube.model.service import Service
+from crier.policy.common_mistakes import unknown_annotations
 from tests.docs.blocks import CHECKOUT
 
 NEW = "crier.dev/colour"

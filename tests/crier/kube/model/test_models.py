@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from crier.kube.errors import Unavailable
 from crier.kube.model import wire
 from crier.kube.model.advertisement import L2AdvertisementObject
-from crier.kube.model.common_mistakes import unknown_annotations
 from crier.kube.model.daemonset import DaemonSet
 from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
 from crier.kube.model.errors import DecodeError
@@ -27,6 +26,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from crier.kube.model.states import Condition, ConfigurationState, Result, ServiceL2Status, judge
 from crier.kube.pages import decode_page
+from crier.policy.common_mistakes import unknown_annotations
 
 Decode = Callable[[bytes], object]
 

@@ -4,30 +4,12 @@ from __future__ import annotations
 
 from ipaddress import ip_network
 
-import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.kube.model.node_subnets import (
-    MAX_SUBNETS,
-    NodeSubnet,
-    find_node_subnets,
-    format_annotation,
-    parse_annotation,
-)
-from crier.kube.model.states import NODE_NAME_LABEL, NODE_SUBNETS_ANNOTATION, ConfigurationState
+from crier.kube.model.node_subnets import MAX_SUBNETS, NodeSubnet, format_annotation, parse_annotation
 
 TEXT = "192.0.2.0/24=eth0,192.0.2.0/24=eth1,198.51.100.0/25=bond0.7,2001:db8::/64=eth0"
-
-
-def state(node: str, annotation: str | None) -> ConfigurationState:
-    metadata = {
-        "name": f"speaker-{node}",
-        "namespace": "metallb-system",
-        "labels": {NODE_NAME_LABEL: node},
-        "annotations": {} if annotation is None else {NODE_SUBNETS_ANNOTATION: annotation},
-    }
-    return ConfigurationState.decode(msgspec.json.encode({"metadata": metadata}))
 
 
 def test_the_annotation_is_sorted_and_read_back() -> None:
@@ -54,9 +36,3 @@ def test_invalid_entries_do_not_hide_the_others() -> None:
 @given(st.text())
 def test_any_text_can_be_parsed(text: str) -> None:
     parse_annotation(text)
-
-
-def test_only_existing_nodes_with_the_annotation_have_known_subnets() -> None:
-    states = [state("a", TEXT), state("b", ""), state("c", None), state("gone", TEXT), state("", TEXT)]
-    states.append(state("d", TEXT * 1000))
-    assert find_node_subnets({"a", "b", "c", "d"}, states) == {"a": parse_annotation(TEXT), "b": ()}

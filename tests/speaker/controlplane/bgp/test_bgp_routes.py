@@ -22,8 +22,8 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
+from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.routes import (
     NotRouted,

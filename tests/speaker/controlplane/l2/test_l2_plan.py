@@ -17,9 +17,9 @@ from crier.election.cluster_state import ClusterView
 from crier.election.node_order import add_nodes, rank
 from crier.election.reasons import NotAnnounceable, UsedByNode
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
+from crier.policy.node_addresses import NodeAddress
 from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
 from tests.speaker.controlplane.builders import (
     ad_object,

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from crier.kube.model.node import Node
-from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses
 from crier.kube.model.node_facts import NodeFacts, combine, facts_document
 from crier.kube.model.states import ConfigurationState
+from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses
 from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
 

@@ -15,27 +15,22 @@ An address *floats* if a program such as keepalived or kube-vip moves it between
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import parse_annotation
+from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, PROTOCOLS, SpeakerReport
 from crier.kube.model.node_facts import NodeFacts
-from crier.kube.model.other_hosts import OtherHost, Role, find_api_ports, find_other_hosts
+from crier.kube.model.other_hosts import OtherHost, Role
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import MAX_SHARED_PORTS, ServicePort
 from crier.ops.text import some
+from crier.policy.other_hosts import find_api_ports, find_other_hosts
 
-DEFAULT_GOSSIP_PORT: Final = 7946
-MAX_GATEWAYS: Final = 8
-MAX_LISTENING_PORTS: Final = 500
-"""Limit for the ports in a speaker's annotation."""
-MAX_REPORT_LENGTH: Final = 4000
-"""Number of characters of a speaker's annotation that are read.  Earlier versions read the first 400."""
 WELL_KNOWN_TCP_PORTS: Final = {
     22: "SSH",
     2379: "etcd",
@@ -44,66 +39,6 @@ WELL_KNOWN_TCP_PORTS: Final = {
     10250: "the kubelet",
 }
 """The TCP ports that are protected on a node whose listening ports are unknown, each with its program."""
-_PROTOCOLS: Final = ("TCP", "UDP")
-_PORT: Final = re.compile(r"[0-9]{1,5}")
-_VERSION: Final = re.compile(r"[0-9.]{1,16}")
-
-
-class SpeakerReport(NamedTuple):
-    """What a speaker reports about its node.  `str()` returns the annotation, such as `gossip=7946,ipvs`."""
-
-    gossip_port: int = DEFAULT_GOSSIP_PORT
-    """The TCP and UDP port on which the speakers talk to each other."""
-    has_ipvs: bool = False
-    """True if the node's kube-proxy runs in IPVS mode."""
-    default_gateways: tuple[Address, ...] = ()
-    """The node's default gateways.  Other routes do not count: many network plugins route the pods of each
-    node through that node's address."""
-    listening_ports: frozenset[ServicePort] | None = None
-    """The ports on which the node's programs listen; None if `omits_ports`, or from an earlier version."""
-    omits_ports: bool = False
-    """True if no pool offers an address of this node, or if it has more than `MAX_LISTENING_PORTS`."""
-    dropping_cilium: str = ""
-    """The version of a Cilium that would drop all other ports of a Service's address; else ""."""
-
-    def __str__(self) -> str:
-        words = [f"gossip={self.gossip_port}"]
-        if self.has_ipvs:
-            words.append("ipvs")
-        if self.default_gateways:
-            words.append(f"gateways={' '.join(map(str, self.default_gateways[:MAX_GATEWAYS]))}")
-        if self.dropping_cilium:
-            words.append(f"dropping-cilium={self.dropping_cilium}")
-        if self.omits_ports:
-            words.append("omits-ports")
-        if self.listening_ports is not None:
-            for protocol in _PROTOCOLS:
-                numbers = sorted(each.port for each in self.listening_ports if each.protocol == protocol)
-                words.append(f"{protocol.lower()}={' '.join(map(str, numbers))}")
-        return ",".join(words)
-
-    @classmethod
-    def parse(cls, text: str) -> SpeakerReport | None:
-        """Return the report in an annotation; None if the annotation is empty or invalid."""
-        # Each word is `KEY=VALUE` or a bare key.  `[::2]` drops the `=`.
-        values = dict(word.partition("=")[::2] for word in text[:MAX_REPORT_LENGTH].split(","))
-        port = values.get("gossip", "")
-        if not _PORT.fullmatch(port):
-            return None
-        listening = frozenset(
-            ServicePort(protocol, int(number))
-            for protocol in _PROTOCOLS
-            for number in filter(_PORT.fullmatch, values.get(protocol.lower(), "").split())
-        )
-        cilium = values.get("dropping-cilium", "")
-        return cls(
-            int(port),
-            "ipvs" in values,
-            tuple(valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
-            listening if "tcp" in values else None,
-            "omits-ports" in values,
-            cilium if _VERSION.fullmatch(cilium) else "",
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,6 +223,6 @@ def _list_protected_ports(
     if node.kubelet_port:
         tcp_ports[node.kubelet_port] = "the kubelet"
     protected |= {ServicePort("TCP", port): program for port, program in tcp_ports.items()}
-    for protocol in _PROTOCOLS:
+    for protocol in PROTOCOLS:
         protected[ServicePort(protocol, report.gossip_port)] = "the gossip of Crier's speakers"
     return protected

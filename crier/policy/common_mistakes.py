@@ -18,10 +18,10 @@ from typing import Final
 from crier.kube.model import annotations as known_annotations
 from crier.kube.model.addresses import Address, Network, parse_address, valid_addresses
 from crier.kube.model.egress import NO_EFFECT, EgressMistake, read_egress
-from crier.kube.model.node_entries import NodeEntry
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
 from crier.ops.text import find_variable
+from crier.policy.node_entries import NodeEntry
 
 MAX_UNKNOWN: Final = 5
 """Number of unknown annotations that are explained.  An object can have many thousands."""

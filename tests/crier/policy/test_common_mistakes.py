@@ -6,13 +6,13 @@ from ipaddress import ip_address
 
 import pytest
 
-from crier.kube.model.common_mistakes import (
+from crier.kube.model.service import Service
+from crier.policy.common_mistakes import (
     MAX_UNKNOWN,
     misaligned_cidr,
     shared_across_namespaces,
     unknown_annotations,
 )
-from crier.kube.model.service import Service
 
 
 @pytest.mark.parametrize(

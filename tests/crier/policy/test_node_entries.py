@@ -10,10 +10,10 @@ import pytest
 
 from crier.kube.model.distributions import recognize
 from crier.kube.model.node import Node
-from crier.kube.model.node_entries import MAX_GATEWAYS, MAX_LISTENING_PORTS, SpeakerReport, find_node_entries
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import MAX_SHARED_PORTS, ServicePort
+from crier.policy.node_entries import find_node_entries
 from tests.speaker.controlplane.builders import pool_object
 
 OWN, OWN6 = "192.0.2.11", "2001:db8::11"
@@ -112,23 +112,3 @@ def test_the_next_hop_of_its_own_pods_is_offered_and_its_api_port_stays_protecte
 def test_an_external_address_on_an_interface_is_offered():
     lease = replace(LEASE, node_addresses=f"{OWN}=eth1")
     assert not obstacle(nodes=[Node(name="a", external_ips=(OWN,))], leases=[lease])
-
-
-def test_the_annotation():
-    report = SpeakerReport(7000, has_ipvs=True, default_gateways=(ip_address(OWN), ip_address(OWN6)))
-    assert SpeakerReport.parse(str(report)) == report
-    assert not any(map(SpeakerReport.parse, ["", "ipvs", "gossip=", "gossip=-1", "gossip=²"]))
-
-
-def test_the_largest_annotation_is_read_whole_and_begins_as_in_earlier_versions():
-    gateways = (ip_address("2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff"),) * MAX_GATEWAYS
-    ports = frozenset(ServicePort(("TCP", "UDP")[n % 2], 60000 + n) for n in range(MAX_LISTENING_PORTS))
-    earlier = SpeakerReport(65535, has_ipvs=True, default_gateways=gateways)
-    report = earlier._replace(listening_ports=ports, dropping_cilium="1.19.0")
-    assert SpeakerReport.parse(str(report)) == report
-    assert str(report)[:400].startswith(f"{earlier},")
-
-
-def test_invalid_words_of_the_annotation_are_ignored():
-    report = SpeakerReport.parse("gossip=1,dropping-cilium=$(x),tcp=22 -1 ² x 1234567,udp")
-    assert report == SpeakerReport(1, listening_ports=frozenset({ServicePort("TCP", 22)}))

@@ -1,0 +1,83 @@
+"""Encodes and decodes a speaker's report on its node's listening ports, gateways and kube-proxy.
+
+A pool may offer a node's own address to Services.  Whether that is safe depends on facts that the API lacks,
+such as the ports on which the node's programs listen.  So the speaker (Crier's pod on the node) writes them
+into an annotation of its Lease: `gossip=7946,ipvs,gateways=192.0.2.1,tcp=22 6443,udp=53`.
+`crier/policy/node_entries.py` decides with them.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.service import ServicePort
+
+DEFAULT_GOSSIP_PORT: Final = 7946
+MAX_GATEWAYS: Final = 8
+MAX_LISTENING_PORTS: Final = 500
+"""Limit for the ports in a speaker's annotation."""
+MAX_REPORT_LENGTH: Final = 4000
+"""Number of characters of a speaker's annotation that are read.  Earlier versions read the first 400."""
+
+PROTOCOLS: Final = ("TCP", "UDP")
+_PORT: Final = re.compile(r"[0-9]{1,5}")
+_VERSION: Final = re.compile(r"[0-9.]{1,16}")
+
+
+class SpeakerReport(NamedTuple):
+    """What a speaker reports about its node.  `str()` returns the annotation, such as `gossip=7946,ipvs`."""
+
+    gossip_port: int = DEFAULT_GOSSIP_PORT
+    """The TCP and UDP port on which the speakers talk to each other."""
+    has_ipvs: bool = False
+    """True if the node's kube-proxy runs in IPVS mode."""
+    default_gateways: tuple[Address, ...] = ()
+    """The node's default gateways.  Other routes do not count: many network plugins route the pods of each
+    node through that node's address."""
+    listening_ports: frozenset[ServicePort] | None = None
+    """The ports on which the node's programs listen; None if `omits_ports`, or from an earlier version."""
+    omits_ports: bool = False
+    """True if no pool offers an address of this node, or if it has more than `MAX_LISTENING_PORTS`."""
+    dropping_cilium: str = ""
+    """The version of a Cilium that would drop all other ports of a Service's address; else ""."""
+
+    def __str__(self) -> str:
+        words = [f"gossip={self.gossip_port}"]
+        if self.has_ipvs:
+            words.append("ipvs")
+        if self.default_gateways:
+            words.append(f"gateways={' '.join(map(str, self.default_gateways[:MAX_GATEWAYS]))}")
+        if self.dropping_cilium:
+            words.append(f"dropping-cilium={self.dropping_cilium}")
+        if self.omits_ports:
+            words.append("omits-ports")
+        if self.listening_ports is not None:
+            for protocol in PROTOCOLS:
+                numbers = sorted(each.port for each in self.listening_ports if each.protocol == protocol)
+                words.append(f"{protocol.lower()}={' '.join(map(str, numbers))}")
+        return ",".join(words)
+
+    @classmethod
+    def parse(cls, text: str) -> SpeakerReport | None:
+        """Return the report in an annotation; None if the annotation is empty or invalid."""
+        # Each word is `KEY=VALUE` or a bare key.  `[::2]` drops the `=`.
+        values = dict(word.partition("=")[::2] for word in text[:MAX_REPORT_LENGTH].split(","))
+        port = values.get("gossip", "")
+        if not _PORT.fullmatch(port):
+            return None
+        listening = frozenset(
+            ServicePort(protocol, int(number))
+            for protocol in PROTOCOLS
+            for number in filter(_PORT.fullmatch, values.get(protocol.lower(), "").split())
+        )
+        cilium = values.get("dropping-cilium", "")
+        return cls(
+            int(port),
+            "ipvs" in values,
+            tuple(valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
+            listening if "tcp" in values else None,
+            "omits-ports" in values,
+            cilium if _VERSION.fullmatch(cilium) else "",
+        )

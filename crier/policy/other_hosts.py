@@ -1,0 +1,112 @@
+"""Finds the addresses that are certainly those of other hosts: gateways, BGP peers and API servers.
+
+No Service may get one, because Crier's ARP replies would take the address from that host.  The BGPPeers name
+the peers.  Each speaker (Crier's pod on a node) publishes its gateways and API servers in an annotation of
+its Lease, for example `192.0.2.1=gateway,192.0.2.5=api:6443`.
+
+`NodeFacts` is a speaker's decoded Lease.  Its `other_hosts` is that annotation, and `confirmed` has the
+addresses that the speaker has found in use on the LAN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, TypeAlias
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.other_hosts import OtherHost, Role, parse_annotation
+from crier.kube.model.service import Service
+from crier.policy.node_addresses import NodeAddress
+
+MIN_REPORTERS: Final = 2
+"""Number of speakers that must name a host before a Service with its address is no longer announced.  One is
+not enough: an attacker with one speaker's service account token could write that speaker's Lease, and so take
+any Service down.
+"""
+
+AddressUser: TypeAlias = NodeAddress | OtherHost
+"""A node or another host that has an address, so that no Service may."""
+
+
+def _read_reports(leases: Iterable[NodeFacts]) -> tuple[dict[Address, OtherHost], dict[Address, set[str]]]:
+    """Return the host with each address, and the nodes that have named it."""
+    by_text: dict[str, set[str]] = {}  # most nodes publish the same
+    for lease in leases:
+        by_text.setdefault(lease.other_hosts, set()).add(lease.node)
+    hosts: dict[Address, OtherHost] = {}
+    reporters: dict[Address, set[str]] = {}
+    for text, nodes in by_text.items():
+        for address, host in parse_annotation(text):
+            known = hosts.get(address, host)
+            is_gateway = Role.GATEWAY in (known.role, host.role)  # a router may forward the API's port
+            hosts[address] = (
+                OtherHost(Role.GATEWAY)
+                if is_gateway
+                else OtherHost(host.role, ports=known.ports | host.ports)
+            )
+            reporters.setdefault(address, set()).update(nodes)
+    return hosts, reporters
+
+
+def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
+    return {
+        address: OtherHost(Role.BGP_PEER, peer.name)
+        for peer in sorted(peers, key=lambda peer: peer.name, reverse=True)
+        for address in valid_addresses([peer.spec.peer_address or ""])
+    }
+
+
+def find_other_hosts(
+    leases: Iterable[NodeFacts], peers: Iterable[BgpPeerObject] = ()
+) -> dict[Address, OtherHost]:
+    """Return the addresses that the controller must not allocate.
+
+    One speaker's report is enough for that.
+    """
+    return _read_reports(leases)[0] | _find_peers(peers)
+
+
+def find_api_ports(leases: Iterable[NodeFacts], address: Address) -> set[int]:
+    """Return the TCP ports at which speakers know an API server on this address, even if it is a gateway."""
+    entries = (entry for text in {lease.other_hosts for lease in leases} for entry in parse_annotation(text))
+    return {port for each, host in entries if each == address for port in host.ports}
+
+
+def find_confirmed_hosts(
+    leases: Collection[NodeFacts], peers: Iterable[BgpPeerObject]
+) -> dict[Address, OtherHost]:
+    """Return the addresses that no speaker may announce, even if a Service has them already.
+
+    A speaker's report counts if a second speaker names the address, too, or finds it in use on the LAN, or if
+    the cluster has no second speaker.  `without_own_api_servers` makes an exception.
+    """
+    hosts, reporters = _read_reports(leases)
+    for lease in leases:
+        for address in lease.confirmed & reporters.keys():
+            reporters[address].add(lease.node)
+    needed = min(MIN_REPORTERS, len(leases))
+    return {each: host for each, host in hosts.items() if len(reporters[each]) >= needed} | _find_peers(peers)
+
+
+def without_own_api_servers(
+    users: dict[Address, AddressUser], services: Iterable[Service]
+) -> dict[Address, AddressUser]:
+    """Leave out each API server whose address is on purpose that of a LoadBalancer Service with the same
+    port.
+
+    Some clusters reach their API server through such a Service, which must then still be announced.
+    """
+    servers = {each: user for each, user in users.items() if isinstance(user, OtherHost) and user.ports}
+    if not servers:
+        return users
+    ports = frozenset[int]().union(*(server.ports for server in servers.values()))
+    behind_services = {
+        address
+        for service in services
+        if not ports.isdisjoint(service.tcp_ports)
+        for address in valid_addresses(service.ingress_ips)
+        if address in servers and servers[address].is_behind(service.tcp_ports)
+    }
+    return {address: user for address, user in users.items() if address not in behind_services}

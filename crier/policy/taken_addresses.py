@@ -1,0 +1,33 @@
+"""Decides for how long an address counts as *taken* after another host has replied to its ARP probe.
+
+The speakers (Crier's pods on the nodes) probe each new Service address, and publish such replies in their
+Leases.  Any host can forge a reply.  So the controller does not exclude a taken address, but allocates it
+last, and forgets the reply after `TAKEN_TIME`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.taken_addresses import Taken
+
+TAKEN_TIME: Final = 3600.0
+"""Seconds for which an address counts as taken."""
+
+
+def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
+    """Return the addresses that count as taken at this Unix time, each with its newest report."""
+    found: dict[Address, Taken] = {}
+    for report in reports:
+        for address, taken in report.items():
+            is_recent = abs(now - taken.at) < TAKEN_TIME  # the clock of a node may be wrong
+            if is_recent and taken.at >= found.get(address, taken).at:
+                found[address] = taken
+    return found
+
+
+def find_expiry(taken: Taken) -> float:
+    """Return the Unix time from which the address no longer counts as taken."""
+    return taken.at + TAKEN_TIME

@@ -1,0 +1,36 @@
+"""Tests the search for the node that has an address."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+import msgspec
+
+from crier.kube.model.node import Node
+from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION, NODE_NAME_LABEL, ConfigurationState
+from crier.policy.node_addresses import NodeAddress, find_node_addresses
+
+
+def state(node: str, annotation: str) -> ConfigurationState:
+    metadata = {
+        "name": f"speaker-{node}",
+        "namespace": "metallb-system",
+        "labels": {NODE_NAME_LABEL: node},
+        "annotations": {NODE_ADDRESSES_ANNOTATION: annotation},
+    }
+    return ConfigurationState.decode(msgspec.json.encode({"metadata": metadata}))
+
+
+def test_both_sources_count_and_the_annotation_names_the_interface() -> None:
+    nodes = [
+        Node(name="a", internal_ips=("192.0.2.7", "no address"), external_ips=("198.51.100.1",)),
+        Node(name="b", internal_ips=("192.0.2.8",)),
+    ]
+    states = [state("a", "192.0.2.7=eth0,192.0.2.100=eth0"), state("", "192.0.2.200=eth0")]
+    assert find_node_addresses(nodes, states) == {
+        ip_address("192.0.2.7"): NodeAddress("a", "eth0"),
+        ip_address("192.0.2.100"): NodeAddress("a", "eth0"),
+        ip_address("198.51.100.1"): NodeAddress("a"),
+        ip_address("192.0.2.8"): NodeAddress("b"),
+    }
+    assert str(NodeAddress("a", "eth0")) == "node a (interface eth0)"
