@@ -33,9 +33,9 @@ from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import AllocationPlan, Allocator
 from allocator.addresses.status_write import StatusWrite, addresses_in
 from allocator.addresses.trials import ANNOUNCED_GRACE_PERIOD, BGP_TRIAL_TIMEOUT
-from allocator.dynamic_pools.publisher import DynamicPools
-from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
+from allocator.feature import NodeSnapshot, PassContext
+from allocator.feature_list import load_pass_features
 from allocator.placement.endpoint_index import SliceSummary
 from allocator.placement.placement import Placement
 from allocator.steps import Steps, run_in_batches
@@ -77,7 +77,6 @@ from crier.ops.clock import monotonic, unix_time
 from crier.ops.pacing import Wakeup
 from crier.policy.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.policy.last_valid import LastValid
-from crier.policy.node_entries import find_node_entries
 from crier.policy.node_subnets import find_node_subnets
 from crier.policy.other_hosts import find_other_hosts
 from crier.policy.taken_addresses import find_expiry, find_taken
@@ -163,8 +162,6 @@ class Controller:
         """Services whose writes another client undoes, and the time at which to reconcile them again."""
         self._reservation_lease = FormerAddressesLease(api, namespace)
         """Stores for the next controller which lost addresses stay reserved for their Services."""
-        self._dynamic_pools = DynamicPools(api, namespace, self._wakeup.set)
-        """Supplies the pools that get their addresses from the LAN, by DHCP or from its IPv6 prefix."""
         self._reservations_changed = Wakeup()
         self._reservations_seen: object = None
         self._pools_seen: tuple[object, ...] | None = None
@@ -181,10 +178,13 @@ class Controller:
         self._has_listed_slices = False
         """True once the EndpointSlices have been listed."""
         self._placement = Placement(options)
-        self._egress = EgressWarnings(options.lb_class)
-        """Warns about Services with `crier.dev/egress`, whose pods connect out from the Service's address."""
         self._advertisements_seen: list[L2AdvertisementObject] = []
         self._advertisements: Sequence[L2Advertisement] = ()
+        context = PassContext(
+            api, namespace, options.lb_class, self.allocator, self.namespaces.objects, self._wakeup.set
+        )
+        self._features = load_pass_features(context)
+        """The optional parts of the allocation (`allocator/feature.py`)."""
 
     @property
     def synced(self) -> bool:
@@ -224,8 +224,8 @@ class Controller:
                 nursery.start_soon(everywhere, ENDPOINT_SLICES, self.slices, self._on_slice_change)
                 first_lists.start_soon(self._wait_for_optional_lists)
                 first_lists.start_soon(self._restore_reservations)
-            nursery.start_soon(self._dynamic_pools.run)
-            await self._dynamic_pools.restore(self.pools.objects.values())
+            for feature in self._features:
+                await feature.start(nursery, self.pools.objects.values())
             nursery.start_soon(self._queue.run)
             nursery.start_soon(
                 self._reservation_lease.run, self._reservations_changed, self._list_reservations_to_store
@@ -296,11 +296,10 @@ class Controller:
                 self.allocator.trials,
                 self._placement,
                 self._node_addresses,
-                self._egress,
             )
             next_at = min(
                 *(each.next_at for each in with_timers),
-                self._dynamic_pools.next_at,
+                *(feature.next_at for feature in self._features),
                 self._next_conflict_expiry,
                 *self._paused_until.values(),
             )
@@ -310,7 +309,8 @@ class Controller:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
             async with self.table_lock:
-                for event in (*self.allocator.reported.warnings, *self._egress.reported.warnings):
+                of_features = (event for feature in self._features for event in feature.list_warnings())
+                for event in (*self.allocator.reported.warnings, *of_features):
                     self._report(event)
                 # If another load balancer has kept overwriting a status, the controller has left that one's
                 # addresses in it.  It may have stopped by now, so try a status without them.  A pause that
@@ -330,8 +330,10 @@ class Controller:
             self._placement.observe(key, self._pass_services.get(key), now)
             yield
         plan = yield from self._allocate(changes, now)
-        self._dynamic_pools.update(self.allocator, self._pass_services, self.namespaces.objects, now)
-        for event in (*plan.events, *self._egress.review(self._pass_services, changes.received_at, now)):
+        new_events = list(plan.events)
+        for feature in self._features:
+            new_events += feature.finish_pass(self._pass_services, changes.received_at.keys(), now)
+        for event in new_events:
             self._report(event)
             yield
         yield from self._queue_writes(plan, changes, now, knows_pods=knows_pods)
@@ -418,8 +420,6 @@ class Controller:
         hosts = find_other_hosts(node_leases, self.peers.objects.values())
         own = self._node_addresses.update(nodes.values(), node_leases, now)
         self.allocator.set_node_addresses({**hosts, **own})
-        pools, peers = self.allocator.table.pools, self.peers.objects.values()
-        self.allocator.set_node_entries(find_node_entries(pools, nodes.values(), node_leases, peers))
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         # The addresses at which another host has replied to a speaker's ARP probe.
         taken = find_taken((lease.taken for lease in node_leases), now)
@@ -427,9 +427,11 @@ class Controller:
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspect_addresses(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, node_leases)
-        self._dynamic_pools.set_reports(nodes, node_leases)
-        if self.node_leases.synced:
-            self._egress.set_speakers(states, node_leases, now)
+        snapshot = NodeSnapshot(
+            nodes, states, node_leases, self.node_leases.synced, self.peers.objects.values()
+        )
+        for feature in self._features:
+            feature.handle_nodes(snapshot, now)
 
     def _read_peers(self) -> bool:
         """Return True if the cluster has got its first BGPPeer."""
@@ -483,25 +485,19 @@ class Controller:
         """Use the newest pools, as far as they are valid.  Return True if all Services must be reconciled."""
         errors = tuple(f"{key.partition('/')[2]}: {why}" for key, why in sorted(self.pools.errors.items()))
         objects = sorted(self.pools.objects.values(), key=lambda pool: pool.name)
-        relevant = (
-            (
-                pool.name,
-                pool.labels,
-                pool.share_across_namespaces,
-                pool.max_leases,
-                pool.max_namespace_leases,
-                pool.spec,
-            )
-            for pool in objects
+        seen = (
+            errors,
+            [pool.inputs for pool in objects],
+            [feature.pool_inputs for feature in self._features],
         )
-        seen = (errors, self._dynamic_pools.addresses, *relevant)
         # To save memory, the watches keep only the labels that selectors use.  If a pool selects by a new
         # label, `need` is False until the watches have read it, and the new pools must wait.
         if seen == self._pools_seen or not self._labels.need(_selected_keys(objects)):
             return False
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
-        pools = self._dynamic_pools.resolve(pools)
+        for feature in self._features:
+            pools = feature.resolve_pools(pools)
         self.problems = (*errors, *problems)
         yield from self.allocator.use_pools_in_steps(pools, set(map(find_object, self.problems)), now)
         if self.allocator.configured:

@@ -12,7 +12,6 @@ from typing import Final, Literal
 from crier.election.moves import MoveReason
 from crier.kube.model.addresses import Address, quoted
 from crier.kube.model.annotations import NODE_ANNOTATION
-from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake
 from crier.ops.remedies import Remedy
 from crier.ops.text import printable
 
@@ -147,14 +146,6 @@ def deprecated_annotation(service: str, key: str) -> ServiceEvent:
 
 def unknown_annotation(service: str, explanation: str) -> ServiceEvent:
     return ServiceEvent(service, "Warning", "UnknownAnnotation", explanation)
-
-
-def invalid_egress(service: str, mistake: EgressMistake) -> ServiceEvent:
-    return ServiceEvent(service, "Warning", "InvalidEgress", f"{NO_EFFECT}: {mistake}")
-
-
-def egress_off(service: str) -> ServiceEvent:
-    return ServiceEvent(service, "Warning", "EgressOff", f"{NO_EFFECT}: {NO_COMPONENT}; {ADD_COMPONENT}")
 
 
 def status_overwritten(service: str, times: int, writer: str, pause: float) -> ServiceEvent:

@@ -11,8 +11,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from allocator import page
-from allocator.pod_failover.driver import PodFailover
+from allocator.feature_list import load_replica_features
 from allocator.secrets.gossip_secret import keep_secret
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
@@ -22,7 +21,6 @@ from crier.kube.access import SHORT_CONNECTION_TIMEOUT, NoCluster
 from crier.kube.client import Api
 from crier.ops import logs
 from crier.ops.http.server import Guard, Handler, Request, Response, serve
-from crier.ops.http.tls import Tls
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 from crier.ops.settings.without_effect import warn_of_mistakes
@@ -41,6 +39,9 @@ HINT: Final = Response.text(
     metrics_server.CHALLENGE,
 )
 """The response to a request without a valid token."""
+REQUEST_TIMEOUT: Final = 30.0
+"""Seconds for a request to the health port.  The status page queries each of up to a thousand speakers."""
+
 GC_THRESHOLD = 10_000
 """Number of new objects that start a garbage collection.  With Python's default of 700, the start of the
 controller takes longer."""
@@ -74,34 +75,34 @@ def _exit_with_error(reason: str) -> NoReturn:
 async def run(api: Api, settings: Settings) -> None:
     """Run all tasks until a stop signal.  Nothing needs saving, because all state is in the API."""
     only_webhook = settings.webhook_mode == "onlywebhook"
-    failover = None
-    # Pod failover takes the pods of a dead node out of all Services before Kubernetes does.
-    if settings.pod_failover and not only_webhook:
-        failover = PodFailover(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings)
+    features = load_replica_features(api, settings)
     # `Terms` runs the leader election and the allocation, and starts both anew after a lost leadership.
-    terms = Terms(api, settings, failover=failover)
+    terms = Terms(api, settings, features=features)
     # These two paths are served on the health port and on the metrics port.
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
     routes = documents | PROBES
-    if settings.status_page:
-        routes |= page.routes(api, settings.namespace, __version__, lambda: terms.services)
+    for feature in features:
+        routes |= feature.list_routes(terms)
     log.info("starting", version=__version__, namespace=settings.namespace, lb_class=settings.lb_class)
     async with trio.open_nursery() as nursery:
         stopping = await watch_stop_signals(nursery)
         protected = partial(
-            serve, routes, settings.health_host, settings.health_port, guard=guard(api), timeout=page.TIMEOUT
+            serve,
+            routes,
+            settings.health_host,
+            settings.health_port,
+            guard=guard(api),
+            timeout=REQUEST_TIMEOUT,
         )
         await nursery.start(protected)
-        if settings.webhook_mode != "disabled":
-            nursery.start_soon(run_webhook, api, settings)
+        for feature in features:
+            nursery.start_soon(feature.run, terms)
         # The Secret has the key that encrypts the speakers' gossip (memberlist).
         if settings.ml_secret_name and not only_webhook:
             nursery.start_soon(
                 keep_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment
             )
         nursery.start_soon(metrics_server.serve_metrics, documents, settings, PROGRAM, api)
-        if failover is not None:
-            nursery.start_soon(failover.run, terms)
         if not only_webhook:
             nursery.start_soon(terms.run)
         await stopping.wait()
@@ -126,24 +127,6 @@ def guard(api: Api) -> Guard:
         return HINT if refusal is not None and refusal.status == 401 else refusal
 
     return check
-
-
-async def run_webhook(api: Api, settings: Settings) -> None:
-    """Serve the admission webhook.
-
-    Every replica does this, not only the leader, because the webhook changes no Services.
-    """
-    from allocator.webhook.app import serve_webhook  # imported late, because most clusters do not use it
-
-    await serve_webhook(
-        api,
-        Tls(settings.tls_min_version, settings.tls_cipher_suites),
-        namespace=settings.namespace,
-        port=settings.webhook_port,
-        secret=settings.webhook_secret,
-        service=settings.webhook_service,
-        directory=settings.webhook_cert_dir,
-    )
 
 
 if __name__ == "__main__":

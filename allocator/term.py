@@ -17,10 +17,10 @@ import trio
 
 from allocator.controller import Controller
 from allocator.events import COMPONENT
+from allocator.feature import ReplicaFeature
 from allocator.leader.driver import LeaderElector
 from allocator.leader.fence import Fence, FencedTransport
 from allocator.leader.rival_watch import RivalWatch
-from allocator.pod_failover.driver import PodFailover
 from allocator.secrets.bgp_password_role import keep_bgp_password_role
 from allocator.settings import Settings
 from allocator.status.document import list_allocations, list_pools, list_refusals
@@ -53,7 +53,7 @@ class Term:
         identity: str,
         *,
         now: Callable[[], float] = uptime,
-        failover: PodFailover | None = None,
+        features: Sequence[ReplicaFeature] = (),
     ) -> None:
         self.elector: LeaderElector | None = None
         if settings.leader_elect and settings.webhook_mode != "onlywebhook":
@@ -69,9 +69,9 @@ class Term:
             namespace=settings.namespace,
             options=ServiceOptions(settings.lb_class, settings.ignore_exclude_lb),
         )
-        self._failover = failover
-        failover_metrics = failover.metrics() if failover else ()
-        self._metrics = registry(self.controller, self.is_leading, failover_metrics)
+        self._features = features
+        of_features = [family for feature in features for family in feature.list_metrics()]
+        self._metrics = registry(self.controller, self.is_leading, of_features)
         self._allocation = trio.CancelScope()
         """Cancels the allocation, while the election goes on until the Lease is released."""
         self._has_begun = False
@@ -84,7 +84,7 @@ class Term:
 
     def show_status(self, rivals: Sequence[str] = ()) -> Response:
         """Return the document `/status`.  `rivals`: the pods for whose end this controller waits."""
-        controller, elector, failover = self.controller, self.elector, self._failover
+        controller, elector = self.controller, self.elector
         table = controller.allocator.table
         document = ControllerDocument(
             version=__version__,
@@ -97,12 +97,11 @@ class Term:
             pending=tuple(sorted(set(controller.allocator.pending) - table.assignments.keys())),
             refusals=list_refusals(controller),
             problems=tuple(controller.problems),
-            down_nodes=failover.document() if failover else {},
-            pod_failover=failover.problem if failover else "",
             pod_failover_enabled=self._settings.pod_failover,
-            pod_failover_inactive=failover.inactive if failover else "",
             waiting_for=tuple(rivals),
         )
+        for feature in self._features:
+            document = feature.add_status(document)
         return Response.json(document)
 
     async def run(self) -> None:
@@ -163,13 +162,13 @@ class Terms:
         settings: Settings,
         *,
         now: Callable[[], float] = uptime,
-        failover: PodFailover | None = None,
+        features: Sequence[ReplicaFeature] = (),
     ) -> None:
         # All terms have the same identity.  So if no other controller has taken the Lease, the next term can
         # take it at once.
         identity = f"{settings.pod_name}_{uuid.uuid4().hex[:12]}"
         self._make_term: Callable[[], Term] = lambda: Term(
-            api, settings, identity, now=now, failover=failover
+            api, settings, identity, now=now, features=features
         )
         self._rivals = RivalWatch(api, settings)
         self._stopping = False

@@ -2,7 +2,7 @@
 
 Such a pool has no free addresses: each is the lease of one *client*.  A client is a Service, or all Services
 with the same sharing key (`metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service is
-pending, and `allocator/dynamic_pools/` lets a speaker request one.
+pending, and `allocator/features/dynamic_pools/` lets a speaker request one.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ A trial ends
 - after `MAX_RETRIES` replacements, or if no other address is free.  Then `--conflict-policy` decides.
 
 The allocator cannot replace the address of a DHCP lease.  Its trial is *suspended* until the server has
-granted another address, or `allocator/dynamic_pools/dhcp_leases.py` gives up.
+granted another address, or `allocator/features/dynamic_pools/dhcp_leases.py` gives up.
 
 The end of a trial costs a write.  So a Service that only BGP can announce gets no trial, and the trial of a
 Service that no node announces stays open.

@@ -30,9 +30,9 @@ from allocator.addresses.external import resolve_external
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable
 from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
+from allocator.features.webhook import conversion
+from allocator.features.webhook.admission import DECODERS
 from allocator.status.document import OTHER_POOL
-from allocator.webhook import conversion
-from allocator.webhook.admission import DECODERS
 from crier.kube import resources as api
 from crier.kube.model.addresses import Family, family_of_all
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, OF_EGRESS

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from allocator.features.webhook.admission import RULES
+from allocator.features.webhook.app import CONVERT
 from allocator.settings import parse
-from allocator.webhook.admission import RULES
-from allocator.webhook.app import CONVERT
 from crier.kube import resources
 from crier.kube.resources import Resource
 from tests.allocator.clusters import SYSTEM

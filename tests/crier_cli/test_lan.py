@@ -19,7 +19,7 @@ import pytest
 import trio
 
 from crier_cli.main import main
-from tests.allocator.page.browser import BROWSER
+from tests.allocator.features.page.browser import BROWSER
 from tests.e2e.probed_cluster import Lab, lost_nothing, open_lab, until_moved
 from tests.tools.waiting import eventually
 

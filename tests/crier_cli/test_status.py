@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from allocator.page.html import page
+from allocator.features.page.html import page
 from crier.diagnosis.overview import Overview, Problem, overview
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import (

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import trio
 
-from allocator.pod_failover.driver import PodFailover
-from allocator.pod_failover.pod_readiness import REASON, Written, list_conditions, write_conditions
+from allocator.features.pod_failover.driver import PodFailover
+from allocator.features.pod_failover.pod_readiness import REASON, Written, list_conditions, write_conditions
 from allocator.settings import parse
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import Forbidden

@@ -108,6 +108,12 @@ class PoolObject(Namespaced):
     def is_dynamic(self) -> bool:
         return self.has_suffixes or self.uses_dhcp
 
+    @property
+    def inputs(self) -> tuple[object, ...]:
+        """The fields that users write and the allocation reads.  A change of the status leaves them equal."""
+        annotations = self.share_across_namespaces, self.max_leases, self.max_namespace_leases
+        return self.name, self.labels, annotations, self.spec
+
     @classmethod
     def decode(cls, data: bytes) -> PoolObject:
         """Decode the JSON of an IPAddressPool. Raises DecodeError if it is invalid."""

@@ -1,7 +1,8 @@
 """Probes the nodes whose speakers gossip has lost, and reports those that are down in a Lease.
 
-The controller then takes the pods of such a node out of all Services (`allocator/pod_failover/driver.py`).  A
-probe is a TCP connection to the node's gossip port; `lost_nodes.py` decides when to send one.
+The controller then takes the pods of such a node out of all Services
+(`allocator/features/pod_failover/driver.py`).  A probe is a TCP connection to the node's gossip port;
+`lost_nodes.py` decides when to send one.
 """
 
 from __future__ import annotations

@@ -243,7 +243,7 @@ def test_gos_cipher_suites_are_known_to_openssl() -> None:
     ("program", "task"),
     [
         (["crier.ops.http.selfsigned", "a"], b""),
-        (["allocator.webhook.certificates"], b'{"names": ["a"], "data": {}}'),
+        (["allocator.features.webhook.certificates"], b'{"names": ["a"], "data": {}}'),
     ],
 )
 def test_a_program_that_makes_certificates_ends_quietly_without_its_parent(

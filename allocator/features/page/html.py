@@ -1,0 +1,311 @@
+"""Renders the controller's status page as HTML, from the overview that `crier status` also shows.
+
+The document contains its style and script, so it works offline.  The Content-Security-Policy allows only this
+style and this script, by their digests.  All text from the cluster is escaped.
+
+The `Overview` has one *line* for each VIP, node, pool and controller, and the problems that the diagnosis has
+found.  A VIP's *owner* is the node that responds to ARP and NDP for it.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
+from importlib import resources
+from typing import Final
+
+from allocator.features.page import timeline
+from allocator.features.page.elements import Row, folded, node, section, table, tag
+from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
+from crier.diagnosis.overview import Overview, Problem
+from crier.diagnosis.verdict import EXPLANATIONS
+from crier.diagnosis.vips import VipLine
+from crier.ops.text import escape
+
+MAX_ROWS: Final = 1000
+"""Largest number of VIPs in the page.  The JSON document contains all VIPs."""
+FEW_SHARES: Final = 10
+"""Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
+FEW_VIPS: Final = 20
+"""If there are more VIPs, they are in groups."""
+MAX_NODES: Final = 12
+"""If there are more nodes, those without problems are folded."""
+MAX_PROBLEMS: Final = 50
+MAX_NAMED: Final = 200
+"""Largest number of addresses that a problem names."""
+MAX_SHOWN_MOVES: Final = 50
+PALETTE: Final = 8
+"""Number of colours for nodes in the style sheet."""
+
+
+@cache
+def asset(name: str) -> str:
+    return (resources.files("allocator.features.page") / name).read_text(encoding="utf-8")
+
+
+@cache
+def headers() -> tuple[tuple[str, str], ...]:
+    """Return headers that let the browser use only this page's own style and script."""
+    policy = [
+        "default-src 'none'",
+        f"style-src '{_digest(asset('page.css'))}'",
+        f"script-src '{_digest(asset('page.js'))}'",
+        "connect-src 'self'",
+        "img-src data:",  # an empty icon, so that browsers do not request /favicon.ico
+        "base-uri 'none'",
+        "form-action 'none'",
+        "frame-ancestors 'none'",
+    ]
+    return (
+        ("content-security-policy", "; ".join(policy)),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "no-referrer"),
+    )
+
+
+def _digest(text: str) -> str:
+    return "sha256-" + base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
+
+
+def page(
+    overview: Overview | None, version: str, failure: str = "", connections: Mapping[str, int] | None = None
+) -> str:
+    """Return the page.
+
+    `overview`: the last known state; None if there is none.  `failure`: why there is no newer one.
+    `connections`: the number of open connections that each node serves, where it is known.
+    """
+    notice = f'<p class="notice" role="alert">{escape(failure)}</p>' if failure else ""
+    # The values for the placeholders in `_FRAME`.  `find` is the attribute that hides the search field.
+    parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
+    parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
+    if overview is not None:
+        colours = {line.name: place % PALETTE for place, line in enumerate(overview.nodes)}
+        parts = {
+            "head": _head(overview),
+            "problems": _problems("Problems", [each for each in overview.problems if each.severity != "info"])
+            + _problems("Hints", [each for each in overview.problems if each.severity == "info"]),
+            "vips": _vips(overview.vips, colours),
+            "rest": "\n".join(_rest(overview, colours, connections or {})),
+            "find": "" if len(overview.vips) > FEW_VIPS else " hidden",
+        }
+    return _FRAME.format(
+        css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape(version), **parts
+    )
+
+
+def _rest(overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]) -> Iterable[str]:
+    yield section("Who served", "in the last hour", _timeline(overview, colours))
+    yield '<div class="two">'
+    yield section("Nodes", f"{len(overview.nodes)}", _nodes(overview.nodes, colours, connections))
+    yield section("Pools", f"{len(overview.pools)}", _pools(overview.pools))
+    yield "</div>"
+    yield section("Controllers", "", _controllers(overview.controllers))
+    if overview.unchecked:
+        names = escape(", ".join(overview.unchecked))
+        yield section("Not checked here", "crier doctor runs more checks", f'<p class="none">{names}</p>')
+
+
+def _head(overview: Overview) -> str:
+    errors = sum(problem.severity == "error" for problem in overview.problems)
+    warnings = sum(problem.severity == "warning" for problem in overview.problems)
+    if errors:
+        tone, text = "bad", f"{errors} problem{'s' * (errors > 1)}"
+    elif warnings:
+        tone, text = "warn", f"{warnings} warning{'s' * (warnings > 1)}"
+    else:
+        tone, text = "good", "no problems found"
+    return (
+        f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
+        f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "
+        f"namespace {escape(overview.namespace)}{overview.limit and '. '}{overview.limit}</p>"
+        f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
+    )
+
+
+def _problems(title: str, problems: Sequence[Problem]) -> str:
+    """Return one entry for each cause, with its remedy."""
+    if not problems:
+        return ""
+    entries = []
+    for place, problem in enumerate(problems[:MAX_PROBLEMS]):
+        parts = [f"<p><strong>{escape(problem.about)}</strong> {escape(problem.text)}</p>"]
+        words, command = problem.fix
+        if words:
+            parts.append(f'<p class="remedy">{escape(words)}{":" * bool(command)}</p>')
+        if command:
+            parts.append(f"<pre>{escape(command)}</pre>")
+        if len(problem.addresses) > 1:
+            more = len(problem.addresses) - MAX_NAMED
+            names = "".join(f"<span>{escape(name)}</span> " for name in problem.addresses[:MAX_NAMED])
+            names += f"and {more} more" if more > 0 else ""
+            summary = f"{len(problem.addresses)} addresses"
+            parts.append(folded(f"{title.lower()}-{place}", summary, f'<p class="addresses">{names}</p>'))
+        entries.append(f"<li>{tag(problem.severity)}<div>{''.join(parts)}</div></li>")
+    hidden = len(problems) - MAX_PROBLEMS
+    count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
+    return section(title, count, f"<ul>{''.join(entries)}</ul>")
+
+
+# ------------------------------------------------------------------------------------------------- VIPs
+
+
+def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
+    shown = vips[:MAX_ROWS]
+    count = f"the first {MAX_ROWS} of {len(vips)}" if len(vips) > MAX_ROWS else f"{len(vips)}"
+    if len(vips) <= FEW_VIPS:
+        return section("VIPs", count, _vip_table("Virtual addresses and their owners", shown, colours))
+    groups: dict[tuple[str, str], list[VipLine]] = {}
+    for vip in shown:
+        groups.setdefault((vip.health, vip.pool), []).append(vip)
+    parts = []
+    for health, pool in sorted(groups, key=lambda group: (group[0] == "ok", group)):
+        found = groups[health, pool]
+        where = f"pool {pool}" if pool else "no pool"
+        summary = f"{tag(health)} <b>{len(found)}</b> of {escape(where)}"
+        summary += f" <small>{escape(found[0].address)} – {escape(found[-1].address)}</small>"
+        body = _vip_table(f"Addresses of {where} with the health {health}", found, colours)
+        parts.append(folded(f"vips-{health}-{pool}", summary, body))
+    return section("VIPs", count, "".join(parts))
+
+
+def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]) -> str:
+    rows = []
+    for vip in vips:
+        note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
+        bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
+        # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
+        meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else EXPLANATIONS[vip.health]
+        rows.append(
+            (
+                f"<code>{escape(vip.address)}</code>",
+                f"{tag(vip.health, meaning)}{note}",
+                f"{node(vip.owner, colours)}{_shares(vip)}",
+                escape(", ".join(vip.services)),
+                f"{escape(', '.join(vip.protocols) or '–')}{bgp}",
+                escape(vip.pool or "–"),
+            )
+        )
+    # The most important columns come first.  A phone shows these four in two lines.
+    heads = ("Address", "Health", "Owner", "Service", "By", "Pool")
+    return table(caption, heads, rows, "No Service has an address yet.", "vips")
+
+
+def _shares(vip: VipLine) -> str:
+    """Return the part of the connections that each node serves, if the owner passes some on."""
+    if len(vip.shares) < 2:
+        return ""
+    shares = [f"{len(vip.shares)} nodes"]
+    if len(vip.shares) <= FEW_SHARES:
+        shares = [f"<span>{escape(name)} {share:.0%}</span>" for name, share in sorted(vip.shares.items())]
+    return f' <small class="parts">serving: {", ".join(shares)}</small>'
+
+
+# -------------------------------------------------------------------------- nodes, pools, controllers
+
+
+def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: Mapping[str, int]) -> str:
+    def show(caption: str, lines: Iterable[NodeLine], nothing: str = "") -> str:
+        rows = [_node_row(line, colours, connections.get(line.name)) for line in lines]
+        return table(caption, ("Node", "Gossip", "#Reached by", "#VIPs", "#Connections"), rows, nothing)
+
+    if len(nodes) <= MAX_NODES:
+        return show("Nodes", nodes, "No node is known.")
+    well = [line for line in nodes if not line.is_unusual]
+    others = [line for line in nodes if line.is_unusual]
+    first = show("Nodes with a note", others) if others else ""
+    return first + folded("nodes-well", f"{len(well)} nodes work", show("Nodes that work", well))
+
+
+def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
+    note = f"<br><small>{escape(line.note)}</small>" if line.note else ""
+    # `away`: the node serves while its speaker is down.  `asked` is the number of other speakers that have
+    # responded, and `reachable_for` the number of those that reach this node by gossip.
+    state = "away" if line.away else line.state
+    return (
+        f"{node(line.name, colours)}{note}",
+        tag(state) if state else "–",
+        f"{line.reachable_for} of {line.asked}" if line.asked else "–",
+        str(line.vips),
+        "–" if connections is None else f"{connections:,}",
+    )
+
+
+def _pools(pools: Iterable[PoolLine]) -> str:
+    rows = []
+    for pool in pools:
+        all_families = FamilyLine("", pool.addresses, pool.assigned, pool.available, pool.used_percent)
+        rows += [_pool_row(pool.name, family) for family in pool.families or (all_families,)]
+    return table("Address pools", ("Pool", "Used", "#Given", "#Free"), rows, "There is no IPAddressPool.")
+
+
+def _pool_row(name: str, family: FamilyLine) -> Row:
+    total = count_text(family.assigned + family.available)
+    label = f"{family.assigned} of {total} {family.name} addresses of {name} in use"
+    ranges = "".join(f'<small class="parts">{escape(entry)}</small>' for entry in family.addresses)
+    meter = (
+        f'<meter min="0" max="100" low="80" high="95" optimum="0" value="{family.used_percent}" '
+        f'aria-label="{escape(label)}" title="{escape(label)}">{family.used_percent:g} %</meter>'
+    )
+    pool = f"{escape(name)} <small>{family.name}</small>{ranges}"
+    return pool, meter, str(family.assigned), count_text(family.available)
+
+
+def _controllers(controllers: Iterable[ControllerLine]) -> str:
+    rows = [
+        (
+            escape(controller.pod),
+            escape(controller.node or "–"),
+            _LEADER if controller.leading else "standby",
+            escape(controller.error),
+        )
+        for controller in controllers
+    ]
+    return table("Controllers", ("Pod", "Node", "Role", "Note"), rows, "No controller's pod is known.")
+
+
+def _timeline(overview: Overview, colours: Mapping[str, int]) -> str:
+    picture = timeline.draw(overview, colours)
+    if not picture:
+        return '<p class="none">There is no Event about a move or an outage.</p>'
+    rows = [
+        (
+            f"<code>{escape(move.at.replace('T', ' ').replace('Z', ''))}</code>",
+            escape(move.service),
+            node(move.before, colours),
+            node(move.node, colours),
+            escape(move.why or move.protocol),
+        )
+        for move in overview.moves[:MAX_SHOWN_MOVES]
+    ]
+    heads = ("When (UTC)", "Service", "From", "To", "Why")
+    return picture + folded("moves", "Moves as a table", table("Moves, the newest first", heads, rows, ""))
+
+
+_LEADER: Final = '<span class="tag good">leader</span>'
+_FRAME: Final = """<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Crier</title>
+<link rel="icon" href="data:,">
+<style>{css}</style>
+</head>
+<body>
+<header id="head">{head}</header>
+<main>
+<div id="notice">{notice}</div>
+<div id="problems">{problems}</div>
+<p id="find"{find}><input id="filter" type="search" aria-label="Filter the VIPs" \
+placeholder="Find an address, Service, node or pool" autocomplete="off" spellcheck="false"></p>
+<div id="vips">{vips}</div>
+<div id="rest">{rest}</div>
+</main>
+<footer><p>Crier {version}. Read-only. As JSON: <a href="page.json">page.json</a>.</p></footer>
+<script>{js}</script>
+</body>
+</html>
+"""

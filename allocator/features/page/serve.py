@@ -1,0 +1,195 @@
+"""Serves the controller's status page, as HTML and as JSON.
+
+The page shows the same overview as `crier status`.  It reads the API and the speakers' `/status` documents
+when a request arrives, at most once in `MAX_AGE` seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+import msgspec
+import trio
+
+from allocator.features.page import html
+from crier.diagnosis.overview import Overview, overview
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.pod_client import PodClient, Unreachable, Via
+from crier.inspect.reader import ClusterReader, ReadOptions
+from crier.inspect.short_documents import MAX_LISTED
+from crier.inspect.speaker_documents import SpeakerDocument
+from crier.kube.client import Api
+from crier.kube.errors import ApiError
+from crier.kube.model.service import Service
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Response
+
+T = TypeVar("T")
+
+MAX_AGE: Final = 2.0
+"""Seconds for which the state of the cluster is reused."""
+SPEAKER_TIMEOUT: Final = 3.0
+"""Longest wait in seconds for a speaker's response, so that a dead speaker delays the page little."""
+API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
+"""Longest wait in seconds for the state of the cluster, from the request or from a pod's last response."""
+COUNT_INTERVAL: Final = 15.0
+"""Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
+COUNT_TIMEOUT: Final = 1.0
+MAX_COUNTED: Final = 64
+"""Largest number of nodes whose connections are counted."""
+OPTIONS: Final = ReadOptions(
+    kinds=frozenset(
+        {
+            "services", "ipaddresspools", "servicel2statuses", "servicebgpstatuses", "configurationstates",
+            "events", "leases",
+        }
+    ),
+    summary=True,
+)  # fmt: skip
+"""The kinds of objects to read for the page.  The controller's role allows no others."""
+
+
+class StatusPage:
+    """Handles requests for `/` and `/page.json`, and caches the responses."""
+
+    def __init__(
+        self,
+        api: Api,
+        namespace: str,
+        version: str,
+        services: Callable[[], Mapping[str, Service]] = dict,
+    ) -> None:
+        """Prepare the page.  `services` returns the controller's Services; if none, the page lists them."""
+        self._services = services
+        self._api = api
+        self._namespace = namespace
+        self._version = version
+        self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)
+        self._pods.on_progress = self._extend_deadlines
+        self._request_scopes: set[trio.CancelScope] = set()
+        self._lock = trio.Lock()
+        self._responses: dict[Callable[[Overview], Response], Response] = {}
+        """The responses that were made from `_overview`, by the function that made each of them."""
+        self._overview: Overview | None = None
+        self._valid_until = 0.0
+        self._connections: dict[str, int] = {}
+        """The open connections that each node serves, as of the last count."""
+        self._count_at = -math.inf
+
+    def routes(self) -> dict[str, Handler]:
+        return {"/": self.show, "/page.json": self.document}
+
+    async def show(self) -> Response:
+        """Return the page.  While the Kubernetes API is unavailable, the page shows the last known state.
+
+        The page's script retries, so a browser recovers even if it opened the page during the outage.
+        """
+        found = await self._respond(self._as_page)
+        if isinstance(found, Response):
+            return found
+        text = f"{found} The page tries again every few seconds."
+        if self._overview is not None:
+            text = f"{found} This is the state of {self._overview.at.replace('T', ' ')}."
+        # `found` is the text that says why the API could not be read.
+        return await _in_thread(partial(self._render, self._overview, 503, text))
+
+    async def document(self) -> Response:
+        found = await self._respond(_as_json)
+        return found if isinstance(found, Response) else Response.text(f"{found}\n", 503)
+
+    async def _respond(self, render: Callable[[Overview], Response]) -> Response | str:
+        """Return the response, or why there is none."""
+        problem = f"The Kubernetes API has not answered within {API_TIMEOUT:g} s."
+        with trio.move_on_after(API_TIMEOUT) as scope:
+            self._request_scopes.add(scope)
+            try:
+                return await self._read(render)
+            except* ApiError as problems:
+                problem = f"The Kubernetes API does not answer: {problems.exceptions[0]}."
+            finally:
+                self._request_scopes.remove(scope)
+        return problem
+
+    def _extend_deadlines(self) -> None:
+        """Give the waiting requests more time, because a speaker has responded."""
+        for scope in self._request_scopes:
+            scope.deadline = trio.current_time() + API_TIMEOUT
+
+    def _as_page(self, status: Overview) -> Response:
+        return self._render(status, 200, "")
+
+    def _render(self, status: Overview | None, code: int, failure: str) -> Response:
+        text = html.page(status, self._version, failure, self._connections)
+        return Response(code, text.encode(), "text/html; charset=utf-8", html.headers())
+
+    async def _read(self, render: Callable[[Overview], Response]) -> Response:
+        """Return the response that `render` creates from the state of the cluster.
+
+        Any pod can send many requests, so all requests within `MAX_AGE` seconds get the same response.  With
+        thousands of Services, the work takes a second.  So threads do it, and the controller goes on.
+        """
+        async with self._lock:
+            started_at = trio.current_time()
+            if self._overview is None or started_at >= self._valid_until:
+                cluster = await self._read_cluster()
+                await self._count_connections(cluster)
+                self._overview, self._responses = await _in_thread(partial(overview, cluster)), {}
+                now = trio.current_time()
+                self._valid_until = now + max(MAX_AGE, now - started_at)
+            if render not in self._responses:
+                self._responses[render] = await _in_thread(partial(render, self._overview))
+            return self._responses[render]
+
+    async def _count_connections(self, cluster: ClusterState) -> None:
+        """Let the speakers with connection persistence count their connections, if that is due.
+
+        The longer a count takes, the later the next one is due.
+        """
+        began = trio.current_time()
+        if began < self._count_at:
+            return
+        counts: dict[str, int] = {}
+
+        async def count(speaker: Speaker) -> None:
+            with suppress(Unreachable):
+                # `keeping` is the part of the speaker's status about connection persistence, whose BPF
+                # program tracks the connections.
+                path = "/status?connections=now#view=own"
+                found = (await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
+                if found.connections is not None:
+                    counts[speaker.node] = sum(found.connections.values())
+
+        with_persistence = [
+            each for each in cluster.speakers if each.document and each.document.keeping.enabled
+        ]
+        try:
+            async with trio.open_nursery() as nursery:
+                for speaker in with_persistence[:MAX_COUNTED]:
+                    nursery.start_soon(count, speaker)
+        finally:
+            self._connections = counts
+            # Counting takes at most 1 % of the time.
+            self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))
+
+    async def _read_cluster(self) -> ClusterState:
+        reader = ClusterReader(self._api, self._namespace, self._pods)
+        if not (known := dict(self._services())):
+            return await reader.read(OPTIONS)
+        cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
+        return cluster.with_services(known)
+
+
+async def _in_thread(work: Callable[[], T]) -> T:
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+
+
+def _as_json(status: Overview) -> Response:
+    """Return the document.  In a large cluster, only `crier status --json` lists the nodes for each VIP."""
+    if len(status.vips) * len(status.nodes) > MAX_LISTED:
+        status = replace(status, vips=tuple(replace(vip, candidates=(), shares={}) for vip in status.vips))
+    document = msgspec.to_builtins(status, enc_hook=tuple)
+    return Response.json({"apiVersion": "crier.dev/v1", "kind": "Status", **document})

@@ -1,0 +1,152 @@
+"""Decides whether the admission webhook accepts a change of a configuration object.  Does no I/O.
+
+The object is validated together with the other objects of its kind, by the rules of the controller and the
+speakers.  A change is refused only if it adds an error.  So a user can repair several errors one after the
+other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from allocator.config.validation import find_peer_errors
+from allocator.features.webhook.reviews import AdmissionRequest, AdmissionResponse
+from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
+from crier.kube.model.bgpadvertisement import (
+    BgpAdvertisementObject,
+    attach_bgp_advertisements,
+    read_bgp_advertisements,
+)
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.community import CommunityObject, read_communities
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.node import Node
+from crier.kube.model.pool import PoolObject, read_pools
+from crier.kube.resources import (
+    BFD_PROFILES,
+    BGP_ADVERTISEMENTS,
+    BGP_PEERS,
+    COMMUNITIES,
+    IP_ADDRESS_POOLS,
+    L2_ADVERTISEMENTS,
+    NODES,
+    Resource,
+)
+
+ExistingObjects: TypeAlias = Mapping[Resource, Sequence[Any]]
+"""The existing objects of each kind, decoded."""
+
+DISABLE_MP: Final = "disable mp is deprecated and has no effect since it's the default behavior now"
+"""MetalLB's warning for the field `disableMP` of a BGPPeer."""
+
+DECODERS: Final[Mapping[Resource, Callable[[bytes], Any]]] = {
+    IP_ADDRESS_POOLS: PoolObject.decode,
+    L2_ADVERTISEMENTS: L2AdvertisementObject.decode,
+    BGP_ADVERTISEMENTS: BgpAdvertisementObject.decode,
+    BGP_PEERS: BgpPeerObject.decode,
+    BFD_PROFILES: BfdProfileObject.decode,
+    COMMUNITIES: CommunityObject.decode,
+    NODES: Node.decode,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """Validates the objects of one kind."""
+
+    resource: Resource
+    find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[str]]
+    """Checks all objects of this kind, together with existing objects of other kinds."""
+    needs: tuple[Resource, ...]
+    """The kinds whose existing objects `find_problems` needs."""
+    operations: tuple[str, ...] = ("CREATE", "UPDATE")
+
+
+def review(
+    rule: Rule, request: AdmissionRequest, existing: ExistingObjects, namespace: str
+) -> AdmissionResponse:
+    """Allow or refuse a change.  `existing` has the kinds that the rule needs; `namespace` is Crier's."""
+    if request.operation not in rule.operations:
+        return AdmissionResponse(True)
+    if request.operation == "DELETE":
+        return _review_deletion(request, existing)
+    if request.operation == "CREATE" and request.namespace != namespace:
+        return AdmissionResponse(False, f"resource must be created in {namespace} namespace")
+    try:
+        candidate = DECODERS[rule.resource](bytes(request.object))
+    except DecodeError as problem:
+        return AdmissionResponse(False, f"{rule.resource.kind} {request.name}: {problem}")
+    others = [other for other in existing[rule.resource] if other.name != candidate.name]
+    before = rule.find_problems(existing[rule.resource], existing)
+    after = rule.find_problems([*others, candidate], existing)
+    new = [problem for problem in after if problem not in before]
+    return AdmissionResponse(not new, "; ".join(new), _warnings(rule, request))
+
+
+def _review_deletion(request: AdmissionRequest, existing: ExistingObjects) -> AdmissionResponse:
+    """Refuse to delete a BFDProfile that a BGPPeer uses.  No other kind is reviewed at deletion."""
+    for peer in existing[BGP_PEERS]:
+        if peer.spec.bfd_profile == request.name:
+            return AdmissionResponse(
+                False, f"failed to delete BFDProfile {request.name}, used by BGPPeer {peer.name}"
+            )
+    return AdmissionResponse(True)
+
+
+class _DisableMpSpecWire(msgspec.Struct, frozen=True):
+    disable_mp: Any = msgspec.field(default=None, name="disableMP")
+
+
+class _DisableMpWire(msgspec.Struct, frozen=True):
+    spec: _DisableMpSpecWire | None = None
+
+
+_DISABLE_MP_DECODER: Final = msgspec.json.Decoder(_DisableMpWire)
+
+
+def _warnings(rule: Rule, request: AdmissionRequest) -> tuple[str, ...]:
+    if rule.resource is not BGP_PEERS:
+        return ()
+    spec = _DISABLE_MP_DECODER.decode(request.object).spec
+    return (DISABLE_MP,) if spec is not None and spec.disable_mp is True else ()
+
+
+def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjects) -> Sequence[str]:
+    nodes = {node.name: node.labels for node in existing[NODES]}
+    # A community alias may be defined later, so an unknown one is no fault.
+    # The faults of pools are reported when a user changes these pools.
+    pools, _ = read_pools(existing[IP_ADDRESS_POOLS])
+    ads, problems = read_bgp_advertisements(objects, {})
+    return (*problems, *attach_bgp_advertisements(ads, pools, nodes)[1])
+
+
+def _path(kind: str, version: str = "v1beta1") -> str:
+    return f"/validate-metallb-io-{version}-{kind}"
+
+
+# Each `read_*` function returns the valid objects and, second, the error texts.
+RULES: Final[Mapping[str, Rule]] = {
+    _path("ipaddresspool"): Rule(
+        IP_ADDRESS_POOLS, lambda objects, _: read_pools(objects)[1], (IP_ADDRESS_POOLS,)
+    ),
+    _path("l2advertisement"): Rule(
+        L2_ADVERTISEMENTS, lambda objects, _: read_l2_advertisements(objects)[1], (L2_ADVERTISEMENTS,)
+    ),
+    _path("bgpadvertisement"): Rule(
+        BGP_ADVERTISEMENTS, _find_advertisement_problems, (BGP_ADVERTISEMENTS, IP_ADDRESS_POOLS, NODES)
+    ),
+    _path("community"): Rule(COMMUNITIES, lambda objects, _: read_communities(objects)[1], (COMMUNITIES,)),
+    _path("bgppeer", "v1beta2"): Rule(BGP_PEERS, lambda objects, _: find_peer_errors(objects), (BGP_PEERS,)),
+    _path("bfdprofile"): Rule(
+        BFD_PROFILES,
+        lambda objects, _: read_bfd_profiles(objects)[1],
+        (BFD_PROFILES, BGP_PEERS),
+        ("CREATE", "UPDATE", "DELETE"),
+    ),
+}
+"""The rule for each URL path.  The paths are MetalLB's."""

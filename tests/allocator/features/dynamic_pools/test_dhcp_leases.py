@@ -1,0 +1,326 @@
+"""Runs the allocator and the controller's list of DHCP leases against a simulated speaker."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv6Network
+
+import pytest
+
+from allocator.addresses.reconcile import Allocator
+from allocator.features.dynamic_pools.conflict_limit import (
+    CONFLICT_LIFETIME,
+    MAX_CONFLICTS,
+    RATE_LIMIT_INTERVAL,
+)
+from allocator.features.dynamic_pools.dhcp_leases import (
+    NO_CLIENT,
+    RELEASE_DURATION,
+    REPORT_TIMEOUT,
+    DhcpLeases,
+)
+from crier.kube.model.dynamic_pools import DynamicState, Grant, LanReport, LeaseResult
+from crier.kube.model.pool import read_pools
+from crier.kube.model.service import ServicePort
+from crier.kube.model.taken_addresses import Taken
+from crier.policy.dynamic_pools import resolve_pools
+from crier.policy.node_addresses import NodeAddress
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
+
+SERVER = IPv4Address("192.0.2.1")
+HOME = pool("home", "0.0.0.0/32")
+
+
+class DhcpCluster(SimulatedCluster):
+    def __init__(self, *objects):
+        super().__init__()
+        self.pools, self.dhcp, self.prefixes, self.results = pools(*objects or [HOME]), DhcpLeases(()), {}, []
+        self.rounds()
+
+    @property
+    def leases(self):
+        return {lease.service: lease for lease in self.dhcp.leases.values()}
+
+    def rounds(self):
+        """Run the controller's passes until the leases and their problems are published."""
+        for _ in range(3):
+            state = DynamicState(self.prefixes, tuple(self.dhcp.leases.values()))
+            self.allocator.configure(resolve_pools(state, self.pools), self.now)
+            self.put(*self.services.values()).settle()
+            reports = [LanReport(leases=tuple(self.results))]
+            self.dhcp.update(self.allocator, self.services, reports, cluster_id="a cluster", now=self.now)
+            self.allocator.set_lease_problems(self.dhcp.problems)
+        return {each.name: each.ingress_ips for each in self.services.values()}
+
+    def report(self, name, address=None, problem=""):
+        grant = Grant(IPv4Address(address), SERVER, 3600) if address else None
+        self.results.append(
+            LeaseResult(self.leases[f"default/{name}"].revision, len(self.results), grant, problem)
+        )
+        return self.rounds()
+
+    def reply_to_probe(self, address, mac="02:00:00:00:00:09"):
+        """Let a host reply to the ARP probe for an address.  Return False if no speaker sends one."""
+        is_probed = any(IPv4Address(address) in self.untried(each.name) for each in self.services.values())
+        if is_probed:
+            taken = {**self.allocator.table.taken, IPv4Address(address): Taken(mac, self.now)}
+            self.allocator.set_suspect_addresses({}, {}, taken)
+            self.rounds()
+        return is_probed
+
+    def untried(self, name):
+        return self.allocator.trials.addresses(f"default/{name}")
+
+    def end_trials(self):
+        trials = self.allocator.trials
+        trials.set_ends(self.services, lambda _: 0.0, self.now)
+        list(trials.take_ended(100, self.now))
+        self.rounds()
+
+    def count_declines(self, name, numbers, mac=lambda _: "02:00:00:00:00:09"):
+        """Grant addresses for which hosts reply, until one is not declined."""
+        for count, number in enumerate(numbers):
+            self.report(name, f"192.0.2.{number}")
+            assert self.reply_to_probe(f"192.0.2.{number}", mac(number))
+            if self.leases[f"default/{name}"].declined is None:
+                return count
+        return len(numbers)
+
+    def add(self, *services):
+        return self.put(*services).rounds()
+
+    def remove(self, key):
+        del self.services[key]
+        self.allocator.reconcile(self.services, [key], now=self.now)
+        self.rounds()
+
+    def warnings(self):
+        return " ".join(f"{each.reason}: {each.message}" for each in self.allocator.reported.warnings)
+
+
+def test_each_service_gets_the_address_of_its_own_lease_and_follows_it():
+    cluster = DhcpCluster()
+    cluster.add(service("a"), service("b"))
+    assert cluster.warnings() == ""
+    assert cluster.report("b", "192.0.2.50") == {"a": (), "b": ("192.0.2.50",)}
+    assert cluster.report("b", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}
+    assert cluster.report("a", "192.0.2.60") == {"a": (), "b": ("192.0.2.60",)}
+    assert "ClearAssignment" not in {each.reason for each in cluster.events}
+
+
+def test_two_services_swap_their_addresses_if_the_server_does():
+    cluster = DhcpCluster()
+    cluster.add(service("a"), service("b"))
+    cluster.report("a", "192.0.2.50")
+    cluster.report("b", "192.0.2.60")
+    cluster.report("a", "192.0.2.60")
+    cluster.report("b", "192.0.2.50")
+    assert {name: str(lease.grant.address) for name, lease in cluster.leases.items()} == {
+        "default/a": "192.0.2.60",
+        "default/b": "192.0.2.50",
+    }
+    assert cluster.rounds() == {"a": ("192.0.2.60",), "b": ("192.0.2.50",)}
+
+
+def test_the_identity_never_changes_because_users_reserve_addresses_for_it():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    lease = cluster.leases["default/web"]
+    assert (lease.mac, lease.host_name) == ("02:c3:ef:71:b0:49", "web-default-crier")
+
+
+def test_a_restarted_controller_changes_nothing():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.50")
+    before = cluster.leases
+    cluster.allocator, cluster.dhcp = Allocator(), DhcpLeases(before.values())
+    assert (cluster.rounds(), cluster.leases) == ({"web": ("192.0.2.50",)}, before)
+
+
+def test_problems_are_warnings_and_take_no_address():
+    cluster = DhcpCluster()
+    cluster.add(service("old"), service("new"))
+    cluster.report("old", "192.0.2.50")
+    cluster.now += REPORT_TIMEOUT + 1
+    cluster.rounds()
+    assert NO_CLIENT in cluster.warnings()
+    cluster.report("new", problem="silence")
+    assert cluster.report("old", "192.0.2.50", "silence") == {"old": ("192.0.2.50",), "new": ()}
+    assert "no DHCP lease in pool home: silence" in cluster.warnings()
+    assert "LeaseNotRenewed" in cluster.warnings()
+    cluster.report("old", "192.0.2.50")
+    assert "LeaseNotRenewed" not in cluster.warnings()
+
+
+def test_a_shared_lease_is_released_with_its_last_service():
+    cluster, shared = DhcpCluster(), {"metallb.io/allow-shared-ip": "front"}
+    cluster.add(
+        service("a", annotations=shared), service("b", annotations=shared, ports=(ServicePort("TCP", 81),))
+    )
+    assert cluster.report("a", "192.0.2.50") == {"a": ("192.0.2.50",), "b": ("192.0.2.50",)}
+    cluster.remove("default/a")
+    assert [lease.is_released for lease in cluster.leases.values()] == [False]
+    cluster.remove("default/b")
+    assert [lease.is_released for lease in cluster.leases.values()] == [True]
+
+
+def test_a_tenant_gets_no_more_than_its_limit_even_by_deleting_services():
+    cluster = DhcpCluster(replace(HOME, max_leases="3", max_namespace_leases="2"))
+    cluster.add(*(service(f"tenant/s{number}") for number in range(5)))
+    cluster.remove("tenant/s0")
+    cluster.add(service("a"), service("b"))
+    assert sorted(cluster.leases) == ["default/a", "tenant/s0", "tenant/s1"]
+    assert "limit of 2 DHCP leases" in cluster.warnings()
+    assert "limit of 3 DHCP leases" in cluster.warnings()
+    cluster.now += RELEASE_DURATION + 1
+    cluster.rounds()
+    assert len(cluster.leases) == 3
+    assert "tenant/s0" not in cluster.leases
+
+
+def test_a_request_does_not_take_the_new_lease_of_another_service():
+    cluster = DhcpCluster()
+    cluster.add(service("a-thief", load_balancer_ip="192.0.2.50"), service("web"))
+    assert cluster.report("web", "192.0.2.50") == {"a-thief": (), "web": ("192.0.2.50",)}
+
+
+@pytest.mark.parametrize("address", ["192.0.2.11", "192.0.2.200"])
+def test_the_address_of_a_node_or_of_another_pool_is_declined(address):
+    cluster = DhcpCluster(HOME, pool("other", "192.0.2.200/32"))
+    cluster.allocator.set_node_addresses({IPv4Address("192.0.2.11"): NodeAddress("node-1", "eth0")})
+    cluster.add(service("web"))
+    assert cluster.report("web", address) == {"web": ()}
+    assert str(cluster.leases["default/web"].declined.address) == address
+    assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
+    assert cluster.warnings() == ""
+
+
+def test_an_address_for_which_a_host_replies_to_the_first_probe_is_declined():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.report("web", "192.0.2.50")
+    cluster.allocator.set_suspect_addresses(
+        {}, {}, {IPv4Address("192.0.2.50"): Taken("02:00:00:00:00:09", cluster.now)}
+    )
+    cluster.rounds()
+    assert cluster.leases["default/web"].declined is not None
+    assert cluster.report("web", "192.0.2.51") == {"web": ("192.0.2.51",)}
+
+
+def test_each_further_address_gets_a_trial_and_stays_untried_until_it_is_replaced():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    assert cluster.count_declines("web", range(50, 53)) == 3
+    cluster.end_trials()
+    assert cluster.untried("web"), "so no speaker announces it"
+    assert cluster.report("web", "192.0.2.53") == {"web": ("192.0.2.53",)}
+    cluster.end_trials()
+    assert not cluster.reply_to_probe("192.0.2.53")
+    assert cluster.count_declines("web", [60]) == 1, "the server has refused the old address"
+
+
+def test_an_address_that_is_known_to_be_taken_is_declined():
+    cluster = DhcpCluster()
+    cluster.add(service("a"), service("b"))
+    cluster.count_declines("a", [50])
+    cluster.report("a", "192.0.2.51")
+    cluster.report("b", "192.0.2.50")
+    assert cluster.leases["default/b"].declined is not None
+
+
+def test_proxy_arp_gets_ten_addresses_declined_in_a_day_whatever_restarts():
+    cluster = DhcpCluster()
+    cluster.add(service("a"))
+    assert cluster.count_declines("a", range(50, 100)) == MAX_CONFLICTS
+    assert not cluster.untried("a"), "so a speaker announces it"
+    cluster.dhcp = DhcpLeases(cluster.leases.values(), cluster.dhcp.limit.conflicts)
+    cluster.now += CONFLICT_LIFETIME - 10
+    cluster.add(service("b"), service("c"))
+    assert cluster.count_declines("b", range(100, 150)) == 0
+    assert any("proxy ARP" in each.message for each in cluster.events)
+    cluster.now += 10
+    assert cluster.count_declines("c", [150]) == 1
+
+
+def test_after_ten_conflicts_the_address_of_yet_another_host_is_declined_once_a_minute():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    assert cluster.count_declines("web", range(50, 99), "02:00:00:00:00:{}".format) == MAX_CONFLICTS
+    assert cluster.dhcp.next_at == int(cluster.now) + RATE_LIMIT_INTERVAL
+    cluster.now += RATE_LIMIT_INTERVAL
+    cluster.rounds()
+    assert str(cluster.leases["default/web"].declined.address) == "192.0.2.60"
+
+
+def test_a_service_keeps_a_declined_address_that_the_server_grants_again():
+    cluster = DhcpCluster()
+    cluster.add(service("web"))
+    cluster.count_declines("web", [50])
+    assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
+    assert (cluster.leases["default/web"].declined, cluster.untried("web")) == (
+        None,
+        (),
+    )
+
+
+def test_a_new_service_does_not_decline_the_address_that_it_shares():
+    cluster, shared = DhcpCluster(), {"metallb.io/allow-shared-ip": "front"}
+    cluster.add(service("a", annotations=shared))
+    cluster.report("a", "192.0.2.50")
+    cluster.end_trials()
+    cluster.add(service("b", annotations=shared, ports=(ServicePort("TCP", 81),)))
+    assert cluster.reply_to_probe("192.0.2.50")
+    assert cluster.leases["default/a"].declined is None
+
+
+@pytest.mark.parametrize(
+    "wish", [{"load_balancer_ip": "0.0.0.0"}, {"annotations": {"metallb.io/loadBalancerIPs": "0.0.0.0"}}]
+)
+def test_the_address_of_zeros_requests_a_lease(wish):
+    cluster = DhcpCluster(pool("fixed", "192.0.2.200/32"), pool("home", "0.0.0.0/32", autoAssign=False))
+    assert cluster.add(service("web")) == {"web": ("192.0.2.200",)}
+    assert cluster.add(replace(cluster.services["default/web"], **wish)) == {"web": ()}
+    assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
+    assert cluster.count_declines("web", [51]) == 1
+
+
+@pytest.mark.parametrize(
+    ("family", "annotations", "reason"),
+    [
+        ("v4", {}, "by DHCP, which no pool uses"),
+        ("v4", {"metallb.io/address-pool": "fixed"}, "by DHCP, which pool fixed does not use"),
+        ("v6", {}, "by DHCP, but the ipFamily of the service is ipv6"),
+        ("dual", {"metallb.io/loadBalancerIPs": "0.0.0.0,::240"}, "cannot name its IPv6 address"),
+    ],
+)
+def test_a_request_for_a_lease_is_refused_with_its_reason(family, annotations, reason):
+    cluster = DhcpCluster(pool("fixed", "192.0.2.200/32", "2001:db8::/120"))
+    web = service("web", family, annotations={"metallb.io/loadBalancerIPs": "0.0.0.0", **annotations})
+    assert cluster.add(web) == {"web": ()}
+    assert reason in cluster.warnings()
+
+
+def test_a_dual_stack_service_requests_its_lease_when_it_can_get_both_addresses():
+    cluster = DhcpCluster(pool("home", "0.0.0.0/32", "::200-::250"))
+    cluster.add(service("web", "dual"))
+    assert not cluster.leases
+    cluster.prefixes = {"home": IPv6Network("2001:db8::/64")}
+    cluster.add(service("either", "dual", ip_family_policy="PreferDualStack"))
+    cluster.report("either", "192.0.2.51")
+    assert cluster.report("web", "192.0.2.50") == {
+        "web": ("192.0.2.50", "2001:db8::201"),
+        "either": ("2001:db8::200", "192.0.2.51"),
+    }
+
+
+@pytest.mark.parametrize(
+    ("invalid", "error"),
+    [
+        (pool("home", "0.0.0.0/32", "192.0.2.0/28"), "only IPv4 entry"),
+        (pool("home", "dhcp"), "write 0.0.0.0/32"),
+        (replace(HOME, max_leases="many"), "is not in 0..250"),
+    ],
+)
+def test_an_invalid_pool_is_refused(invalid, error):
+    assert error in read_pools([invalid])[1][0]

@@ -1,0 +1,360 @@
+"""Tests of allocator/features/page/: text from the cluster is escaped, and the page is accessible."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Iterator
+from dataclasses import replace
+from html.parser import HTMLParser
+from typing import Any
+
+import pytest
+import trio
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from allocator.features.page import html
+from allocator.features.page.serve import OPTIONS, StatusPage
+from allocator.features.page.timeline import draw, find_announcements
+from crier.diagnosis.history import Move, Outage
+from crier.diagnosis.lines import PoolLine
+from crier.diagnosis.overview import Overview, Problem, overview
+from crier.diagnosis.vips import VipLine
+from crier.inspect import reader
+from crier.inspect.cluster import ClusterState
+from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.reader import ClusterReader
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.service import Service
+from crier.ops.http.server import REQUEST_TIMEOUT
+from tests.allocator.features.page.builders import busy
+from tests.crier_cli.builders import cluster
+from tests.speaker.controlplane.builders import service
+from tests.speaker.controlplane.lab import open_cluster
+
+VOID = {"meta", "link", "br", "input"}
+
+
+class Reader(HTMLParser):
+    """Collects the elements with their attributes, and the text outside of style and script."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(convert_charrefs=True)
+        self.elements: list[tuple[str, dict[str, str | None]]] = []
+        self.words: list[str] = []
+        self.inside: list[str] = []
+        self.raw: dict[str, list[str]] = {"style": [], "script": []}
+        self.feed(text)
+        self.close()
+
+    def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.elements.append((tag, dict(attrs)))
+        if tag not in VOID and tag not in ("rect", "line"):
+            self.inside.append(tag)
+
+    def handle_startendtag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
+        self.elements.append((tag, dict(attrs)))
+
+    def handle_endtag(self, tag: str) -> None:
+        assert self.inside.pop() == tag
+
+    def handle_data(self, data: str) -> None:
+        if self.inside and self.inside[-1] in self.raw:
+            self.raw[self.inside[-1]].append(data)
+        else:
+            self.words.append(data)
+
+    def all(self, tag: str) -> Iterator[dict[str, str | None]]:
+        return (attributes for name, attributes in self.elements if name == tag)
+
+
+def test_the_page_shows_the_cluster() -> None:
+    found = Reader(html.page(busy(), "0.1.0"))
+    words = " ".join(found.words)
+    for text in ("10.20.30.1", "default/web", "iris1", "iris2", "dead", "10.20.30.0/24", "problem", "leader"):
+        assert text in words, text
+    assert not found.inside, "every element is closed"
+
+
+def test_a_hint_is_not_a_problem() -> None:
+    hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
+    page = html.page(replace(busy(), problems=(hint,)), "1")
+    assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
+    page = html.page(replace(busy(), problems=(warning, hint)), "1")
+    assert re.findall(r"(Problems|Hints) <small>(\d)", page) == [("Problems", "1"), ("Hints", "1")]
+
+
+def test_the_page_shows_the_connections_of_each_node() -> None:
+    page = html.page(busy(), "1", connections={"iris1": 1234, "iris3": 0})
+    assert re.findall(r'data-head="Connections"[^>]*>([^<]*)', page) == ["1,234", "–", "0"]
+
+
+def test_the_page_is_accessible() -> None:
+    found = Reader(html.page(busy(), "0.1.0"))
+    assert next(found.all("html"))["lang"] == "en"
+    tables = sum(1 for _ in found.all("table"))
+    assert tables >= 4
+    assert next(found.all("input"))["aria-label"]
+    assert sum(1 for _ in found.all("caption")) == tables
+    assert all(cell.get("scope") == "col" for cell in found.all("th"))
+    assert all(meter["aria-label"] for meter in found.all("meter"))
+    pictures = list(found.all("svg"))
+    assert pictures
+    assert all(item["role"] == "img" and item["aria-label"] for item in pictures)
+    assert sum(1 for _ in found.all("h1")) == 1
+
+
+def test_the_policy_allows_only_the_own_style_and_script() -> None:
+    found = Reader(html.page(busy(), "0.1.0"))
+    policy = dict(html.headers())["content-security-policy"]
+    for tag in ("style", "script"):
+        (text,) = ("".join(found.raw[tag]),)
+        digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
+        assert f"{tag}-src 'sha256-{digest}'" in policy
+    assert "default-src 'none'" in policy
+    assert "unsafe" not in policy
+    for _, attributes in found.elements:
+        assert not [name for name in attributes if name.startswith("on") or name == "style"]
+        for name in ("src", "href"):
+            assert not (attributes.get(name) or "").startswith(("http", "//")), (
+                "nothing is fetched from elsewhere"
+            )
+
+
+HOSTILE = st.text(max_size=30) | st.sampled_from(
+    [
+        "<script>alert(1)</script>",
+        "192.0.2.\u202e01",
+        '"><img src=x onerror=y>',
+        "</style><b>",
+        "{0}{css}",
+        "&lt;",
+        "]]>",
+        "'onload='",
+    ]
+)
+
+
+@settings(max_examples=60)
+@given(HOSTILE, HOSTILE, HOSTILE)
+def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> None:
+    usual = busy()
+    tame = [tag for tag, _ in Reader(html.page(named(usual, "a", "b", "c"), "1")).elements]
+    page = html.page(named(usual, one, two, three), "1")
+    assert "\u202e" not in page
+    wild = Reader(page)
+    assert [tag for tag, _ in wild.elements] == tame
+    assert not wild.inside
+
+
+def named(usual: Overview, one: str, two: str, three: str) -> Overview:
+    vip = VipLine(
+        one, (two,), three, (two,), one, (two,), (three,), (three,), (one,), (two,), "conflict", f"!{three}",
+        {f"{one}1": 0.5, f"{two}2": 0.5},
+    )  # fmt: skip
+    pool = PoolLine(one, (two,), 1, 2, 33.3, True)
+    moves = (Move("2027-01-15T07:55:00Z", f"x{one}", "iris1", "layer2", ""),)
+    nodes = tuple(replace(node, error=f"!{two}", speaker=three) for node in usual.nodes)
+    problem = Problem("error", one, two)
+    return replace(
+        usual, vips=(vip,), pools=(pool,), moves=moves, nodes=nodes, problems=(problem,), namespace=three
+    )
+
+
+def colours(mode: str) -> dict[str, str]:
+    css = html.asset("page.css")
+    start = css.index("prefers-color-scheme: dark") if mode == "dark" else 0
+    block = css[css.index(":root {", start) :]
+    return dict(re.findall(r"--([a-z0-9-]+): (#[0-9a-f]{6})", block[: block.index("}")]))
+
+
+def luminance(colour: str) -> float:
+    """Return the relative luminance as defined in WCAG 2.2."""
+    parts = [int(colour[at : at + 2], 16) / 255 for at in (1, 3, 5)]
+    linear = [part / 12.92 if part <= 0.04045 else ((part + 0.055) / 1.055) ** 2.4 for part in parts]
+    return 0.2126 * linear[0] + 0.7152 * linear[1] + 0.0722 * linear[2]
+
+
+@pytest.mark.parametrize("mode", ["light", "dark"])
+def test_contrast(mode: str) -> None:
+    """WCAG 2.2 AA requires 4.5 to 1 for text, also for the white names in the timeline's bars."""
+    found = colours("light") | colours(mode)  # the dark one says what is different
+    pairs = [(text, ground) for text in ("ink", "soft", "accent") for ground in ("ground", "card")]
+    pairs += [(tone, f"{tone}-back") for tone in ("good", "warn", "bad", "info")] + [("soft", "track")]
+    shades = [(found[text], found[ground]) for text, ground in pairs]
+    shades += [("#ffffff", found[f"n{number}"]) for number in range(html.PALETTE)]
+    for one, other in shades:
+        brighter, darker = sorted((luminance(one), luminance(other)), reverse=True)
+        ratio = (brighter + 0.05) / (darker + 0.05)
+        assert ratio >= 4.5, (mode, one, other, round(ratio, 2))
+
+
+def test_the_timeline_shows_every_announcement() -> None:
+    found = busy()
+    now = 1_800_000_000.0
+    (row,) = find_announcements(found, now).values()
+    assert [item.end - item.begin for item in row] == [300.0, 300.0]
+    assert row[-1].end == now
+    drawn = draw(found, {})
+    assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
+    assert draw(replace(found, moves=()), {}) == ""
+
+
+def test_the_timeline_shows_when_no_node_served() -> None:
+    found = busy()
+    now = 1_800_000_000.0
+
+    def row(begin: str, end: str) -> list[tuple[str, float]]:
+        outage = Outage("default/web", f"2027-01-15T07:{begin}:00Z", end and f"2027-01-15T07:{end}:00Z", "")
+        (announcements,) = find_announcements(replace(found, outages=(outage,)), now).values()
+        return [(each.node, (each.end - each.begin) / 60) for each in announcements]
+
+    last = found.moves[0].node
+    assert row("52", "55") == [("iris1", 2), ("", 3), (last, 5)]
+    assert row("57", "58") == [("iris1", 5), (last, 2), ("", 1), (last, 2)]
+    assert row("58", "") == [("iris1", 5), (last, 3), ("", 2)]
+    still = replace(found, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
+    (announcements,) = find_announcements(still, now).values()
+    assert [each.node for each in announcements] == [found.vips[0].owner, ""]
+    assert "no node" in draw(still, {})
+
+
+def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
+    few = Reader(html.page(busy(), "1"))
+    assert "hidden" in next(item for item in few.all("p") if item.get("id") == "find")
+    services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
+    found = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
+    many = Reader(html.page(found, "1"))
+    assert "hidden" not in next(item for item in many.all("p") if item.get("id") == "find")
+    groups = [item["id"] for item in many.all("details") if (item["id"] or "").startswith("vips-")]
+    assert groups[0] == "vips-unanswered-default", "what is broken comes first"
+    assert not [item for item in many.all("details") if "open" in item]
+
+
+async def test_simultaneous_requests_read_the_cluster_once() -> None:
+    async with open_cluster() as cluster:
+        await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
+        await cluster.make_service("web", "10.20.30.1")
+        page = StatusPage(cluster.api, "metallb-system", "1")
+        lists = 0
+        pages = cluster.api.list_pages
+
+        def counted(*args: object, **kwargs: object) -> object:
+            nonlocal lists
+            lists += args[0] is resources.SERVICES
+            return pages(*args, **kwargs)  # type: ignore[arg-type]
+
+        cluster.api.list_pages = counted  # type: ignore[method-assign, assignment]
+        answers: list[int] = []
+
+        async def ask() -> None:
+            answers.append((await page.show()).status)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(20):
+                nursery.start_soon(ask)
+        assert answers == [200] * 20
+        assert lists == 1
+        assert await page.show() is await page.show(), "it is also rendered once"
+        assert b"10.20.30.1" in (await page.document()).body
+
+
+async def test_the_leader_does_not_read_the_services_again() -> None:
+    """There can be a GiB of them."""
+    async with open_cluster() as cluster:
+        await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
+        web = service("web", "10.20.30.1")
+        page = StatusPage(cluster.api, "metallb-system", "1", lambda: {web.key: web})
+        assert b"10.20.30.1" in (await page.document()).body
+        assert "list services" not in cluster.faults.counted
+
+
+async def test_without_an_api_the_page_reports_an_error() -> None:
+    async with open_cluster() as cluster:
+        page = StatusPage(cluster.api, "metallb-system", "1")
+        await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
+        await cluster.make_service("web", "10.20.30.1")
+        for known in (False, True):
+            cluster.faults.set_outage(True)
+            answer = await page.show()
+            assert answer.status == 503
+            assert "The Kubernetes API does not answer" in answer.body.decode()
+            assert "<script>" in answer.body.decode(), "it tries again"
+            assert (b"10.20.30.1" in answer.body) == known, "it shows the last known state"
+            assert (await page.document()).status == 503
+            cluster.faults.set_outage(False)
+            assert (await page.show()).status == 200
+            page._valid_until = 0.0  # as after some seconds
+
+
+async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1")
+    monkeypatch.setattr(page, "_read_cluster", trio.sleep_forever)
+    began = trio.current_time()
+    answer = await page.show()
+    assert trio.current_time() - began < REQUEST_TIMEOUT
+    assert (answer.status, answer.content_type) == (503, "text/html; charset=utf-8")
+    assert "has not answered within" in answer.body.decode()
+
+
+async def test_the_page_waits_as_long_as_speakers_answer(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    async def read_many() -> ClusterState:
+        for _ in range(20):
+            await trio.sleep(1.0)
+            page._pods.on_progress()
+        return ClusterState(namespace="metallb-system", at=0.0)
+
+    async def at_once(work: Any) -> Any:
+        return work()
+
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1")
+    monkeypatch.setattr(page, "_read_cluster", read_many)
+    monkeypatch.setattr("allocator.features.page.serve._in_thread", at_once)
+    assert (await page.show()).status == 200
+
+
+async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_its_name() -> None:
+    async with open_cluster() as cluster:
+        await cluster.make_service("web", "10.20.30.1")
+        own = await cluster.api.get(resources.SERVICES, "web", namespace="default")
+        for name, uid in (("old", "deleted"), ("new", Service.decode(own).uid)):
+            about = {"kind": "Service", "namespace": "default", "name": "web", "uid": uid}
+            source = {"component": "metallb-controller"}
+            await cluster.make(resources.EVENTS, name, "default", involvedObject=about, source=source)
+        pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
+        found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
+        assert [event.name for event in found.events] == ["new"]
+
+
+async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every user can create Events about his Services, of a MiB each, and under any name."""
+    monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)
+    async with open_cluster() as cluster:
+        await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")
+        await cluster.make_service("web", "10.20.30.1")
+        about = {"kind": "Service", "namespace": "default", "name": "web"}
+        for number in range(40):
+            name = "metallb-speaker" if number % 2 else "someone"
+            await cluster.make(
+                resources.EVENTS,
+                f"e{number:02}",
+                "default",
+                involvedObject=about,
+                source={"component": name},
+                reason="nodeAssigned",
+                message="x" * 100_000,
+            )
+        pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
+        found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
+        assert 3 <= len(found.events) <= 20
+        assert max(len(event.message) for event in found.events) <= 2048
+        assert {event.component for event in found.events} == {"metallb-speaker"}
+        assert "events" in found.read_errors or len(found.events) == 20
+        assert found.vips == {"10.20.30.1": ["default/web"]}

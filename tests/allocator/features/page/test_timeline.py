@@ -1,0 +1,32 @@
+"""The timeline of the status page with changes within one second.  Events have no finer times."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from allocator.features.page.timeline import NONE, find_announcements
+from crier.diagnosis.history import Outage
+from crier.diagnosis.overview import Overview
+from crier.kube.model.timestamps import format_time
+from tests.allocator.features.page.builders import busy
+
+NOW = 1_800_000_000.0
+
+
+def row(overview: Overview) -> list[tuple[str, float]]:
+    """Return the nodes that served the only Service, each with the seconds."""
+    (announcements,) = find_announcements(overview, NOW).values()
+    return [(each.node, each.end - each.begin) for each in announcements]
+
+
+def test_an_outage_ends_in_the_second_in_which_it_began() -> None:
+    found, at = busy(), format_time(NOW - 100)
+    last = found.moves[0].node
+    outages = (Outage("default/web", at, at, ""),)
+    assert row(replace(found, outages=outages)) == [("iris1", 300), (last, 200), (NONE, 0), (last, 100)]
+
+
+def test_two_moves_in_one_second_are_both_shown() -> None:
+    found = busy()
+    moves = tuple(replace(move, at=format_time(NOW - 100)) for move in found.moves)
+    assert row(replace(found, moves=moves)) == [("iris1", 0), (moves[0].node, 100)]

@@ -1,0 +1,269 @@
+"""Tests allocator/features/pod_failover/node_failures.py: each rule, and simulated histories of a whole
+cluster."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+import pytest
+
+from allocator.features.pod_failover.node_failures import (
+    API_RECOVERY_DELAY,
+    MAX_TIME_DIFFERENCE,
+    REPORT_LIFETIME,
+    Decision,
+    Evidence,
+    decide,
+)
+from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
+from speaker.ipc.messages import MemberStatus
+
+NOW: Final = 1e9
+NAMES: Final = ("a", "b", "c", "d", "e", "f")
+
+
+def evidence(*reporters: str, down: tuple[str, ...] = ("f",), at: float = NOW, **changes: Any) -> Evidence:
+    """Return the evidence of a cluster with six nodes, of which these report others as down."""
+    found = Evidence(
+        reports={name: dict.fromkeys(down, at) for name in reporters},
+        speakers=len(NAMES),
+        nodes=dict.fromkeys(NAMES, True),
+    )
+    return replace(found, **changes)
+
+
+def failed(found: Evidence, max_nodes_down: int = 3, now: float = NOW) -> tuple[str, ...]:
+    return tuple(decide(found, max_nodes_down, now).make_unready)
+
+
+def test_a_majority_of_all_speakers_must_report_the_node() -> None:
+    assert failed(evidence("a", "b", "c")) == ()
+    assert failed(evidence("a", "b", "c", "d")) == ("f",)
+    assert failed(evidence("a", "b", "c", "d", speakers=8)) == (), "speakers that do not run count, too"
+
+
+def cut_off(count: int, side: set[str], *, are_old: bool = False) -> Evidence:
+    """Return the reports of the speakers on one side of a partition about the nodes on the other."""
+    names = frozenset(f"n{number}" for number in range(count))
+    watched = {name: names if are_old else choose_nodes(name, names) or names for name in side}
+    return Evidence(
+        reports={name: dict.fromkeys(nodes - side, NOW) for name, nodes in watched.items()},
+        chosen=frozenset() if are_old else side,
+        speakers=count,
+        nodes=dict.fromkeys(names, True),
+    )
+
+
+def test_in_a_large_cluster_few_speakers_report_a_node_until_it_returns() -> None:
+    found = cut_off(200, {f"n{number}" for number in range(1, 200)})
+    assert sum(map(len, found.reports.values())) == 30
+    assert failed(found) == ("n0",)
+    assert decide(replace(found, handled={"n0"}), 3, NOW + 100) == Decision()
+    assert decide(replace(found, handled={"n0"}, reports={}), 3, NOW).make_ready == ("n0",)
+
+
+@pytest.mark.parametrize("are_old", [False, True])
+def test_the_smaller_side_of_a_partition_decides_nothing_even_with_all_reporters_of_a_node(
+    are_old: bool,
+) -> None:
+    reporters = cut_off(200, {f"n{number}" for number in range(1, 200)}).reports
+    side = {name for name, down in reporters.items() if down}
+    assert decide(cut_off(200, side, are_old=are_old), 60, NOW) == Decision()
+
+
+def test_one_speaker_is_never_enough() -> None:
+    assert failed(evidence("a", speakers=1)) == ()
+    assert failed(evidence("a", "b", speakers=2)) == ("f",)
+
+
+def test_without_the_number_of_speakers_there_is_no_majority() -> None:
+    decision = decide(evidence("a", "b", "c", "d", speakers=0), 3, NOW)
+    assert decision.make_unready == {}
+    assert "--speaker-daemonset" in decision.refused["f"]
+
+
+def test_a_speaker_has_no_vote_about_its_own_node_or_without_a_node() -> None:
+    assert failed(evidence("a", "b", "c", "f")) == ()
+    assert failed(evidence("a", "b", "c", "deleted")) == ()
+
+
+def test_old_reports_and_reports_from_the_future_do_not_count() -> None:
+    reporters = ("a", "b", "c", "d")
+    assert failed(evidence(*reporters, at=NOW - REPORT_LIFETIME)) == ("f",)
+    assert failed(evidence(*reporters, at=NOW - REPORT_LIFETIME - 1)) == ()
+    assert failed(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE)) == ("f",)
+    assert failed(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE + 1)) == ()
+
+
+def test_reports_about_different_failures_are_not_added() -> None:
+    found = evidence("a", "b", "c", "d")
+    stale = {"f": NOW - MAX_TIME_DIFFERENCE - 1}
+    assert failed(replace(found, reports={**found.reports, "d": stale})) == ()
+
+
+def test_nodes_that_kubernetes_knows_to_be_down_are_left_to_kubernetes() -> None:
+    assert failed(evidence("a", "b", "c", "d", nodes={**dict.fromkeys(NAMES, True), "f": False})) == ()
+    assert failed(evidence("a", "b", "c", "d", nodes=dict.fromkeys(NAMES[:5], True))) == ()
+
+
+def test_at_most_a_third_of_the_nodes() -> None:
+    reporters = ("a", "b", "c", "d")
+    assert failed(evidence(*reporters, down=("e", "f"))) == ("e", "f")
+    decision = decide(evidence(*reporters, down=("c", "e", "f"), speakers=5), 3, NOW)
+    assert decision.make_unready == {}
+    assert decision.refused.keys() == {"c", "e", "f"}
+    assert "3 of 6 nodes are down, and the limit is 2" in decision.refused["c"]
+
+
+def test_nodes_that_failed_earlier_count_for_the_limit() -> None:
+    reporters = ("a", "b", "c", "d")
+    both = evidence(*reporters, down=("e", "f"), handled=frozenset({"e"}))
+    assert failed(both) == ("f",)
+    assert decide(both, 1, NOW).refused.keys() == {"f"}
+    known = {**both.nodes, "e": False}
+    assert failed(replace(both, nodes=known), 1) == ("f",), "Kubernetes has noticed the first failure itself"
+
+
+def test_no_nodes_at_all_with_the_limit_0() -> None:
+    assert decide(evidence("a", "b", "c", "d"), 0, NOW).refused.keys() == {"f"}
+
+
+def test_an_api_server_that_was_away_must_answer_for_a_while() -> None:
+    reports = evidence("a", "b", "c", "d", api_failed_at=NOW - 1)
+    assert decide(reports, 3, NOW) == Decision(again_at=NOW - 1 + API_RECOVERY_DELAY)
+    assert failed(reports, now=NOW - 1 + API_RECOVERY_DELAY) == ("f",)
+    assert failed(replace(reports, api_failed_at=NOW + 3600)) == ("f",), "the clock was set back"
+
+
+def test_one_action_for_each_outage() -> None:
+    """If the kubelet makes the pods ready again, it knows better, and the controller does not repeat it."""
+    assert decide(evidence("a", "b", "c", "d", handled=frozenset({"f"})), 3, NOW) == Decision()
+
+
+def test_pods_return_when_most_speakers_reach_the_node() -> None:
+    handled = frozenset({"f"})
+    assert decide(evidence("a", "b", "c", handled=handled), 3, NOW).make_ready == ("f",)
+    old = evidence("a", "b", "c", "d", at=NOW - 1e6, handled=handled)
+    assert decide(old, 3, NOW).make_ready == (), "an old report is not a sign of life"
+
+
+# ----------------------------------------------------------------------------------- whole histories
+
+
+@dataclass
+class Node:
+    core: LostNodes
+    powered: bool = True
+    speaker: ConnectResult = ConnectResult.ACCEPTED
+    """The answer of the kernel at the gossip port."""
+    gossips: bool = True
+    has_api: bool = True
+    lease: dict[str, float] = field(default_factory=dict)
+
+
+class Cluster:
+    """Simulates speakers, their reports and one controller.
+
+    Gossip is worse than the real one: it loses any member at any time, without a reason.
+    """
+
+    def __init__(self, seed: int, size: int, loss: float) -> None:
+        self.rng = random.Random(seed)
+        self.names = NAMES[:size]
+        self.nodes = {name: Node(LostNodes(name)) for name in self.names}
+        self.loss = loss
+        self.cut: frozenset[str] = frozenset()
+        """Two nodes that do not reach each other."""
+        self.handled: set[str] = set()
+        self.failed: list[str] = []
+        self.now = NOW
+
+    def step(self) -> None:
+        self.now += 0.1
+        for name, node in self.nodes.items():
+            if node.powered and node.gossips:
+                self.run_speaker(name, node)
+        found = Evidence(
+            reports={name: node.lease for name, node in self.nodes.items()},
+            speakers=len(self.names),
+            nodes=dict.fromkeys(self.names, True),
+            handled=frozenset(self.handled),
+        )
+        decision = decide(found, 3, self.now)
+        self.failed += decision.make_unready
+        self.handled = self.handled.union(decision.make_unready) - set(decision.make_ready)
+
+    def run_speaker(self, name: str, node: Node) -> None:
+        members = [
+            MemberStatus(other, "192.0.2.1", 7946, "alive", reachable=self.is_reachable(name, other))
+            for other in self.names
+        ]
+        node.core.update(members, self.names, self.now)
+        for question in node.core.due(self.now):
+            node.core.handle_result(question, self.answer(name, question), self.now, self.now)
+        if node.has_api:
+            node.lease = dict(node.core.down)
+
+    def is_reachable(self, name: str, other: str) -> bool:
+        peer = self.nodes[other]
+        linked = peer.powered and {name, other} != self.cut
+        return linked and peer.gossips and self.rng.random() > 0.01
+
+    def answer(self, name: str, question: Probe) -> ConnectResult:
+        peer = self.nodes[question.node]
+        if not peer.powered or {name, question.node} == self.cut or self.rng.random() < self.loss:
+            return ConnectResult.TIMEOUT
+        return peer.speaker
+
+    def accident(self) -> None:
+        """Do to one node or link what must not change any pod."""
+        name, other = self.rng.sample(self.names, 2)
+        node = self.nodes[name]
+        match self.rng.randrange(6):
+            case 0:  # SIGKILL, or the pod is deleted
+                node.speaker, node.gossips = ConnectResult.REFUSED, False
+            case 1:  # SIGSTOP
+                node.speaker, node.gossips = ConnectResult.ACCEPTED, False
+            case 2:  # a new speaker, which reads its old report
+                node.core = LostNodes(name)
+                node.core.down = dict(node.lease)
+                node.speaker, node.gossips = ConnectResult.ACCEPTED, True
+            case 3:
+                self.cut = frozenset({name, other})
+            case 4:
+                node.has_api = not node.has_api
+            case 5:  # a new controller
+                self.handled = set()
+
+
+@pytest.mark.parametrize("size", [3, 5, 6])
+@pytest.mark.parametrize("seed", range(5))
+def test_accidents_without_a_dead_node_change_no_pod(seed: int, size: int) -> None:
+    cluster = Cluster(seed, size, loss=0.0003)
+    for number in range(6000):
+        if number % 60 == 59:
+            cluster.accident()
+        cluster.step()
+    assert cluster.failed == []
+
+
+@pytest.mark.parametrize("size", [3, 5, 6])
+@pytest.mark.parametrize("seed", range(5))
+def test_a_dead_node_is_found_and_a_returned_one_restored(seed: int, size: int) -> None:
+    cluster = Cluster(seed, size, loss=0.0003)
+    for _ in range(20):
+        cluster.step()
+    dead = cluster.rng.choice(cluster.names)
+    cluster.nodes[dead].powered = False
+    for _ in range(25):
+        cluster.step()
+    assert cluster.failed == [dead]
+    for _ in range(100):
+        cluster.step()
+    assert (cluster.failed, cluster.handled) == ([dead], {dead})
+    cluster.nodes[dead].powered = True
+    for _ in range(5):
+        cluster.step()
+    assert (cluster.failed, cluster.handled) == ([dead], set())

@@ -1,0 +1,117 @@
+"""Tests the controller's warnings for Services that ask for egress and cannot get it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from math import inf
+
+import trio
+
+from allocator.addresses.reconcile import Allocator
+from allocator.controller import EVENT_REPEAT_INTERVAL
+from allocator.feature import NodeSnapshot, PassContext
+from allocator.features.egress_warnings import WARNING_GRACE_PERIOD, EgressWarnings
+from crier.kube.client import Api
+from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, NodeFacts, facts_document
+from crier.kube.model.service import Service
+from crier.kube.model.states import NODE_NAME_LABEL, ConfigurationState
+from crier.kube.resources import CONFIGURATION_STATES, LEASES
+from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
+
+ASKS = {"crier.dev/egress": "true"}
+PODS = {"app": "mail"}
+MAIL = Service(namespace="default", name="mail", type="LoadBalancer", annotations=ASKS, selector=PODS)
+
+
+def make_feature(lb_class: str = "") -> EgressWarnings:
+    return EgressWarnings(
+        PassContext(Api.at("http://unused.invalid"), SYSTEM, lb_class, Allocator(), {}, lambda: None)
+    )
+
+
+def run_speakers(warnings: EgressWarnings, now: float, *running: str, able: str = "") -> None:
+    states = [ConfigurationState(namespace=SYSTEM, name=node or "controller", node=node) for node in running]
+    leases = [NodeFacts(node=node, egress_ports="" if node == able else None) for node in ("a", "b")]
+    warnings.handle_nodes(NodeSnapshot({}, states, leases), now)
+
+
+def review(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]:
+    services = {each.key: each for each in changed}
+    return [event.reason for event in warnings.finish_pass(services, services, now)]
+
+
+def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
+    warnings = make_feature()
+    run_speakers(warnings, 0, "")  # only the controller
+    assert review(warnings, 0, MAIL) == review(warnings, 1000) == []
+    run_speakers(warnings, 1000, "a", "b")  # they have not written their Leases yet
+    assert review(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
+    run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", able="b")
+    assert (review(warnings, 2000), warnings.next_at) == ([], inf)
+
+
+def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
+    warnings = make_feature()
+    run_speakers(warnings, 0, "a", able="b")
+    assert review(warnings, 100, MAIL) == []
+    assert review(warnings, 110, MAIL) == [], "a change of the Service does not delay the warning"
+    assert warnings.next_at == 100 + WARNING_GRACE_PERIOD
+    assert review(warnings, 100 + WARNING_GRACE_PERIOD) == ["EgressOff"]
+    assert review(warnings, 200, MAIL) == review(warnings, 1000) == []
+    assert len(warnings.list_warnings()) == 1
+
+
+def test_a_warning_ends_with_its_reason() -> None:
+    warnings = make_feature()
+    run_speakers(warnings, 0, "a")
+    assert review(warnings, 0, replace(MAIL, selector={})) == ["InvalidEgress"]
+    assert review(warnings, 1, MAIL) == []
+    assert warnings.list_warnings() == []
+    assert warnings.finish_pass({}, [MAIL.key], 2) == []
+    assert review(warnings, 1000) == []
+
+
+def test_a_service_of_another_class_gets_no_warning() -> None:
+    warnings = make_feature("other")
+    run_speakers(warnings, 0, "a")
+    assert review(warnings, 0, MAIL, replace(MAIL, name="b", selector={})) == review(warnings, 1000) == []
+
+
+@on_virtual_clock
+async def test_a_wrong_annotation_gets_an_event_and_the_service_its_address() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await cluster.add_pool("one", "192.0.2.0/29")
+        await cluster.serve("right", annotations=ASKS, selector=PODS)
+        await cluster.serve("word", annotations={"crier.dev/egress": "on"}, selector=PODS)
+        await cluster.add_service("inner", annotations=ASKS, selector=PODS, type="ClusterIP")
+        await cluster.rest()
+        inner, word = cluster.events_with("InvalidEgress")
+        assert inner[0] == "inner"
+        assert inner[1].endswith("a Service of the type ClusterIP gets none; write LoadBalancer")
+        assert word[0] == "word"
+        assert word[1] == (
+            "its pods do not send from its address: annotation crier.dev/egress: 'on' is no switch; "
+            'write "true" or "false"'
+        )
+
+
+@on_virtual_clock
+async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        state = {"apiVersion": CONFIGURATION_STATES.api_version, "kind": CONFIGURATION_STATES.kind}
+        metadata = {"name": "speaker-a", "labels": {NODE_NAME_LABEL: "a"}}
+        await cluster.api.create(CONFIGURATION_STATES, {**state, "metadata": metadata}, namespace=SYSTEM)
+        await cluster.add_pool("one", "192.0.2.0/29")
+        await cluster.serve("mail", annotations=ASKS, selector=PODS)
+        await trio.sleep(WARNING_GRACE_PERIOD + 5)
+        ((name, message, _),) = cluster.events_with("EgressOff")
+        assert name == "mail"
+        assert "add the component egress" in message
+        await trio.sleep(EVENT_REPEAT_INTERVAL)
+        await until(lambda: sum(count for *_, count in cluster.events_with("EgressOff")) == 2)
+        lease = facts_document("a", "uid-a", {EGRESS_PORTS_ANNOTATION: ""}, {}, ())
+        await cluster.api.create(LEASES, lease, namespace=SYSTEM)
+        await trio.sleep(EVENT_REPEAT_INTERVAL)
+        assert sum(count for *_, count in cluster.events_with("EgressOff")) == 2

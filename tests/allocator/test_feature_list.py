@@ -1,0 +1,64 @@
+"""Tests that the controller loads its optional parts by its settings, and works without any of them."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+import trio
+
+from allocator import feature_list, main
+from allocator.settings import parse
+from crier.kube.client import Api
+from crier.kube.resources import L2_ADVERTISEMENTS, NODES
+from crier.kube.transport import Transport
+from tests.allocator.clusters import SYSTEM, open_cluster
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
+
+ENVIRON = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
+
+
+@pytest.mark.parametrize(
+    ("flags", "loaded"),
+    [
+        (["--webhook-mode=disabled", "--status-page=false", "--pod-failover=false"], []),
+        (["--webhook-mode=disabled", "--pod-failover"], ["StatusPageRoutes", "PodFailoverFeature"]),
+        (["--webhook-mode=onlywebhook", "--pod-failover"], ["StatusPageRoutes", "Webhooks"]),
+    ],
+)
+def test_the_flags_decide_which_features_run_in_a_replica(flags, loaded):
+    features = feature_list.load_replica_features(Api.at("http://unused.invalid"), parse(flags, ENVIRON))
+    assert [type(feature).__name__ for feature in features] == loaded
+
+
+@pytest.fixture
+def features_deleted(monkeypatch, tmp_path):
+    """Let Python find `allocator/features` empty, and forget what other tests have imported from it."""
+    monkeypatch.setattr("allocator.features.__path__", [str(tmp_path)])
+    for module in [name for name in sys.modules if name.startswith("allocator.features.")]:
+        monkeypatch.delitem(sys.modules, module)
+
+
+@on_virtual_clock
+async def test_without_its_features_the_controller_allocates_and_places(
+    features_deleted, monkeypatch, caplog
+):
+    async def never_stop(_nursery):
+        return trio.Event()
+
+    monkeypatch.setattr(main, "watch_stop_signals", never_stop)
+    monkeypatch.setattr("gc.unfreeze", lambda: None)  # a collection of all pytest's objects takes a second
+    settings = parse(["--leader-elect", "--pod-failover", "--webhook-mode=enabled", "--status-page"], ENVIRON)
+    async with open_cluster() as cluster, trio.open_nursery() as nursery:
+        await cluster.api.create(NODES, {"metadata": {"name": "node-1"}})
+        advertisement = {"metadata": {"name": "all"}, "spec": {}}
+        await cluster.api.create(L2_ADVERTISEMENTS, advertisement, namespace=SYSTEM)
+        await cluster.add_pool("lan", "192.0.2.10/32")
+        nursery.start_soon(main.run, Api(Transport(cluster.access)), settings)
+
+        await cluster.add_service("web")
+
+        await until(lambda: (cluster.ips("web"), cluster.node_of("web")) == (["192.0.2.10"], "node-1"))
+        assert caplog.text.count("feature_not_installed") == len(feature_list.FEATURES)
+        nursery.cancel_scope.cancel()
