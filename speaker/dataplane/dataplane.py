@@ -23,7 +23,7 @@ from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from memberlist import Config, Event, Node
 from speaker.dataplane import bfd
-from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.effects import Command, Effects
 from speaker.dataplane.feature import DataPlaneFeature

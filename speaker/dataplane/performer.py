@@ -11,7 +11,7 @@ import msgspec
 import trio
 
 from crier.net.bpf import block
-from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.effects import (
     Command,
     Effect,
@@ -29,10 +29,10 @@ from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
+    RepeatGratuitous,
     ReportEvent,
     ResolveVip,
     SendGossip,
-    SendGratuitous,
     SendProbe,
     StartResponding,
     StopGratuitous,
@@ -107,7 +107,7 @@ class Performer(msgspec.Struct, frozen=True):
             case StopResponding(address):
                 self.l2.stop_responding(pack(address))
                 self.on_responding(address, False)
-            case SendGratuitous(address, rounds):
+            case RepeatGratuitous(address, rounds):
                 self.l2.schedule_gratuitous(pack(address), rounds)
             case SendProbe(address, interfaces):
                 self.l2.probe(pack(address), interfaces)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent, ResolveVip, SendRecord
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.dataplane.peers.metadata import ABILITIES, Ability

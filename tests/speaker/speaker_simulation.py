@@ -21,7 +21,7 @@ from memberlist.effects import Notify
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME
 from memberlist.testing import Host, Simulation
 from memberlist.wire.messages import Address, PushPull, StreamMessage
-from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.effects import (
     Command,
@@ -38,8 +38,8 @@ from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
+    RepeatGratuitous,
     SendGossip,
-    SendGratuitous,
     StartResponding,
     StopGratuitous,
     StopResponding,
@@ -461,7 +461,7 @@ class SpeakerSimulation(Simulation):
             case StopResponding(vip):
                 speaker.answering.pop(vip, None)
                 speaker.announcements.stop(vip)
-            case SendGratuitous(vip, rounds):
+            case RepeatGratuitous(vip, rounds):
                 speaker.announcements.start(vip, self.now, rounds or ROUNDS)
             case Command.FLUSH_GRATUITOUS:
                 self._announce(speaker)

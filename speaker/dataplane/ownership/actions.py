@@ -21,9 +21,9 @@ from speaker.dataplane.ownership.effects import (
     Effect,
     QueryPredecessor,
     QuerySuccessor,
+    RepeatGratuitous,
     ReportEvent,
     ResolveVip,
-    SendGratuitous,
     SendProbe,
     SendRecord,
     StartResponding,
@@ -136,7 +136,7 @@ class Actions:
         """
         # `node` None: this node was the owner.  A former stand-in gets gratuitous ARP from `StartResponding`.
         if isinstance(step.before, HandingOver) and step.before.node is None:
-            self._effects.append(SendGratuitous(step.vip.address, None))
+            self._effects.append(RepeatGratuitous(step.vip.address, None))
 
     def start_probes(self, step: Step) -> None:
         """Send the first ARP probe, or delay it if many new addresses are being probed."""
@@ -232,7 +232,7 @@ class Actions:
         self.write_record(step)
         if step.facts.record.speaker != self._me:
             step.vip.reasserted_at = self._now
-            self._effects.append(SendGratuitous(step.vip.address, None))
+            self._effects.append(RepeatGratuitous(step.vip.address, None))
 
     def mark_record_alone(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost its last peer only now."""

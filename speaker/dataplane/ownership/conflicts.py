@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGratuitous
+from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, ReportEvent
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 
@@ -84,4 +84,4 @@ def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Eff
         mac = f", MAC address {sender.mac}," if sender.mac else ""
         yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
     if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
-        yield SendGratuitous(address, 1)
+        yield RepeatGratuitous(address, 1)

@@ -40,7 +40,7 @@ class StopResponding(Struct, frozen=True):
     address: str
 
 
-class SendGratuitous(Struct, frozen=True):
+class RepeatGratuitous(Struct, frozen=True):
     """Repeat the gratuitous ARP of a VIP that this node owns."""
 
     address: str
@@ -121,7 +121,7 @@ Effect: TypeAlias = (
     StartResponding
     | StopGratuitous
     | StopResponding
-    | SendGratuitous
+    | RepeatGratuitous
     | SendProbe
     | ResolveVip
     | QuerySuccessor

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership import messages
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (
     CheckVipReplies,
     Effect,

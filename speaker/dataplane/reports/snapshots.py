@@ -27,7 +27,7 @@ from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.l2.responder import Layer2, pack
 from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import Owned, Responding, VipState
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable

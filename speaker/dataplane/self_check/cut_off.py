@@ -25,7 +25,7 @@ from typing import Final
 from msgspec import Struct
 
 from crier.ops.hold_down import HoldDown
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor
 from speaker.dataplane.self_check.unheard import MAX_PEERS_CONSULTED, SUSPICION_TIMEOUT, may_give_up

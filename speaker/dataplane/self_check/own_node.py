@@ -16,7 +16,7 @@ from collections.abc import Set as AbstractSet
 
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership import messages
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGossip
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check import cut_off, unheard

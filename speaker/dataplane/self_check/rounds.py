@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import NEVER

@@ -22,7 +22,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor

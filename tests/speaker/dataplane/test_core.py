@@ -6,7 +6,7 @@ import pytest
 
 from memberlist import State
 from speaker.dataplane.effects import MarkNodesLost, ResolveNode, Snapshot
-from speaker.dataplane.ownership.core import BPF_READY_TIMEOUT
+from speaker.dataplane.ownership.all_vips import BPF_READY_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.speaker_simulation import SpeakerSimulation
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from speaker.dataplane.ownership import effects as do
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
@@ -228,7 +228,7 @@ class Processes:
                 process.answers_with = away or me
             case do.StopResponding():
                 process.answers_with = None
-            case do.SendGratuitous():
+            case do.RepeatGratuitous():
                 yield from ((other, Frame(me)) for other in process.seen)
             case do.SendRecord(_, speaker):
                 record = ownership.record(VIP)

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import (
     Effect,
     QuerySuccessor,

@@ -8,7 +8,7 @@ import pytest
 
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.effects import Effect, SendGratuitous, SendRecord
+from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import (
@@ -46,8 +46,8 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
 @pytest.mark.parametrize(
     ("policy", "reaction"),
     [
-        (ConflictPolicy.DEFEND, [SendGratuitous(VIP, 1)]),
-        (ConflictPolicy.YIELD, [SendGratuitous(VIP, 1)]),
+        (ConflictPolicy.DEFEND, [RepeatGratuitous(VIP, 1)]),
+        (ConflictPolicy.YIELD, [RepeatGratuitous(VIP, 1)]),
         (ConflictPolicy.REPORT, []),
     ],
 )
@@ -72,7 +72,7 @@ def test_a_sender_that_may_be_a_speaker_is_always_answered(
     announcer = member("a", policy=policy)
     announcer.handle_frame(VIP, sender, 10.0)
     effects = announcer.tick(10.0 + DEFEND_DELAY)
-    assert (acts(effects), reported(effects)) == ([SendGratuitous(VIP, 1)], [(event, MAC)])
+    assert (acts(effects), reported(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
     vip = announcer.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == ""
@@ -106,6 +106,6 @@ def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) ->
     announcer.tick(2.0)
     assert acts(sees(announcer, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
-    assert announcer.tick(5.0 + RETURN_DELAY) == [SendGratuitous(VIP, None)]
+    assert announcer.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
     assert sees(announcer, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
     assert announcer.next_deadline() == float("inf")

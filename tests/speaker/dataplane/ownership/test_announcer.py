@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.core import (
+from speaker.dataplane.ownership.all_vips import (
     BPF_READY_TIMEOUT,
     RECORD_SYNC_TIME,
     SUCCESSOR_SAMPLE_SIZE,
@@ -15,9 +15,9 @@ from speaker.dataplane.ownership.core import (
 from speaker.dataplane.ownership.effects import (
     Effect,
     QuerySuccessor,
+    RepeatGratuitous,
     ReportEvent,
     ResolveVip,
-    SendGratuitous,
     SendRecord,
     StartResponding,
     StopGratuitous,
@@ -214,7 +214,7 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     announcer = handing_over()
-    assert acts(sees(announcer, set(), 1.1)) == [StartResponding(VIP, None), SendGratuitous(VIP, None)]
+    assert acts(sees(announcer, set(), 1.1)) == [StartResponding(VIP, None), RepeatGratuitous(VIP, None)]
     assert acts(until_idle(announcer, 1.1)) == []
 
 
@@ -299,7 +299,7 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
     assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
     effects = acts(sees(announcer, set(), 2.0))
-    assert effects == [StartResponding(VIP, frozenset({"eth1"})), SendGratuitous(VIP, None)]
+    assert effects == [StartResponding(VIP, frozenset({"eth1"})), RepeatGratuitous(VIP, None)]
 
 
 # ----------------------------------------------------------------------------- addresses of the node itself
@@ -388,7 +388,7 @@ def test_no_frame_makes_an_owner_stop_answering(
         now = 1.0 + step / 10
         effects += [*announcer.handle_frame(VIP, sender, now, probing=probing), *announcer.tick(now)]
         assert announcer.owns(VIP)
-    assert {type(effect) for effect in effects} <= {SendGratuitous, ReportEvent, SendRecord}
+    assert {type(effect) for effect in effects} <= {RepeatGratuitous, ReportEvent, SendRecord}
 
 
 def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:

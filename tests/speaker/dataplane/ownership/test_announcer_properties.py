@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.election.owner import split
-from speaker.dataplane.ownership.core import RECORD_SYNC_TIME, Ownership
+from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, member, sees

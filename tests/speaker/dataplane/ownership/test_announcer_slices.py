@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.core import BATCH_SIZE, Ownership
+from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
     Effect,
-    SendGratuitous,
+    RepeatGratuitous,
     StartResponding,
     StopGratuitous,
     StopResponding,
@@ -60,7 +60,7 @@ def drain(announcer: Ownership, now: float) -> list[Effect]:
         effects = announcer.tick(now)
         assert (
             sum(
-                isinstance(e, StartResponding | StopGratuitous | StopResponding | SendGratuitous)
+                isinstance(e, StartResponding | StopGratuitous | StopResponding | RepeatGratuitous)
                 for e in effects
             )
             <= 2 * BATCH_SIZE

@@ -13,7 +13,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from speaker.controlplane.l2.plan import L2Planner
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, StartResponding
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip

@@ -6,11 +6,11 @@ from collections.abc import Iterable
 
 import pytest
 
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
-from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import (
     Effect,
-    SendGratuitous,
+    RepeatGratuitous,
     SendProbe,
     StartResponding,
     StopResponding,
@@ -136,7 +136,7 @@ def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_me
         assert announcer.next_deadline() == retry
     assert until_idle(announcer, retry + TIME + 1.0)[-1] == (round(retry + TIME, 6), *ANSWERS)
     assert announcer.handle_frame(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
-    assert SendGratuitous(VIP, 1) in announcer.tick(71.0)
+    assert RepeatGratuitous(VIP, 1) in announcer.tick(71.0)
 
 
 def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, QuerySuccessor, SendRecord
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target

@@ -7,7 +7,7 @@ from math import inf
 
 import pytest
 
-from speaker.dataplane.ownership.core import RECORD_SYNC_TIME
+from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.effects import (
     Effect,
     QueryPredecessor,

@@ -14,9 +14,9 @@ from crier.election.owner import find_owner
 from memberlist import Node, Reachable, State, UserMessage
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
-from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.ownership import messages
-from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol

@@ -9,7 +9,7 @@ import pytest
 from memberlist import UserMessage
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.effects import CheckVipReplies, SendGossip, SendGratuitous
+from speaker.dataplane.ownership.effects import CheckVipReplies, RepeatGratuitous, SendGossip
 from speaker.dataplane.ownership.messages import (
     OwnershipQuery,
     OwnershipReply,
@@ -110,4 +110,4 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_i
     sees(a.ownership, {"b"}, 5.0)
     if told is not None:
         a.gets(Records("b", group({PACKED: told})), 5.0)
-    assert (SendGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces
+    assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 import pytest
 
+from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
-from speaker.dataplane.ownership.core import RECORD_SYNC_TIME
-from speaker.dataplane.ownership.effects import QueryPredecessor, SendGratuitous, SendProbe, StartResponding
+from speaker.dataplane.ownership.effects import QueryPredecessor, RepeatGratuitous, SendProbe, StartResponding
 from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.table import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
@@ -159,7 +159,7 @@ def begin_to_stand_in() -> None:
 def cancel_hand_over() -> None:
     node = handing_over()
     offered, effects = node.record, node.wants("abcd")
-    assert (acts(effects), reported(effects)) == ([STARTS, SendGratuitous(VIP, None)], [("took_over", "")])
+    assert (acts(effects), reported(effects)) == ([STARTS, RepeatGratuitous(VIP, None)], [("took_over", "")])
     assert node.record > offered
     assert acts(node.wait(5)) == []
 
@@ -198,7 +198,7 @@ def insist() -> None:
     node.sees("acd")
     node.wait(5)
     node.sees("abcd")
-    assert acts(node.learns("b", "b", "b")) == [SendGratuitous(VIP, None)]
+    assert acts(node.learns("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
     assert node.holders == ("a", "a")
 
 

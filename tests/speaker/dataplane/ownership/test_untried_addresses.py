@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
-from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import SendProbe, StartResponding, StopResponding
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.core import RECORD_SYNC_TIME, Ownership
+from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.effects import (
     QueryPredecessor,
     QuerySuccessor,
-    SendGratuitous,
+    RepeatGratuitous,
     SendRecord,
     StartResponding,
     StopGratuitous,
@@ -225,7 +225,7 @@ def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
     sees(announcer, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
     sees(announcer, {"b", "c"}, 9.0)
     effects = announcer.handle_records([(VIP, Record(7, "c", "c"))], 9.01, "c")
-    assert (acts(effects), told(effects)) == ([SendGratuitous(VIP, None)], [None])
+    assert (acts(effects), told(effects)) == ([RepeatGratuitous(VIP, None)], [None])
     assert record(announcer) == Record(8, "a", "a")
 
 
@@ -270,7 +270,7 @@ def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_tol
 def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
     announcer = member("a", "a", "b", others=set(), tiers=(2,))
     assert announcer.handle_records([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
-    assert acts(announcer.tick(1.0 + TURN_TIMEOUT)) == [SendGratuitous(VIP, None)]
+    assert acts(announcer.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
     assert record(announcer) == Record(10, "a", "a")
 
 

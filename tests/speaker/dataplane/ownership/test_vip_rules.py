@@ -8,7 +8,7 @@ import pytest
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
-    SendGratuitous,
+    RepeatGratuitous,
     SendRecord,
     StartResponding,
 )
@@ -40,7 +40,7 @@ def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_
     node.wait(2)
     for _ in range(2):
         assert node.learns("c", "c") + node.wait(0.9 * TURN_TIMEOUT) == []
-        assert acts(node.wait(2)) == [SendGratuitous(VIP, None)]
+        assert acts(node.wait(2)) == [RepeatGratuitous(VIP, None)]
         assert node.holders == ("b", "b")
 
 
@@ -56,7 +56,7 @@ def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
     node.heard(OTHER_HOST)
     if loses:
         node.learns("c", "d")
-    assert acts(node.wait(1)) == ([] if loses else [SendGratuitous(VIP, 1)])
+    assert acts(node.wait(1)) == ([] if loses else [RepeatGratuitous(VIP, 1)])
     assert node.vip.owner == ("c" if loses else "a")
 
 
@@ -141,7 +141,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
     if leaves:
         node.ownership.leave(node.now)
     node.sees("abcd")
-    assert acts(node.learns("c", "c", sender="c")) == [STOPS if leaves else SendGratuitous(VIP, None)]
+    assert acts(node.learns("c", "c", sender="c")) == [STOPS if leaves else RepeatGratuitous(VIP, None)]
 
 
 def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
@@ -149,7 +149,7 @@ def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
     node.learns("b", "b")
     assert acts(node.sees("acd")) == [STARTS]
     node.wait(5)
-    assert acts(node.learns("b", "b", sender="b")) == [SendGratuitous(VIP, None)]
+    assert acts(node.learns("b", "b", sender="b")) == [RepeatGratuitous(VIP, None)]
 
 
 # ----------------------------------------------------------------------------------------------- new VIPs
@@ -187,13 +187,13 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 def test_a_hand_over_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
     node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
     node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
-    assert acts(node.sees("abcd")) == [STARTS, SendGratuitous(VIP, None)]
+    assert acts(node.sees("abcd")) == [STARTS, RepeatGratuitous(VIP, None)]
 
 
 def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
     node = settled("a")
     node.sees("a", away="bd")
-    assert acts(node.learns("c", "c", sender="c")) == [SendGratuitous(VIP, None)]
+    assert acts(node.learns("c", "c", sender="c")) == [RepeatGratuitous(VIP, None)]
 
 
 def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:

@@ -37,7 +37,7 @@ from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership import machine
 from speaker.dataplane.ownership.conflicts import NewAddresses
 from speaker.dataplane.ownership.context import Context
-from speaker.dataplane.ownership.effects import Effect, SendGratuitous, SendRecord
+from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.inputs import Inputs
@@ -354,7 +354,7 @@ class Ownership:
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)
         if not effects:  # this is less urgent
             again = self._context.repeat_gratuitous.due(now, BATCH_SIZE)
-            effects += [SendGratuitous(address, None) for address in again if self.owns(address)]
+            effects += [RepeatGratuitous(address, None) for address in again if self.owns(address)]
         return effects
 
     def next_deadline(self) -> float:

@@ -58,13 +58,13 @@ from speaker.dataplane.effects import (
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.own_state import OwnState
-from speaker.dataplane.ownership.core import BATCH_SIZE, Ownership
+from speaker.dataplane.ownership.all_vips import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
     CheckVipReplies,
     NoteVipReply,
+    RepeatGratuitous,
     ReportEvent,
     SendGossip,
-    SendGratuitous,
 )
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
@@ -195,7 +195,7 @@ class DataPlaneCore:
         """Send one gratuitous ARP for each VIP that this node owns.  Yields checkpoints."""
         for number, address in enumerate(tuple(self.ownership.addresses()), 1):
             if self.ownership.owns(address):
-                yield SendGratuitous(address, 1)
+                yield RepeatGratuitous(address, 1)
             if number % BATCH_SIZE == 0:
                 yield Command.CHECKPOINT
 
