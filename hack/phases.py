@@ -1,4 +1,4 @@
-"""Draws the phases of a VIP from the table in `speaker/dataplane/ownership/table.py`.
+"""Draws the phases of a VIP from the table in `speaker/dataplane/ownership/machine.py`.
 
 `hack/reference.py` writes the result into docs/ownership.md.
 """
@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from speaker.dataplane.ownership.table import ROWS, TABLE
+from speaker.dataplane.ownership.machine import ROWS, TABLE
 
-MARK: Final = "<!-- From here on: made by hack/reference.py from table.py. -->\n"
+MARK: Final = "<!-- From here on: made by hack/reference.py from machine.py. -->\n"
 
 
 def reference() -> Iterator[str]:

@@ -18,6 +18,7 @@ from typing import Final
 
 import trio
 
+from crier.net.bpf import block
 from crier.net.ethernet import render_mac
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
@@ -25,18 +26,40 @@ from memberlist import Config, Event, Node
 from speaker.dataplane import bfd
 from speaker.dataplane.dataplane_core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
-from speaker.dataplane.effects import Command, Effects
+from speaker.dataplane.effects import (
+    Command,
+    Effect,
+    Effects,
+    MarkNodesLost,
+    PublishMetadata,
+    ResolveNode,
+    SendSelfCheck,
+    SetMemberMacs,
+    SetPacketFilter,
+    Snapshot,
+)
 from speaker.dataplane.feature import DataPlaneFeature
+from speaker.dataplane.l2.carrier import IPV6
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.responder import pack
+from speaker.dataplane.l2.sockets import AddressFilter
+from speaker.dataplane.ownership.effects import (
+    RepeatGratuitous,
+    ReportEvent,
+    ResolveVip,
+    SendGossip,
+    SendProbe,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
+)
 from speaker.dataplane.ownership.messages import BadPeerMessage
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
-from speaker.dataplane.performer import Performer
 from speaker.dataplane.precise_wakeup import PreciseWakeup
 from speaker.dataplane.reports.snapshots import StatusReports
 from speaker.dataplane.settings import DataPlaneSettings
@@ -103,15 +126,8 @@ class DataPlane:
             monitor=core.self_checks.monitor,
             macs=self._macs,
         )
-        self._performer = Performer(
-            core,
-            self.l2,
-            self.gossip,
-            self.reports,
-            self._macs,
-            features,
-            on_responding or (lambda *_: None),
-        )
+        self._features = features
+        self._on_responding = on_responding or (lambda *_: None)
         self._decoder = DesiredStateDecoder(settings.node_name)
         self._wakeup = PreciseWakeup()
         """Wakes up `run_timers`, because a deadline may have changed."""
@@ -255,7 +271,7 @@ class DataPlane:
     def _perform(self, effects: Effects) -> None:
         self._wake_tasks()
         for effect in effects:
-            self._performer.perform(effect)
+            self._perform_one(effect)
 
     async def _perform_in_batches(self, effects: Effects) -> None:
         """Perform the effects, and let other tasks run at each checkpoint among them."""
@@ -265,11 +281,88 @@ class DataPlane:
                 await trio.lowlevel.checkpoint()
                 self._wake_tasks()
             else:
-                self._performer.perform(effect)
+                self._perform_one(effect)
 
     def _wake_tasks(self) -> None:
         self._wakeup.set()
         self._performed.set()
+
+    def _perform_one(self, effect: Effect) -> None:
+        match effect:
+            case StartResponding():
+                self._start_responding(effect)
+            case ReportEvent(what, subject, why, mac):
+                self.reports.events.report(what, subject, why, mac)
+            case Command():
+                self._run_command(effect)
+            case Snapshot():
+                # The snapshot is built later, when the control plane can read it.
+                self.reports.outbox.mark(effect.value)
+            case MarkNodesLost(names):
+                for feature in self._features:
+                    feature.handle_nodes_lost(names)
+            case SendGossip(speakers, payload) if self.gossip is not None:
+                self.gossip.send(speakers, payload)
+            case PublishMetadata(encoded) if self.gossip is not None:
+                self.gossip.set_metadata(encoded)
+            case SetMemberMacs(members):
+                self._macs.update(members)
+            case _:
+                self._perform_on_lan(effect)
+
+    def _start_responding(self, effect: StartResponding) -> None:
+        owner_macs = None
+        if effect.stand_in_for is None:
+            self._on_responding(effect.address, True)
+        else:
+            # Proxy ARP for a node whose speaker is down: the replies contain that node's MAC addresses.
+            owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
+        self.l2.start_responding(pack(effect.address), effect.interfaces, owner_macs)
+
+    def _run_command(self, command: Command) -> None:
+        match command:
+            case Command.FLUSH_GRATUITOUS:
+                self.l2.flush()
+            case Command.REPLY_TO_PENDING:
+                self.l2.reply_to_pending()
+            case Command.READ_FRAME_COUNTER:
+                self.core.handle_frame_count(self.l2.count_frames(), trio.current_time())
+            case Command.READ_LINKS:
+                self.l2.update_links()
+
+    def _perform_on_lan(self, effect: Effect) -> None:
+        match effect:
+            case ResolveNode(target, interfaces):
+                self.l2.resolve_node(target.address, target.mac, interfaces)
+            case StopGratuitous(address):
+                self.l2.stop_gratuitous(pack(address))
+            case StopResponding(address):
+                self.l2.stop_responding(pack(address))
+                self._on_responding(address, False)
+            case RepeatGratuitous(address, rounds):
+                self.l2.schedule_gratuitous(pack(address), rounds)
+            case SendProbe(address, interfaces):
+                self.l2.probe(pack(address), interfaces)
+            case ResolveVip(address, interfaces):
+                self.l2.resolve(pack(address), interfaces)
+            case SendSelfCheck(query):
+                if self.l2.resolve(pack(query.address), query.interfaces):
+                    self.core.handle_self_check_sent(query, trio.current_time())
+            case SetPacketFilter():
+                self._set_filter(effect)
+
+    def _set_filter(self, effect: SetPacketFilter) -> None:
+        """Let the kernel pass only frames about VIPs, and the replies to ARP pings.
+
+        The filter works with *blocks*: small, aligned ranges of addresses, by the address length in bytes.
+        """
+        blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
+        # With IPv4, the pings are ARP probes, whose replies always pass.
+        for address in effect.pinged_nodes:
+            if len(address) == IPV6:
+                blocks.setdefault(IPV6, set()).add(block(address))
+        self.l2.layer2.set_pinged_nodes(effect.pinged_nodes)
+        self.l2.set_filter(AddressFilter.of(blocks))
 
     # ----------------------------------------------------------------------------------------- tasks
 
@@ -280,7 +373,7 @@ class DataPlane:
             while True:
                 await self._wakeup.wait(self.core.next_deadline())
                 for effect in self.core.tick(trio.current_time()):
-                    self._performer.perform(effect)
+                    self._perform_one(effect)
                 self._performed.set()
 
     async def repeat_announcements(self, interval: float, rng: random.Random) -> None:

@@ -1,6 +1,6 @@
 """The effects that `DataPlaneCore` yields in addition to those of `ownership/effects.py`.
 
-The core does no I/O.  An effect is its instruction to do some, which `performer.py` carries out.
+The core does no I/O.  An effect is its instruction to do some, which `dataplane.py` carries out.
 
 Methods named below belong to the core.  A *self-check* is an ARP request for a VIP.  An *ARP ping* is a
 unicast request for another node's own address, which shows whether its kernel runs.  A *snapshot* is the

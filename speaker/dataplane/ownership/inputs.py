@@ -13,13 +13,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL, defend
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Effect, ReportEvent
 from speaker.dataplane.ownership.handover import OFFER_DELAY, PendingQueries
 from speaker.dataplane.ownership.legacy_replies import LegacyReplies
 from speaker.dataplane.ownership.legacy_speakers import is_legacy
+from speaker.dataplane.ownership.machine import Actions
 from speaker.dataplane.ownership.state import (
     Cause,
     Defence,

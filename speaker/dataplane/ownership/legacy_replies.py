@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, MIN_QUERY_INTERVAL, PendingQueries
 from speaker.dataplane.ownership.legacy_speakers import ignores_queries
+from speaker.dataplane.ownership.machine import Actions
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import (
     Cause,

@@ -12,9 +12,8 @@ writes no record in time, it is the next candidate's *turn*.
 
 from __future__ import annotations
 
-from speaker.dataplane.ownership.decision import Decision, Result
+from speaker.dataplane.ownership.decision import Decision, Facts, Result
 from speaker.dataplane.ownership.election import OwnerElection
-from speaker.dataplane.ownership.facts import Facts
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, RETURN_TIMEOUT
 from speaker.dataplane.ownership.state import Cause, Trigger, VipState, Waiting
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from speaker.dataplane.ownership import partitions
-from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.decision import Result
 from speaker.dataplane.ownership.lan_activity import LanActivity
+from speaker.dataplane.ownership.machine import ROWS, Actions
 from speaker.dataplane.ownership.state import HandingOver, Idle, Owned, StandingIn
-from speaker.dataplane.ownership.table import ROWS
 from speaker.ipc.connectivity import Connectivity
 from tests.speaker.search.cluster import Bounds
 from tests.speaker.search.explorer import explore

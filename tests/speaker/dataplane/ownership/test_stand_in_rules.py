@@ -6,12 +6,12 @@ from math import inf
 
 import pytest
 
+from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     Effect,
     SendRecord,
     StartResponding,
 )
-from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.state import IDLE
 from tests.speaker.announcers import OTHER_HOST, VIP, acts
 from tests.speaker.dataplane.ownership.one_speaker import (

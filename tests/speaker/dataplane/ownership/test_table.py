@@ -11,9 +11,9 @@ import pytest
 
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
+from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import QueryPredecessor, RepeatGratuitous, SendProbe, StartResponding
-from speaker.dataplane.ownership.facts import TURN_TIMEOUT
-from speaker.dataplane.ownership.table import ROWS, TABLE, Row
+from speaker.dataplane.ownership.machine import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, reported, told
 from tests.speaker.dataplane.ownership.one_speaker import (

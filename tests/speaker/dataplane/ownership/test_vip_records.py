@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
+from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     QueryPredecessor,
     QuerySuccessor,
@@ -16,7 +17,6 @@ from speaker.dataplane.ownership.effects import (
     StopGratuitous,
     StopResponding,
 )
-from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_DELAY
 from speaker.dataplane.ownership.inputs import CONFLICT_INTERVAL
 from speaker.dataplane.ownership.messages import Records, decode, encode

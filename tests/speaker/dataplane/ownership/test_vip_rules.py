@@ -7,12 +7,12 @@ from math import inf
 import pytest
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
+from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
     RepeatGratuitous,
     SendRecord,
     StartResponding,
 )
-from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.handover import OFFER_DELAY
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.settings import ConflictPolicy
