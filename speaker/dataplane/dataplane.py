@@ -47,6 +47,7 @@ from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
     RepeatGratuitous,
     ReportEvent,
     ResolveVip,
@@ -291,6 +292,8 @@ class DataPlane:
         match effect:
             case StartResponding():
                 self._start_responding(effect)
+            case AnnounceTakeover():
+                self.l2.schedule_gratuitous(pack(effect.address), rounds=None)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
             case Command():

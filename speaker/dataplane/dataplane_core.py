@@ -79,8 +79,9 @@ from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
 
-_FLUSH_FIRST: Final = 16
-"""Number of effects after which the first gratuitous ARP is sent, so that it does not wait for all effects.
+_FLUSH_FIRST: Final = 24
+"""Number of effects after which the first gratuitous ARP is sent, so that it does not wait for a whole batch.
+That is 8 VIPs, because a takeover has three: `StartResponding`, `AnnounceTakeover` and `ReportEvent`.
 """
 _MEMBER_EVENTS: Final = {
     Joined: "member_joined",
@@ -195,7 +196,7 @@ class DataPlaneCore:
         """Send one gratuitous ARP for each VIP that this node owns.  Yields checkpoints."""
         for number, address in enumerate(tuple(self.ownership.addresses()), 1):
             if self.ownership.owns(address):
-                yield RepeatGratuitous(address, 1)
+                yield RepeatGratuitous(address, rounds=1)
             if number % BATCH_SIZE == 0:
                 yield Command.CHECKPOINT
 

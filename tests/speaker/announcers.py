@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from speaker.dataplane.ownership.all_vips import Ownership
-from speaker.dataplane.ownership.effects import Effect, ReportEvent, ResolveVip, SendRecord
+from speaker.dataplane.ownership.effects import AnnounceTakeover, Effect, ReportEvent, ResolveVip, SendRecord
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
@@ -94,8 +94,11 @@ def record(announcer: Ownership, address: str = VIP) -> Record | None:
 
 
 def acts(effects: Iterable[Effect]) -> list[Effect]:
-    """Leave out the reported events, the records, and the queries that only speakers of MetalLB need."""
-    return [effect for effect in effects if not isinstance(effect, ReportEvent | ResolveVip | SendRecord)]
+    """Leave out the reported events, the records, the ARP requests that only speakers of MetalLB need, and
+    the gratuitous ARP that follows each takeover.
+    """
+    omitted = ReportEvent | ResolveVip | SendRecord | AnnounceTakeover
+    return [effect for effect in effects if not isinstance(effect, omitted)]
 
 
 def told(effects: Iterable[Effect]) -> list[str | None]:

@@ -38,6 +38,7 @@ from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
     RepeatGratuitous,
     SendGossip,
     StartResponding,
@@ -453,9 +454,9 @@ class SpeakerSimulation(Simulation):
     def _perform_on_lan(self, speaker: Speaker, effect: Effect) -> None:
         match effect:
             case StartResponding(vip, _, away):
-                if not away and speaker.answering.get(vip) != speaker.name:
-                    speaker.announcements.start(vip, self.now)
                 speaker.answering[vip] = away or speaker.name
+            case AnnounceTakeover(vip):
+                speaker.announcements.start(vip, self.now)
             case StopGratuitous(vip):
                 speaker.announcements.stop(vip)
             case StopResponding(vip):

@@ -1,7 +1,7 @@
 """Reads frames from the interfaces, and sends ARP and NDP replies and gratuitous ARP.
 
 For an ARP request, `_handle_frames` reads the frame and sends the reply that `respond.respond_arp` builds.
-After a takeover, `flush` sends the gratuitous ARP.
+After a takeover, `schedule_gratuitous` queues the gratuitous ARP, and `flush` sends it.
 
 `Layer2` has the state and builds the frames; this driver owns the sockets.  "Gratuitous ARP" includes the
 unsolicited neighbor advertisement of IPv6.  An *ARP ping* is a unicast request for another node's own
@@ -178,7 +178,7 @@ class Layer2Driver:
         self.layer2.stop_gratuitous(address)
 
     def schedule_gratuitous(self, address: bytes, rounds: int | None) -> None:
-        """Repeat a VIP's gratuitous ARP `rounds` times; if None, as often as after a takeover."""
+        """Schedule `rounds` transmissions of a VIP's gratuitous ARP; None: the full series of a takeover."""
         self.layer2.schedule_gratuitous(address, rounds, trio.current_time())
         self._gratuitous_due.set()
 

@@ -1,8 +1,9 @@
 """Decides for which VIPs each interface responds, and when it sends gratuitous ARP.  Does no I/O.
 
-An interface sends gratuitous ARP when it starts to respond for a VIP.  That happens when the node takes the
-VIP over, and when the interface appears, changes its MAC address or gets its carrier back.  A stand-in, which
-responds with the MAC address of another node (proxy ARP), sends no gratuitous ARP.
+After a takeover, the caller requests the gratuitous ARP with `schedule_gratuitous`.  An interface also
+sends it unasked if it joins a VIP that this node owns: it appears, changes its MAC address, gets its carrier
+back, or is newly selected.  A stand-in, which responds with the MAC address of another node (proxy ARP),
+sends no gratuitous ARP.
 
 The methods return instructions (`LinkEffect`) and frames, which `driver.py` performs and sends.  An argument
 `interfaces` has names or patterns; None means all interfaces.  An *ARP ping* is a unicast request for another
@@ -119,7 +120,8 @@ class Layer2:
                 interface = self._interfaces[index] = self._new_interface(link)
                 effects.append(OpenLink(link))
                 for address, interfaces in self._responding.items():
-                    self._add_reply(interface, address, interfaces, now, effects)
+                    if self._add_reply(interface, address, interfaces, effects):
+                        self._announce(link, address, now)
         self._own_macs.clear()
         for interface in self._interfaces.values():
             self._own_macs.update((interface.link.mac, *interface.link.ports))
@@ -146,12 +148,14 @@ class Layer2:
         now: float,
         owner_macs: Mapping[str, bytes] | None = None,
     ) -> list[LinkEffect]:
-        """Respond for a VIP on these interfaces, and schedule gratuitous ARP on those that are new.
+        """Respond for a VIP on these interfaces.  If this node owns the VIP already, schedule gratuitous ARP
+        on the added interfaces.
 
         `owner_macs`: for a stand-in, the owner's MAC address on each local interface that reaches the owner.
-        The replies then contain that address, and no gratuitous ARP is sent.
+        The replies then contain that address.
         """
         effects: list[LinkEffect] = []
+        was_owner = address in self._responding and address not in self._owner_macs
         # The prepared replies contain the MAC address, so build them again if it changes.
         if owner_macs != self._owner_macs.get(address):
             for interface in self._interfaces.values():
@@ -163,7 +167,9 @@ class Layer2:
         self._probed.pop(address, None)
         self.counters.setdefault(address, VipCounters())
         for interface in self._interfaces.values():
-            self._add_reply(interface, address, interfaces, now, effects)
+            is_added = self._add_reply(interface, address, interfaces, effects)
+            if is_added and was_owner:
+                self._announce(interface.link, address, now)
         return effects
 
     def stop_responding(self, address: bytes) -> list[LinkEffect]:
@@ -182,14 +188,17 @@ class Layer2:
             self._schedule.stop((address, index))
 
     def schedule_gratuitous(self, address: bytes, rounds: int | None, now: float) -> None:
-        """Repeat the gratuitous ARP of a VIP on each interface that responds for it.
+        """Schedule the gratuitous ARP of a VIP on each interface that responds for it.
 
-        `rounds`: number of repetitions.  If None, as many as after a takeover.
+        `rounds`: number of transmissions.  None: the full series of a takeover.
         """
-        for index, interface in self._interfaces.items():
-            is_responding = address in interface.arp or address in interface.ndp
-            if is_responding and interface.link.carrier and address not in self._owner_macs:
-                self._schedule.start((address, index), now, ROUNDS if rounds is None else rounds)
+        for interface in self._interfaces.values():
+            if address in interface.arp or address in interface.ndp:
+                self._announce(interface.link, address, now, ROUNDS if rounds is None else rounds)
+
+    def _announce(self, link: Link, address: bytes, now: float, rounds: int = ROUNDS) -> None:
+        if link.carrier and address not in self._owner_macs:
+            self._schedule.start((address, link.index), now, rounds)
 
     # ---------------------------------------------------------------------------------------- queries
 
@@ -292,14 +301,9 @@ class Layer2:
         return _Interface(link, tables, replies, advertisements)
 
     def _add_reply(
-        self,
-        interface: _Interface,
-        address: bytes,
-        interfaces: Interfaces,
-        now: float,
-        effects: list[LinkEffect],
-    ) -> None:
-        """Prepare an interface's reply for a VIP, and schedule gratuitous ARP if the reply is new.
+        self, interface: _Interface, address: bytes, interfaces: Interfaces, effects: list[LinkEffect]
+    ) -> bool:
+        """Prepare an interface's reply for a VIP.  Return True if the interface had none before.
 
         Remove the reply instead if the interface is not selected, or if a stand-in does not reach the owner
         there.
@@ -308,20 +312,16 @@ class Layer2:
         macs = self._owner_macs.get(address, {link.name: link.mac})
         if not is_selected(link.name, interfaces) or link.name not in macs:
             self._remove_reply(interface, address, effects)
-            return
-        if address in interface.arp or address in interface.ndp:
-            return
+            return False
+        is_supported = link.arp if len(address) == _IPV4 else link.ndp
+        if not is_supported or address in interface.arp or address in interface.ndp:
+            return False
         if len(address) == _IPV4:
-            if not link.arp:
-                return
             interface.arp[address] = arp.reply_middle(link.mac, address, macs[link.name])
         else:
-            if not link.ndp:
-                return
             interface.ndp[address] = ndp.template(link.mac, address, ndp.SOLICITED, macs[link.name])
             self._join(interface, address, effects)
-        if link.carrier and address not in self._owner_macs:
-            self._schedule.start((address, link.index), now)
+        return True
 
     def _remove_reply(self, interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
         self._schedule.stop((address, interface.link.index))

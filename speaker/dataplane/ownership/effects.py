@@ -18,7 +18,10 @@ from speaker.dataplane.l2.links import Interfaces
 
 
 class StartResponding(Struct, frozen=True):
-    """Respond to ARP and NDP for the VIP on these interfaces.  Schedule gratuitous ARP on the new ones."""
+    """Respond to ARP and NDP for the VIP on these interfaces.
+
+    If this node owns the VIP already, only the interfaces change, and an added one sends gratuitous ARP.
+    """
 
     address: str
     interfaces: Interfaces
@@ -26,6 +29,15 @@ class StartResponding(Struct, frozen=True):
     """The owner, if its speaker is away and this speaker stands in; otherwise None.  A stand-in's replies
     contain the owner's MAC address (proxy ARP), and it sends no gratuitous ARP.
     """
+
+
+class AnnounceTakeover(Struct, frozen=True):
+    """Send the gratuitous ARP that moves the clients to this node, which has just become the VIP's owner.
+
+    This is the frame of a failover.  It follows `StartResponding`, and is repeated for some seconds.
+    """
+
+    address: str
 
 
 class StopGratuitous(Struct, frozen=True):
@@ -119,6 +131,7 @@ class ReportEvent(Struct, frozen=True):
 
 Effect: TypeAlias = (
     StartResponding
+    | AnnounceTakeover
     | StopGratuitous
     | StopResponding
     | RepeatGratuitous

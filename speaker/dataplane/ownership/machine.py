@@ -17,6 +17,7 @@ from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_d
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Facts, Result, collect_facts, decide
 from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
     Effect,
     QueryPredecessor,
     QuerySuccessor,
@@ -202,13 +203,18 @@ class Actions:
     # ------------------------------------------------------------------------------------------ the LAN
 
     def start_responding(self, step: Step) -> None:
-        """Start to reply to ARP requests.  For an owner, this also schedules the gratuitous ARP of a
-        failover.
-        """
+        """Start to reply to ARP requests: as the owner, or as its stand-in."""
         vip = step.vip
         assert isinstance(vip.phase, Responding)
         self._context.retransmitter.stop(vip.address)
         self._effects.append(StartResponding(vip.address, vip.phase.interfaces, vip.stand_in_for))
+
+    def announce_takeover(self, step: Step) -> None:
+        """Send the gratuitous ARP of a new owner.
+
+        An owner whose handover is cancelled sends it, too: the successor may have attracted the clients.
+        """
+        self._effects.append(AnnounceTakeover(step.vip.address))
 
     def stop_responding(self, step: Step) -> None:
         """End the ARP replies or the ARP probes, if there were any."""
@@ -222,16 +228,6 @@ class Actions:
         before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
         if vip.is_responding and phase.interfaces != before:
             self._effects.append(StartResponding(vip.address, phase.interfaces, vip.stand_in_for))
-
-    def repeat_gratuitous(self, step: Step) -> None:
-        """Send gratuitous ARP after a cancelled handover.
-
-        `StartResponding` sends it only on new interfaces, but the successor may have attracted the clients
-        meanwhile.
-        """
-        # `node` None: this node was the owner.  A former stand-in gets gratuitous ARP from `StartResponding`.
-        if isinstance(step.before, HandingOver) and step.before.node is None:
-            self._effects.append(RepeatGratuitous(step.vip.address, None))
 
     def start_probes(self, step: Step) -> None:
         """Send the first ARP probe, or delay it if many new addresses are being probed."""
@@ -400,7 +396,8 @@ class Row(NamedTuple):
 
 _NOT_RESPONDING: Final = (Idle, Waiting, Probing, InUse)
 _RESPONDING: Final = (Owned, StandingIn, HandingOver)
-_BEGIN: Final = (Actions.note_takeover, Actions.start_responding, Actions.write_record, Actions.report_start)
+_START: Final = (Actions.note_takeover, Actions.start_responding)
+_PUBLISH: Final = (Actions.write_record, Actions.report_start)
 _STOP: Final = (Actions.stop_responding, Actions.report_stop)
 
 # fmt: off
@@ -438,13 +435,13 @@ TABLE: Final = (
 
     # ---- This speaker starts to respond.
     Row((Idle, Waiting, Probing, StandingIn), (Result.RESPOND,), Owned,
-        _BEGIN,
+        (*_START, Actions.announce_takeover, *_PUBLISH),
         "No node gets the packets."),
     Row((Idle, Waiting, Probing, HandingOver), (Result.STAND_IN,), StandingIn,
-        _BEGIN,
+        (*_START, *_PUBLISH),
         "The restart of a speaker moves a VIP, or leaves it without ARP replies."),
     Row((HandingOver,), (Result.RESPOND,), Owned,
-        (*_BEGIN, Actions.repeat_gratuitous),
+        (*_START, Actions.announce_takeover, *_PUBLISH),
         "A successor that is no longer wanted starts later, or keeps the clients."),
 
     # ---- This speaker keeps responding.

@@ -223,12 +223,10 @@ class Processes:
         me = process.name
         match effect:
             case do.StartResponding(_, _, away):
-                if not away and process.answers_with != me:
-                    yield from ((other, Frame(me)) for other in process.seen)
                 process.answers_with = away or me
             case do.StopResponding():
                 process.answers_with = None
-            case do.RepeatGratuitous():
+            case do.AnnounceTakeover() | do.RepeatGratuitous():
                 yield from ((other, Frame(me)) for other in process.seen)
             case do.SendRecord(_, speaker):
                 record = ownership.record(VIP)

@@ -133,6 +133,7 @@ async def test_announcements_wait_while_an_interface_is_full(
             fake_sockets.trouble["eth0"] = Full()
             for number in range(200):
                 driver.start_responding(pack(f"192.0.2.{number}"), None)
+                driver.schedule_gratuitous(pack(f"192.0.2.{number}"), None)
             for _ in range(5):
                 assert driver.flush() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
@@ -151,6 +152,7 @@ async def test_a_failing_interface_does_not_delay_the_others(
             nursery.start_soon(driver._repeat_gratuitous)
             fake_sockets.trouble["eth0"] = OSError(errno.ENETDOWN, "down")
             driver.start_responding(V4, None)
+            driver.schedule_gratuitous(V4, None)
             driver.flush()
             assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
             await trio.sleep(1.0)

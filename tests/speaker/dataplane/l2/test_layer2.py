@@ -34,11 +34,20 @@ def due(core: Layer2, now: float) -> list[tuple[str, bytes, int]]:
     return [(send.link.name, send.address, len(send.frames)) for send in core.due(now, 1000)]
 
 
+def take_over(core: Layer2, address: bytes, now: float, interfaces: Interfaces = None) -> None:
+    """Perform the two effects of a takeover: `StartResponding` and `AnnounceTakeover`."""
+    core.start_responding(address, interfaces, now)
+    core.schedule_gratuitous(address, None, now)
+
+
 def test_a_new_address_is_announced_on_every_link_and_joined() -> None:
     core = Layer2()
     assert core.set_links([ETH0, ETH1], 0.0) == [OpenLink(ETH0), OpenLink(ETH1)]
     assert core.start_responding(V4, None, 0.0) == []
     assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP), JoinGroup(3, GROUP)]
+    assert due(core, 0.0) == [], "the gratuitous ARP needs a request of its own"
+    core.schedule_gratuitous(V4, None, 0.0)
+    core.schedule_gratuitous(V6, None, 0.0)
     assert due(core, 0.0) == [("eth0", V4, 2), ("eth1", V4, 2), ("eth0", V6, 1), ("eth1", V6, 1)]
     assert core.interfaces(V4) == ("eth0", "eth1")
 
@@ -55,7 +64,7 @@ def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_a
     reply = core.tables(ETH0.index).arp[V4]
     assert (reply[:6], reply[-10:-4]) == (ETH0.mac, owner)
     assert core.tables(ETH0.index).ndp[V6].link_layer == owner
-    core.start_responding(V4, None, 20.0)
+    take_over(core, V4, 20.0)
     assert core.tables(ETH0.index).arp[V4][-10:-4] == ETH0.mac
     assert due(core, 20.0) == [("eth0", V4, 2), ("eth1", V4, 2)], "now this node is the owner"
 
@@ -63,7 +72,7 @@ def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_a
 def test_an_unchanged_vip_is_not_announced_again() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_responding(V4, None, 0.0)
+    take_over(core, V4, 0.0)
     rounds = 0
     while core.next_deadline() != float("inf"):
         now = max(core.next_deadline(), 0.0)
@@ -77,8 +86,8 @@ def test_an_unchanged_vip_is_not_announced_again() -> None:
 
 def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
     core = Layer2()
-    core.start_responding(V4, None, 0.0)
-    core.start_responding(V6, None, 0.0)
+    take_over(core, V4, 0.0)
+    take_over(core, V6, 0.0)
     assert core.interfaces(V4) == ()
     assert core.set_links([ETH0], 5.0) == [OpenLink(ETH0), JoinGroup(2, GROUP)]
     assert due(core, 5.0) == [("eth0", V4, 2), ("eth0", V6, 1)]
@@ -91,7 +100,7 @@ def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
 def test_a_new_hardware_address_is_announced_and_used_in_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_responding(V4, None, 0.0)
+    take_over(core, V4, 0.0)
     core.due(0.0, 10)
     changed = replace(ETH0, mac=b"\2\0\0\0\0\7")
     assert core.set_links([changed], 0.5) == [OpenLink(changed)]
@@ -123,7 +132,7 @@ def test_announcements_wait_for_the_carrier() -> None:
 def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
-    core.start_responding(V4, frozenset({"eth1", "absent"}), 0.0)
+    take_over(core, V4, 0.0, frozenset({"eth1", "absent"}))
     assert due(core, 0.0) == [("eth1", V4, 2)]
     assert respond_arp(oracle_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
     core.start_responding(V4, frozenset({"eth0"}), 0.01)
@@ -138,8 +147,8 @@ def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
 def test_a_vip_that_is_no_longer_announced_is_still_answered() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_responding(V4, None, 0.0)
-    core.start_responding(V6, None, 0.0)
+    take_over(core, V4, 0.0)
+    take_over(core, V6, 0.0)
     core.stop_gratuitous(V4)
     assert due(core, 0.0) == [("eth0", V6, 1)]
     assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
@@ -164,8 +173,8 @@ def test_a_group_is_left_with_its_last_user() -> None:
 def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> None:
     core = Layer2()
     core.set_links([replace(ETH0, ndp=False), replace(ETH1, arp=False)], 0.0)
-    core.start_responding(V4, None, 0.0)
-    core.start_responding(V6, None, 0.0)
+    take_over(core, V4, 0.0)
+    take_over(core, V6, 0.0)
     assert core.interfaces(V4) == ("eth0",)
     assert core.interfaces(V6) == ("eth1",)
 
@@ -173,7 +182,7 @@ def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> N
 def test_counters_are_kept_as_long_as_the_vip_exists() -> None:
     core = Layer2()
     core.set_vips([V4, V6])
-    core.start_responding(V4, None, 0.0)
+    take_over(core, V4, 0.0)
     core.counters[V4].requests_received = 7
     core.stop_responding(V4)
     core.set_vips([V4])

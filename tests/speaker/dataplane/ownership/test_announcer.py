@@ -13,6 +13,7 @@ from speaker.dataplane.ownership.all_vips import (
     Ownership,
 )
 from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
     Effect,
     QuerySuccessor,
     RepeatGratuitous,
@@ -75,6 +76,7 @@ def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
     announcer = Ownership("a", membership=False)
     assert apply(announcer, desired("a", "b"), 0.0) == [
         StartResponding(VIP, None),
+        AnnounceTakeover(VIP),
         ReportEvent("took_over", VIP, "the eligible nodes changed"),
     ]
     assert apply(announcer, desired("a", "b", generation=2), 1.0) == []
@@ -214,7 +216,9 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     announcer = handing_over()
-    assert acts(sees(announcer, set(), 1.1)) == [StartResponding(VIP, None), RepeatGratuitous(VIP, None)]
+    effects = sees(announcer, set(), 1.1)
+    assert acts(effects) == [StartResponding(VIP, None)]
+    assert AnnounceTakeover(VIP) in effects
     assert acts(until_idle(announcer, 1.1)) == []
 
 
@@ -298,8 +302,9 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     announcer = member("a", "a", others=["b"])
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
     assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
-    effects = acts(sees(announcer, set(), 2.0))
-    assert effects == [StartResponding(VIP, frozenset({"eth1"})), RepeatGratuitous(VIP, None)]
+    effects = sees(announcer, set(), 2.0)
+    assert acts(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert AnnounceTakeover(VIP) in effects
 
 
 # ----------------------------------------------------------------------------- addresses of the node itself

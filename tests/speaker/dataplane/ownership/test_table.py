@@ -12,7 +12,13 @@ import pytest
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
-from speaker.dataplane.ownership.effects import QueryPredecessor, RepeatGratuitous, SendProbe, StartResponding
+from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
+    QueryPredecessor,
+    RepeatGratuitous,
+    SendProbe,
+    StartResponding,
+)
 from speaker.dataplane.ownership.machine import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, reported, told
@@ -145,6 +151,7 @@ def take_over() -> None:
     for node in (settled("b"), stand_in()):
         effects = node.sees("bd")
         assert (acts(effects), reported(effects), node.holders) == ([STARTS], [("took_over", "")], ("b", "b"))
+        assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
         assert node.ownership.frame_count_due_at == node.now, "it must find out whether the LAN reaches it"
 
 
@@ -153,13 +160,15 @@ def begin_to_stand_in() -> None:
     node = settled("b")
     effects = node.sees("bcd", away="a")
     assert (acts(effects), reported(effects), node.holders) == ([STANDS_IN], [("stands_in", "")], ("a", "b"))
+    assert AnnounceTakeover(VIP) not in effects, "the clients must stay with node a"
 
 
 @prevents("A successor that is no longer wanted starts later, or keeps the clients.")
 def cancel_hand_over() -> None:
     node = handing_over()
     offered, effects = node.record, node.wants("abcd")
-    assert (acts(effects), reported(effects)) == ([STARTS, RepeatGratuitous(VIP, None)], [("took_over", "")])
+    assert (acts(effects), reported(effects)) == ([STARTS], [("took_over", "")])
+    assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
     assert node.record > offered
     assert acts(node.wait(5)) == []
 

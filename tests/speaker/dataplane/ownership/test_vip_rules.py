@@ -9,6 +9,7 @@ import pytest
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
+    AnnounceTakeover,
     RepeatGratuitous,
     SendRecord,
     StartResponding,
@@ -187,7 +188,9 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 def test_a_hand_over_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
     node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
     node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
-    assert acts(node.sees("abcd")) == [STARTS, RepeatGratuitous(VIP, None)]
+    effects = node.sees("abcd")
+    assert acts(effects) == [STARTS]
+    assert AnnounceTakeover(VIP) in effects
 
 
 def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
