@@ -151,6 +151,21 @@ def test_a_vip_leaves_an_unready_replica_later_and_returns_much_later(world: Wor
     assert world.node("web") == "node-1"
 
 
+def test_the_hold_down_ends_when_the_pods_have_stayed_on_one_node(world: World) -> None:
+    reschedule(world, node_1="unready", node_2="ready")
+    world.wait(REPLICAS_DELAY)
+    assert world.node("web") == "node-2", "a move among replicas, which starts the hold-down"
+    world.announce("web", "node-2")
+    world.wait(HOLD_DOWN_DELAY)
+
+    world.pods("web", node_3="ready")
+    world.announce("web", "node-2", safe_to="node-3")
+    world.wait(0.0)
+    world.wait(SINGLE_POD_DELAY)
+
+    assert world.node("web") == "node-3"
+
+
 def test_the_annotation_of_a_user_wins(world: World) -> None:
     world.put(replace(world.services["default/web"], is_pinned=True))
     reschedule(world, node_2="ready")
