@@ -113,8 +113,9 @@ class Controller:
     _nursery: trio.Nursery
 
     def __init__(self, api: Api, recorder: Recorder, *, namespace: str, options: ServiceOptions) -> None:
-        self.allocator = Allocator(lb_class=options.lb_class, namespace=namespace)
-        self.allocator.trials.expects_probe = self._expects_probe
+        self.allocator = Allocator(
+            lb_class=options.lb_class, namespace=namespace, expects_probe=self._expects_probe
+        )
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
         self.namespaces = self._labels.mirror(Namespace.decode_selected)

@@ -12,8 +12,8 @@ generators yield after each Service, so that the controller's other tasks can ru
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, TypeAlias
 
 from allocator import events
 from allocator.addresses.avoided import UNUSABLE, Risk
@@ -31,7 +31,11 @@ from allocator.addresses.request import AddressRequest
 from allocator.addresses.review import Allocate, Keep, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.steps import Steps
-from crier.kube.model.addresses import Family
+from crier.kube.model.addresses import Address, Family
+from crier.kube.model.service import Service
+
+ExpectsProbe: TypeAlias = Callable[[Service, str], bool]
+"""Returns whether a speaker may probe the address that a Service gets from the pool of this name."""
 
 _NONE_FREE: Final = "no other address is free"
 
@@ -39,7 +43,8 @@ _NONE_FREE: Final = "no other address is free"
 class NewAddresses:
     """Allocates addresses to the Services that lack some, or whose untried address is unusable."""
 
-    def __init__(self, state: AllocatorState) -> None:
+    def __init__(self, state: AllocatorState, expects_probe: ExpectsProbe) -> None:
+        self._expects_probe = expects_probe
         self._state = state
         self._table = state.table
         self._trials = state.trials
@@ -58,19 +63,18 @@ class NewAddresses:
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
         """Give a Service without addresses new ones, or record in the review why it gets none."""
         key = request.service
-        pending_release = self._table.pending_release(key)
-        self._table.set_pending_release(key, ())  # a Service may get the addresses in its own status
-        choice = choose(request, self._table)
-        review.refusal = choice if isinstance(choice, Refusal) else None
-        if isinstance(choice, Choice):
+        with self._table.ignoring_pending_release(key):
+            choice = choose(request, self._table)
+            if isinstance(choice, Refusal):
+                review.refusal = choice
+                return
+            review.refusal = None
             # If the address is still in another Service's status, wait until that status is written.
             review.is_deferred = self._table.awaits_release(choice.addresses, key)
             if not review.is_deferred:
                 self._begin_trial(review, request, choice)
-                self._state.note_change(None, self._state.assign(request, choice.pool, choice.addresses))
+                self._state.assign_new(request, choice.pool, choice.addresses)
                 review.events_after_write.append(events.assigned(key, choice.addresses))
-                pending_release -= set(choice.addresses)
-        self._table.set_pending_release(key, pending_release)
 
     def _add_second_family(self, review: ServiceReview, request: AddressRequest) -> None:
         """Add an address of the missing IP family, from the pool of the address that the Service has."""
@@ -89,8 +93,7 @@ class NewAddresses:
         review.is_deferred = self._table.awaits_release((address,), request.service)
         if not review.is_deferred:
             self._begin_trial(review, request, Choice(assignment.pool, (address,)))
-            dual_stack = self._state.assign(request, assignment.pool, (*assignment.addresses, address))
-            self._state.note_change(assignment, dual_stack)
+            self._state.assign_new(request, assignment.pool, (*assignment.addresses, address))
             review.events_after_write.append(events.assigned_additional(request.service, address))
 
     def _begin_trial(self, review: ServiceReview, request: AddressRequest, choice: Choice) -> None:
@@ -116,7 +119,7 @@ class NewAddresses:
                 review.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))
             if risk < UNUSABLE and is_new:
                 untried.append(address)
-        self._trials.begin(key, untried if self._trials.expects_probe(review.service, choice.pool) else ())
+        self._trials.begin(key, untried if self._expects_probe(review.service, choice.pool) else ())
 
     def try_successor(self, review: ServiceReview) -> None:
         """Begin a trial if the DHCP lease of a Service has got another address."""
@@ -126,7 +129,7 @@ class NewAddresses:
             return
         known = {*review.status_addresses, *untried, *self._trials.announced(key)}
         new = [each for each in assignment.addresses if each not in known and self._table.is_leased(each)]
-        if new and self._trials.expects_probe(review.service, assignment.pool):
+        if new and self._expects_probe(review.service, assignment.pool):
             self._trials.begin(key, (*untried, *new))
 
     def replace_unusable(self, review: ServiceReview) -> None:
@@ -134,29 +137,46 @@ class NewAddresses:
 
         Call it only when all Services are in the table again.  Otherwise their addresses would count as free.
         """
-        key, request, avoided = review.service.key, review.resolved_request, self._table.avoided
-        untried, assignment = self._trials.addresses(key), self._table.get(key)
+        key, request = review.service.key, review.resolved_request
         self._trials.set_suspended(key, is_suspended=False)
-        unusable = [
-            each
-            for each in untried
-            if avoided.find(each).risk >= UNUSABLE and each not in avoided.node_entries
-        ]
+        unusable = [address for address in self._trials.addresses(key) if self._is_unusable(address)]
+        assignment = self._table.get(key)
         if not unusable or assignment is None or request is None:
             return
-        # A *mirroring* node replies to the probes for all addresses, so another address would not help.
-        why_futile = self._trials.explain_futile_retry(key, map(avoided.find_mirroring_node, unusable))
-        if not why_futile and any(map(self._table.is_leased, unusable)):
+        if why_futile := self._explain_futile_retry(key, unusable):
+            self._keep_unusable(review, unusable, why_futile)
+        elif any(map(self._table.is_leased, unusable)):
+            # Only the DHCP server can replace such an address.  The Service waits for that.
             self._trials.set_suspended(key, is_suspended=True)
-            return
-        choice = None if why_futile else choose_instead(assignment, unusable, request, self._table)
-        if choice is None or self._table.awaits_release(choice.addresses, key):
-            review.events += [avoided.report_kept(key, each, why_futile or _NONE_FREE) for each in unusable]
-            self._trials.keep_only(key, set(untried).difference(unusable))
-            return
-        self._state.note_change(assignment, self._state.assign(request, choice.pool, choice.addresses))
-        self._state.update_pending_release(review)
-        proven = set(assignment.addresses) - set(untried)
-        self._trials.begin(key, (each for each in choice.addresses if each not in proven), is_retry=True)
-        review.events += [avoided.report_replaced(key, each, choice.addresses) for each in unusable]
-        review.events_after_write = [events.assigned(key, choice.addresses)]
+        else:
+            choice = choose_instead(assignment, unusable, request, self._table)
+            if choice is None or self._table.awaits_release(choice.addresses, key):
+                self._keep_unusable(review, unusable, _NONE_FREE)
+            else:
+                proven = set(assignment.addresses).difference(self._trials.addresses(key))
+                self._state.assign_new(request, choice.pool, choice.addresses)
+                self._state.update_pending_release(review)
+                self._trials.begin(key, (new for new in choice.addresses if new not in proven), is_retry=True)
+                self._report_replacement(review, unusable, choice)
+
+    def _is_unusable(self, address: Address) -> bool:
+        avoided = self._table.avoided
+        # Of course a host has a node's own address.  If a pool offers it on purpose, that does not count.
+        return avoided.find(address).risk >= UNUSABLE and address not in avoided.node_entries
+
+    def _explain_futile_retry(self, service: str, unusable: Iterable[Address]) -> str:
+        """Return why yet another address would not help the Service, or "" if it may."""
+        if node := max(map(self._table.avoided.find_node_replying_for_all, unusable)):  # any name but ""
+            return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
+        return self._trials.explain_futile_retry(service)
+
+    def _keep_unusable(self, review: ServiceReview, unusable: Sequence[Address], why: str) -> None:
+        """End the trial of these addresses with a warning.  The Service keeps them."""
+        key = review.service.key
+        review.events += [self._table.avoided.report_kept(key, address, why) for address in unusable]
+        self._trials.keep_only(key, set(self._trials.addresses(key)).difference(unusable))
+
+    def _report_replacement(self, review: ServiceReview, unusable: Sequence[Address], new: Choice) -> None:
+        key, avoided = review.service.key, self._table.avoided
+        review.events += [avoided.report_replaced(key, address, new.addresses) for address in unusable]
+        review.events_after_write = [events.assigned(key, new.addresses)]

@@ -115,7 +115,7 @@ class AvoidedAddresses:
                 return Reason(Risk.POD_RANGE, f"in the pod range {network} of node {node}")
         return Reason(Risk.NONE)
 
-    def find_mirroring_node(self, address: Address) -> str:
+    def find_node_replying_for_all(self, address: Address) -> str:
         """Return the node that has replied to the ARP probes for this address and for another one, or "".
 
         One address may really be the node's own.  But in kube-proxy's IPVS mode without strictARP, a node

@@ -20,7 +20,15 @@ from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import is_assignable
 from allocator.addresses.renumber import complete_suffixes, follow_prefix
 from allocator.addresses.request import AddressRequest
-from allocator.addresses.review import Allocate, Decision, Keep, KeepWithoutPool, Release, ServiceReview
+from allocator.addresses.review import (
+    Allocate,
+    Decision,
+    Keep,
+    KeepWithoutPool,
+    PassInput,
+    Release,
+    ServiceReview,
+)
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import most_addresses_first
 from allocator.steps import Steps
@@ -40,24 +48,23 @@ class ExistingAddresses:
         """Forget a Service that was deleted."""
         self._external.forget(service)
 
-    def decide_all(self, reviews: list[ServiceReview], *, is_first_pass: bool) -> Steps[None]:
+    def decide_all(self, reviews: list[ServiceReview], this_pass: PassInput) -> Steps[None]:
         """Set the decision of each review, and sort the reviews by priority.
 
         The caller has removed these Services from the table.  All other Services keep their addresses.
-        The first pass also reads the annotations that the previous controller has left.
         """
         state = self._state
         reviews.sort(key=self._priority)
         for review in reviews:
             key = review.service.key
-            if is_first_pass:
-                state.former.restore(review.service)
+            if this_pass.is_first:
+                state.former.restore(review.service, this_pass.now)
                 state.trials.restore(review.service)
-            review.decision = self._decide(review, is_first_pass=is_first_pass)
+            review.decision = self._decide(review, this_pass)
             if isinstance(review.decision, Allocate | Release) and review.old_assignment is not None:
-                state.former.reserve_released(key, review.old_assignment.addresses)
+                state.former.reserve_released(key, review.old_assignment.addresses, this_pass.now)
             state.update_pending_release(review)
-            state.note_change(review.old_assignment, self._table.get(key))
+            self._table.note_change(key, review.old_assignment)
             self._end_obsolete_trial(review)
             yield
 
@@ -78,17 +85,17 @@ class ExistingAddresses:
         sequence_number = self._state.sequence_number(review.service.key)
         return (not is_unchanged, sequence_number, *most_addresses_first(review.service))
 
-    def _decide(self, review: ServiceReview, *, is_first_pass: bool) -> Decision:
+    def _decide(self, review: ServiceReview, this_pass: PassInput) -> Decision:
         """Return what becomes of the Service's addresses.  Enter them into the table if it may keep them."""
         service, key, request = review.service, review.service.key, review.request
         if not service.is_load_balancer or not service.cluster_ips:
-            self._state.has_new_capacity |= self._state.former.forget(key)
+            self._state.former.forget(key)
             return Release()
         if isinstance(request, AddressRequest):
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
         present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
-        if self._state.former.keeps_without_pool(service, present):
+        if self._state.former.keeps_without_pool(service, present, this_pass.faulty_pools, this_pass.now):
             return KeepWithoutPool()
         if not self._table.pools.pools:
             review.events.append(events.allocation_failed(key, "no available IPs (no pool is configured)"))
@@ -106,7 +113,7 @@ class ExistingAddresses:
             request = replace(request, addresses=self._follow_prefix(review, requested))
         # Add the addresses that the Service requests in spec.externalIPs.
         request = review.resolved_request = self._external.resolve(
-            service, request, self._table, review.status_addresses, is_first_pass=is_first_pass
+            service, request, self._table, review.status_addresses, is_first_pass=this_pass.is_first
         )
         assignment = self._assign_again(review, request)
         if assignment is None:

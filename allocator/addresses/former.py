@@ -39,17 +39,14 @@ _UNTIL: Final = " until "
 
 
 class FormerAddresses:
-    """Reserves addresses for the Services that lost them.  Set `now` (Unix time) before other calls."""
+    """Reserves addresses for the Services that lost them.  Times are Unix times."""
 
     def __init__(self, table: AllocationTable) -> None:
-        self.now = 0.0
         self._table = table
         self._keep_until: dict[str, float] = {}
         """For each Service that keeps addresses without a pool, the time at which it loses them."""
         self._timers: list[tuple[float, str]] = []
         """Heap of the times at which a Service loses addresses, or its reservation ends."""
-        self.faulty_pools: Collection[str] = ()
-        """Pools that exist and have errors.  Services keep the addresses that they have from them."""
 
     @property
     def next_at(self) -> float:
@@ -61,38 +58,43 @@ class FormerAddresses:
         """The Services that keep their addresses for the grace period, although no pool contains them."""
         return self._keep_until.keys()
 
-    def end_timers(self) -> tuple[set[str], bool]:
-        """Remove the timers that have ended.
-
-        Returns their Services, and whether an address may have become free.
-        """
-        due, freed = set(), False
-        while self._timers and self._timers[0][0] <= self.now:
+    def end_timers(self, now: float) -> set[str]:
+        """End the reservations that have expired.  Return the Services of all timers that have ended."""
+        due = set()
+        while self._timers and self._timers[0][0] <= now:
             _, key = heapq.heappop(self._timers)
             due.add(key)
             reservation = self._table.reservation(key)
-            if reservation is not None and reservation.until <= self.now:
-                freed |= self._table.cancel_reservation(key)
-        return due, freed
+            if reservation is not None and reservation.until <= now:
+                self._table.cancel_reservation(key)
+        return due
 
-    def handle_pool_removal(self, key: str, addresses: tuple[Address, ...]) -> None:
+    def handle_pool_removal(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
         """Start a Service's grace period and reserve its addresses, if no pool contains them."""
         if self._lacks_pool(addresses):
-            self._keep_until[key] = self.now + POOL_REMOVAL_GRACE_PERIOD
+            self._keep_until[key] = now + POOL_REMOVAL_GRACE_PERIOD
             heapq.heappush(self._timers, (self._keep_until[key], key))
-            self._reserve(key, addresses, POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION, exclusive=True)
+            until = now + POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION
+            self._reserve(Reservation(key, addresses, until, exclusive=True))
 
-    def keeps_without_pool(self, service: Service, present_addresses: tuple[Address, ...]) -> bool:
+    def keeps_without_pool(
+        self,
+        service: Service,
+        present_addresses: tuple[Address, ...],
+        faulty_pools: Collection[str],
+        now: float,
+    ) -> bool:
         """Return whether the Service keeps its addresses for now, although no pool contains them.
 
         `present_addresses`: the addresses that the Service has.  This may also start or end its grace period.
+        `faulty_pools`: the pools that exist, but have errors.
         """
         if not self._lacks_pool(present_addresses):
             self._keep_until.pop(service.key, None)
             return False
         pool = service.annotations.get(ALLOCATED_FROM, "")
         # The pool only has a mistake.  The Service waits for the repair, unless it now requests another pool.
-        if pool in self.faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
+        if pool in faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
             return True
         assigned_pool = self._table.pools.pools.get(pool)
         # A pool of IPv6 suffixes, such as `::200-::250`, has no addresses while the LAN's prefix is unknown.
@@ -105,22 +107,22 @@ class FormerAddresses:
         is_new = service.key not in self._keep_until
         if is_new and pool and pool not in self._table.pools.pools and is_assignable(present_addresses):
             # the pool was removed before this controller started
-            self.handle_pool_removal(service.key, present_addresses)
-        return self.now < self._keep_until.get(service.key, 0.0)
+            self.handle_pool_removal(service.key, present_addresses, now)
+        return now < self._keep_until.get(service.key, 0.0)
 
-    def reserve_released(self, key: str, addresses: tuple[Address, ...]) -> None:
+    def reserve_released(self, key: str, addresses: tuple[Address, ...], now: float) -> None:
         """Reserve addresses that the Service releases, unless a reservation exists."""
         if self._table.reservation(key) is None:
-            self._reserve(key, addresses, RESERVATION_DURATION, exclusive=False)
+            self._reserve(Reservation(key, addresses, now + RESERVATION_DURATION, exclusive=False))
 
-    def restore_stored(self, reservations: Iterable[Reservation]) -> None:
+    def restore_stored(self, reservations: Iterable[Reservation], now: float) -> None:
         """Restore the reservations that the previous controller has stored in the Lease."""
-        for each in reservations:
-            seconds = min(each.until - self.now, RESERVATION_DURATION)
-            if seconds > 0:
-                self._reserve(each.service, each.addresses, seconds, exclusive=False)
+        for stored in reservations:
+            if stored.until > now:
+                until = min(stored.until, now + RESERVATION_DURATION)
+                self._reserve(replace(stored, until=until, exclusive=False))
 
-    def restore(self, service: Service) -> None:
+    def restore(self, service: Service, now: float) -> None:
         """Restore the reservation that the previous controller has written into the Service's annotation."""
         text, known = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
         if not text or (known is not None and known.exclusive):
@@ -131,35 +133,30 @@ class FormerAddresses:
             return  # a user has edited the annotation
         # Users can edit the annotation.  With a time far in the future, the reservation would begin anew
         # after each restart of the controller.  So ignore a time that no controller can have written.
-        if 0 < until - self.now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
-            seconds = min(until - self.now, RESERVATION_DURATION)
-            self._reserve(service.key, addresses, seconds, exclusive=True)
+        if 0 < until - now <= POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + _CLOCK_ERROR:
+            until = min(until, now + RESERVATION_DURATION)
+            self._reserve(Reservation(service.key, addresses, until, exclusive=True))
 
-    def annotation(self, key: str) -> str:
+    def annotation(self, key: str, now: float) -> str:
         """Return the value for the Service's annotation `crier.dev/former-addresses`; "" removes it."""
         reservation = self._table.reservation(key)
-        if reservation is None or not reservation.exclusive or reservation.until <= self.now:
+        if reservation is None or not reservation.exclusive or reservation.until <= now:
             return ""
         return format_former(reservation.addresses, reservation.until)
 
-    def forget(self, key: str) -> bool:
-        """Make the reservation of a Service non-exclusive, because the Service needs no address any more.
-
-        Returns whether it had an exclusive reservation.
-        """
+    def forget(self, key: str) -> None:
+        """Make the reservation of a Service non-exclusive, because the Service needs no address any more."""
         self._keep_until.pop(key, None)
         reservation = self._table.reservation(key)
-        if reservation is None or not reservation.exclusive:
-            return False
-        self._table.reserve(replace(reservation, exclusive=False))
-        return True
+        if reservation is not None and reservation.exclusive:
+            self._table.reserve(replace(reservation, exclusive=False))
 
     def _lacks_pool(self, addresses: Collection[Address]) -> bool:
         return any(self._table.pools.containing(address) is None for address in addresses)
 
-    def _reserve(self, key: str, addresses: tuple[Address, ...], seconds: float, *, exclusive: bool) -> None:
-        self._table.reserve(Reservation(key, addresses, self.now + seconds, exclusive))
-        heapq.heappush(self._timers, (self.now + seconds, key))
+    def _reserve(self, reservation: Reservation) -> None:
+        self._table.reserve(reservation)
+        heapq.heappush(self._timers, (reservation.until, reservation.service))
 
 
 def is_assignable(addresses: tuple[Address, ...]) -> bool:

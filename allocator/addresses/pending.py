@@ -35,8 +35,6 @@ class PendingServices:
 
     def __init__(self, pool_namespace: str) -> None:
         """Start without Services.  `pool_namespace` appears in the commands that Events suggest."""
-        self.faulty_pools: tuple[str, ...] = ()
-        """Names of the pools with errors.  Their last valid version is in use, or only their valid part."""
         self.awaited_leases: dict[str, LeaseKey] = {}
         """The DHCP lease for which each Service waits."""
         self._pool_namespace = pool_namespace
@@ -52,10 +50,6 @@ class PendingServices:
     def list_to_retry(self) -> list[str]:
         """Return the Services that a newly free address may help."""
         return [key for key, should_retry in self._should_retry.items() if should_retry]
-
-    def retry_all(self) -> None:
-        """Put every pending Service into the next `list_to_retry`."""
-        self._should_retry = dict.fromkeys(self._should_retry, True)
 
     def find_cached_request(self, service: Service) -> AddressRequest | None:
         """Return the request of a pending Service if the Service has not changed since it was parsed."""
@@ -90,25 +84,30 @@ class PendingServices:
         if isinstance(review.request, AddressRequest):
             self._requests[key] = review.service, review.request
 
-    def explain_refusal(self, review: ServiceReview, refusal: Refusal) -> ServiceEvent:
+    def explain_refusal(
+        self, review: ServiceReview, refusal: Refusal, faulty_pools: Collection[str]
+    ) -> ServiceEvent:
         """Return the Event that says why a Service gets no address, or no second one."""
         suffix = ""
-        if self.faulty_pools and refusal.reason in _OTHER_POOL_MAY_HELP:
-            suffix = f"; not all pools are in use, {self._blame_faulty_pools()}"
+        if faulty_pools and refusal.reason in _OTHER_POOL_MAY_HELP:
+            suffix = f"; not all pools are in use, {_blame(faulty_pools)}"
         key, why = review.service.key, refusal.explain(suffix)
         # A Service that keeps its address requests only one more: that of the other IP family
         # (PreferDualStack).
         if isinstance(review.decision, Keep):
             return events.additional_failed(key, why)
         requested_pool = review.request.pool if isinstance(review.request, AddressRequest) else ""
-        if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in self.faulty_pools:
+        if refusal.reason is RefusalReason.UNKNOWN_POOL and requested_pool in faulty_pools:
             refusal = replace(refusal, hint="correct the pool", faulty_pool=requested_pool)
         return events.allocation_failed(key, why, refusal.find_remedy(key, self._pool_namespace))
 
-    def explain_no_valid_pool(self, service: str) -> ServiceEvent:
-        """Return the Event for a Service that gets no address because every pool has errors."""
-        why = f"no available IPs (no pool can be used, {self._blame_faulty_pools()})"
-        return events.allocation_failed(service, why)
 
-    def _blame_faulty_pools(self) -> str:
-        return f"because of faults in {', '.join(self.faulty_pools)}"
+def explain_no_valid_pool(service: str, faulty_pools: Collection[str]) -> ServiceEvent:
+    """Return the Event for a Service that gets no address because every pool has errors."""
+    return events.allocation_failed(
+        service, f"no available IPs (no pool can be used, {_blame(faulty_pools)})"
+    )
+
+
+def _blame(faulty_pools: Collection[str]) -> str:
+    return f"because of faults in {', '.join(faulty_pools)}"

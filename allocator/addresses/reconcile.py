@@ -12,8 +12,7 @@ An address that a Service loses goes to no other Service until the old Service's
 
 A Service is *pending* while it lacks an address.  A *reservation* keeps lost addresses for their *former*
 Service.  A *trial* is the time in which a new address waits for its ARP probe.  A `ServiceReview` collects
-the results of one pass for one Service.  `has_new_capacity` says that an address may have become free, so
-that the pending Services must be tried again.
+the results of one pass for one Service.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from allocator import events
-from allocator.addresses.allocate import NewAddresses
+from allocator.addresses.allocate import ExpectsProbe, NewAddresses
 from allocator.addresses.assignment import Reservation
 from allocator.addresses.dhcp import LeaseKey
 from allocator.addresses.existing import ExistingAddresses
-from allocator.addresses.pending import PendingServices
+from allocator.addresses.pending import PendingServices, explain_no_valid_pool
 from allocator.addresses.request import AddressRequest, read_request
-from allocator.addresses.review import KeepWithoutPool, ServiceReview
+from allocator.addresses.review import KeepWithoutPool, PassInput, ServiceReview
 from allocator.addresses.state import AllocatorState
 from allocator.addresses.status_write import (
     StatusWrite,
@@ -69,7 +68,13 @@ class Allocator:
     table is incomplete, and the caller must call no other method.
     """
 
-    def __init__(self, *, lb_class: str = "", namespace: str = "metallb-system") -> None:
+    def __init__(
+        self,
+        *,
+        lb_class: str = "",
+        namespace: str = "metallb-system",
+        expects_probe: ExpectsProbe = lambda _service, _pool: True,
+    ) -> None:
         """Start without pools.  `namespace` is where the pools are, for the commands that Events suggest."""
         self._state = AllocatorState()
         self.table = self._state.table
@@ -80,16 +85,13 @@ class Allocator:
         self._lb_class = lb_class
         self._namespaces: NamespaceLabels = {}
         self._former = self._state.former
-        """Runs the grace period of Services whose pool is gone or faulty, and the timers of reservations.  It
-        also provides the annotation in which a reservation survives a restart.
-        """
+        """Keeps and reserves the addresses that Services have lost, for example with their pool."""
+        self._faulty_pools: tuple[str, ...] = ()
         self._existing = ExistingAddresses(self._state)
-        self._new = NewAddresses(self._state)
+        self._new = NewAddresses(self._state, expects_probe)
         self._pending = PendingServices(namespace)
         self._to_recheck: set[str] = set()
-        """The Services to include in the next pass, because a report about their address or lease has
-        changed.
-        """
+        """The Services that the next pass must include, although they themselves have not changed."""
         self._lease_problems: Mapping[str, str] = {}
         self._is_first_pass = True
         """The first pass also restores reservations and trials from the Services' annotations."""
@@ -120,13 +122,11 @@ class Allocator:
         """
         # Skip this only if all pools have errors, and none has ever been valid.
         if pools or self.configured or not faulty_pools:
-            self._former.now = now
             # The table returns the assignments that no pool allows any more.
             for assignment in (yield from self.table.configure_in_steps(pools)):
-                self._former.handle_pool_removal(assignment.service, assignment.addresses)
+                self._former.handle_pool_removal(assignment.service, assignment.addresses, now)
                 yield
-            self.configured = self._state.has_new_capacity = True
-            self._pending.faulty_pools = self._former.faulty_pools = ()
+            self.configured, self._faulty_pools = True, ()
         if faulty_pools:
             self.reject(sorted(faulty_pools))
 
@@ -136,10 +136,9 @@ class Allocator:
 
     def reject(self, faulty_pools: Collection[str]) -> None:
         """Record that these pools have errors, so that the Events of pending Services name them."""
-        if self._pending.faulty_pools != tuple(faulty_pools):
-            self._pending.retry_all()
-            self._state.has_new_capacity = True
-        self._pending.faulty_pools = self._former.faulty_pools = tuple(faulty_pools)
+        if self._faulty_pools != tuple(faulty_pools):
+            self._faulty_pools = tuple(faulty_pools)
+            self._to_recheck.update(self._pending.services)
 
     def set_namespaces(self, namespaces: NamespaceLabels) -> None:
         """Replace the labels of all namespaces.  The caller must reconcile all Services next."""
@@ -150,7 +149,7 @@ class Allocator:
         """Replace the addresses of nodes and other hosts.  The search for free addresses skips them."""
         for address in node_addresses.keys() ^ self.table.avoided.hosts.keys():
             self._to_recheck.update(self.table.holders(address))  # an untried address is replaced
-        self._state.has_new_capacity |= self.table.set_node_addresses(node_addresses)
+        self.table.set_node_addresses(node_addresses)
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> None:
         """Replace the nodes' addresses that the present pools offer on purpose, so that Services get them."""
@@ -159,7 +158,6 @@ class Allocator:
         entries = keep_lost_entries(self.table.avoided.node_entries, entries, self.table.pools)
         for address in self.table.set_node_entries(entries):
             self._to_recheck.update(self.table.holders(address))
-            self._state.has_new_capacity = True
 
     def set_suspect_addresses(
         self,
@@ -187,12 +185,11 @@ class Allocator:
 
     def restore(self, reservations: Iterable[Reservation], now: float) -> None:
         """Use the reservations of the previous controller.  Call this before the first pass."""
-        self._former.now = now
-        self._former.restore_stored(reservations)
+        self._former.restore_stored(reservations, now)
 
     def confirm_write(self, service: str) -> None:
         """Record that a Service's status is written.  Other Services can now get the addresses it lost."""
-        self._state.has_new_capacity |= self.table.set_pending_release(service, ())
+        self.table.set_pending_release(service, ())
 
     # ---------------------------------------------------------------------- a pass
 
@@ -219,64 +216,61 @@ class Allocator:
                 to `changed` after the write.
             now: Unix time.
         """
-        state = self._state
-        self._former.now = now
+        this_pass = PassInput(now, self._is_first_pass, self._faulty_pools)
         for key in changed:
             self._index_spec_addresses(key, services.get(key))
             yield
         if not self.configured:
             return AllocationPlan(events=self._explain_missing_pools(services, changed))
-        expired, has_freed_address = self._former.end_timers()
-        state.has_new_capacity |= has_freed_address
+        expired = self._former.end_timers(now)
         keys = {*changed, *expired, *self._to_recheck}.difference(busy)
         self._to_recheck.clear()
-        reviews = yield from self._review_existing(services, keys)
+        reviews = yield from self._review_existing(services, keys, this_pass)
         yield from self._new.allocate_all(reviews.values())
         # An allocation can free or share further addresses, so repeat until nothing changes.
-        while state.has_new_capacity:
-            state.has_new_capacity = False
+        while self.table.take_new_capacity():
             retries = [key for key in self._pending.list_to_retry() if key not in reviews and key not in busy]
-            reviews |= yield from self._review_existing(services, retries)
+            reviews |= yield from self._review_existing(services, retries, this_pass)
             yield from self._new.allocate_all(reviews.values())
         self._is_first_pass = False
-        return (yield from self._plan_writes(reviews.values()))
+        return (yield from self._plan_writes(reviews.values(), now))
 
     def _index_spec_addresses(self, key: str, service: Service | None) -> None:
         """Tell the table a Service's cluster IPs and external IPs, which other Services should not get."""
         cluster_ips = valid_addresses(service.cluster_ips if service else ())
         external_ips = valid_addresses(service.external_ips if service else ())
-        self._state.has_new_capacity |= self.table.set_spec_addresses(key, cluster_ips, external_ips)
+        self.table.set_spec_addresses(key, cluster_ips, external_ips)
 
     def _explain_missing_pools(
         self, services: Mapping[str, Service], keys: Collection[str]
     ) -> tuple[ServiceEvent, ...]:
         """Return the new Events for Services without an address, if pools exist but none is valid."""
-        if not self._pending.faulty_pools:
+        if not self._faulty_pools:
             return ()
         new_events: list[ServiceEvent] = []
         for key in sorted(keys):
             service = services.get(key)
             is_pending = service is not None and self._is_ours(service) and _lacks_address(service)
-            applying = [self._pending.explain_no_valid_pool(key)] if is_pending else []
+            applying = [explain_no_valid_pool(key, self._faulty_pools)] if is_pending else []
             new_events += self.reported.replace(key, applying)
         return tuple(new_events)
 
     def _review_existing(
-        self, services: Mapping[str, Service], keys: Collection[str]
+        self, services: Mapping[str, Service], keys: Collection[str], this_pass: PassInput
     ) -> Steps[dict[str, ServiceReview]]:
         """Run stage 1 for these Services.  Return the reviews of those that still exist."""
         reviews: list[ServiceReview] = []
         for key in keys:
             service = services.get(key)
             if service is None or not self._is_ours(service):
-                self._forget(key)
+                self._forget(key, this_pass.now)
             else:
                 # Release all assignments before any is made again: Services that change together must not
                 # conflict with each other's old assignments.
                 old_assignment, request = self.table.release(key), self._read_request(service)
                 reviews.append(ServiceReview(service, addresses_in(service), old_assignment, request))
             yield
-        yield from self._existing.decide_all(reviews, is_first_pass=self._is_first_pass)
+        yield from self._existing.decide_all(reviews, this_pass)
         for review in reviews:
             self._new.try_successor(review)
             self._new.replace_unusable(review)
@@ -301,21 +295,21 @@ class Allocator:
         except ValueError as problem:
             return str(problem)
 
-    def _forget(self, key: str) -> None:
+    def _forget(self, key: str, now: float) -> None:
         """Release the addresses of a Service that was deleted, or that another controller serves now."""
         assignment = self.table.release(key)
         if assignment is not None:
-            self._former.reserve_released(key, assignment.addresses)
-        self._state.note_change(assignment, None)  # sets `has_new_capacity` if it had an address
+            self._former.reserve_released(key, assignment.addresses, now)
+        self.table.note_change(key, assignment)
         self.confirm_write(key)
         self._pending.forget(key)
         self.reported.replace(key, ())
         self._state.forget_sequence_number(key)  # its place in the order in which Services got addresses
         self._existing.forget(key)
         self.trials.forget(key, may_return=self.table.reservation(key) is not None)
-        self._state.has_new_capacity |= self._former.forget(key)
+        self._former.forget(key)
 
-    def _plan_writes(self, reviews: Iterable[ServiceReview]) -> Steps[AllocationPlan]:
+    def _plan_writes(self, reviews: Iterable[ServiceReview], now: float) -> Steps[AllocationPlan]:
         """Run stage 3: collect the writes and the new Events, and remember the pending Services."""
         writes: list[StatusWrite] = []
         new_events: list[ServiceEvent] = []
@@ -324,7 +318,7 @@ class Allocator:
             # During the grace period after its pool's removal, a Service is not in the table.  A write would
             # therefore clear the status that it shall keep.
             if not isinstance(review.decision, KeepWithoutPool):
-                if write := self._plan_write(review):
+                if write := self._plan_write(review, now):
                     writes.append(write)
                 if self.table.get(key) is None:
                     self._state.forget_sequence_number(key)
@@ -347,17 +341,17 @@ class Allocator:
         if refusal is not None and refusal.awaited_lease is not None:
             yield events.lease_awaited(key, refusal.awaited_lease.pool, lease_problem)
         elif refusal is not None:
-            yield self._pending.explain_refusal(review, refusal)
+            yield self._pending.explain_refusal(review, refusal, self._faulty_pools)
         elif lease_problem and review.old_assignment is not None:
             yield events.lease_not_renewed(key, lease_problem)
 
-    def _plan_write(self, review: ServiceReview) -> StatusWrite | None:
+    def _plan_write(self, review: ServiceReview, now: float) -> StatusWrite | None:
         key = review.service.key
         return plan_status_write(
             review.service,
             self.table.get(key),
             untried=",".join(map(str, self.trials.addresses(key))),
-            former=self._former.annotation(key),
+            former=self._former.annotation(key, now),
             events_after_write=review.events_after_write,
         )
 

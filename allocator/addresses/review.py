@@ -18,6 +18,18 @@ from crier.kube.model.service import Service
 
 
 @dataclass(frozen=True, slots=True)
+class PassInput:
+    """What is the same for all Services of one pass."""
+
+    now: float
+    """Unix time."""
+    is_first: bool
+    """True in the controller's first pass, which reads the annotations that the previous one has left."""
+    faulty_pools: tuple[str, ...]
+    """Names of the pools with errors.  Their last valid version is in use, or only their valid part."""
+
+
+@dataclass(frozen=True, slots=True)
 class Keep:
     """The Service keeps its addresses."""
 

@@ -1,6 +1,6 @@
 """Holds the state that the stages of the allocator (`reconcile.py`) share and keep from pass to pass.
 
-A *pass* handles the Services that have changed.  A *pending* Service lacks an address.  A *reservation* keeps
+A *pass* handles the Services that have changed.  A *reservation* keeps
 the addresses that a Service has lost, so that it can get them back.
 """
 
@@ -27,8 +27,6 @@ class AllocatorState:
         """Reserves addresses for the Services that lost them."""
         self.trials = Trials()
         """Knows the new addresses that have not passed their ARP probe yet."""
-        self.has_new_capacity = False
-        """True if an address has become free or shareable since the pending Services were last tried."""
         self._allocations: dict[str, tuple[tuple[Address, ...], int]] = {}
         """The last new addresses of each Service, and the sequence number of that allocation."""
         self._sequence = itertools.count()
@@ -46,6 +44,12 @@ class AllocatorState:
             self.table.cancel_reservation(key)
         return assignment
 
+    def assign_new(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> None:
+        """Do the same as `assign`, for other addresses than the Service has had so far."""
+        before = self.table.get(request.service)
+        self.assign(request, pool, addresses)
+        self.table.note_change(request.service, before)
+
     def sequence_number(self, service: str) -> float:
         """Return a number that is lower for a Service that got its addresses earlier; infinity if unknown."""
         _, number = self._allocations.get(service, ((), inf))
@@ -53,14 +57,6 @@ class AllocatorState:
 
     def forget_sequence_number(self, service: str) -> None:
         self._allocations.pop(service, None)
-
-    def note_change(self, before: Assignment | None, after: Assignment | None) -> None:
-        """Set `has_new_capacity` if the change of an assignment may let a pending Service get an address."""
-        is_shareable = after is not None and bool(after.key.sharing)
-        # A changed or removed assignment may free an address or a port.  A new one helps only if it is
-        # shared.
-        if before != after and (before is not None or is_shareable):
-            self.has_new_capacity = True
 
     def update_pending_release(self, review: ServiceReview) -> None:
         """Block the addresses that the Service has lost until they are removed from its status."""
@@ -72,4 +68,4 @@ class AllocatorState:
             assignment = self.table.get(key)
             kept = assignment.addresses if assignment is not None else ()
         lost = [address for address in review.status_addresses if address not in kept]
-        self.has_new_capacity |= self.table.set_pending_release(key, lost)
+        self.table.set_pending_release(key, lost)

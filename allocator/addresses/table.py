@@ -8,6 +8,9 @@
 - *avoided*, because a node or another host has it, or may have it (`avoided.py`).
 
 Finding a free address takes the same time however many addresses are in use (`address_range.py`).
+
+The table also notices when an address may have become free or shareable.  The allocator asks for that with
+`take_new_capacity`, and then tries the Services again that are waiting for an address.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from __future__ import annotations
 import bisect
 import itertools
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -80,6 +84,7 @@ class AllocationTable:
         """For each address that is pending release, the Services in whose status it still is."""
         self._pending_release: dict[str, frozenset[Address]] = {}
         """The same addresses by Service."""
+        self._has_new_capacity = False
         self._index = PoolIndex(())
         self.configure(pools)
 
@@ -224,6 +229,23 @@ class AllocationTable:
 
     # ---------------------------------------------------------------------- writing
 
+    def take_new_capacity(self) -> bool:
+        """Return whether an address may have become free or shareable since the last call."""
+        has_new_capacity, self._has_new_capacity = self._has_new_capacity, False
+        return has_new_capacity
+
+    def note_change(self, service: str, before: Assignment | None) -> None:
+        """Compare a Service's assignment with the one that it had `before`, for `take_new_capacity`.
+
+        `release` and `assign` cannot tell: the allocator calls both for each edited Service, and mostly
+        assigns the same addresses again.
+        """
+        after = self._assignments.get(service)
+        if before is not None and after != before:
+            self._has_new_capacity = True  # an address or a port may be free
+        elif before is None and after is not None and after.key.sharing:
+            self._has_new_capacity = True  # other Services may share the new address
+
     def assign(self, assignment: Assignment) -> None:
         """Record an assignment.  It replaces the previous assignment of the Service.
 
@@ -272,7 +294,7 @@ class AllocationTable:
             The assignments that were removed, because no pool allows them any more.
         """
         before, self._index = self._index, PoolIndex(pools)
-        assignments = self._assignments
+        assignments, self._has_new_capacity = self._assignments, True
         self._assignments, self._holders = {}, HolderIndex(self._index)
         pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
         self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._index.pools.items()}
@@ -316,25 +338,27 @@ class AllocationTable:
     def reservation(self, service: str) -> Reservation | None:
         return self._reservations.get(service)
 
-    def cancel_reservation(self, service: str) -> bool:
-        """Remove the Service's reservation.  Return whether an address may have become free."""
+    def cancel_reservation(self, service: str) -> None:
         reservation = self._reservations.pop(service, None)
-        self.reservation_changes += reservation is not None
-        for address in reservation.addresses if reservation else ():
+        if reservation is None:
+            return
+        self.reservation_changes += 1
+        for address in reservation.addresses:
             del self._reserved[address][service]
             if not self._reserved[address]:
                 del self._reserved[address]
                 self._update_range(address)
-        return reservation is not None
+        # If the Service has got its addresses back, `note_change` decides.
+        assignment = self._assignments.get(service)
+        if assignment is None or not set(reservation.addresses) <= set(assignment.addresses):
+            self._has_new_capacity = True
 
-    def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> bool:
-        """Replace the addresses of nodes and other hosts.  A Service that already has one keeps it.
-
-        Returns whether an address has left its node.  It may be free now, or reserved for another reason.
-        """
+    def set_node_addresses(self, node_addresses: Mapping[Address, AddressUser]) -> None:
+        """Replace the addresses of nodes and other hosts.  A Service that already has one keeps it."""
         before, self.avoided.hosts = self.avoided.hosts, node_addresses
         self._update_changed(before, node_addresses)
-        return not before.items() <= node_addresses.items()
+        if not before.items() <= node_addresses.items():  # an address has left its host
+            self._has_new_capacity = True
 
     def set_node_entries(self, entries: Mapping[Address, NodeEntry]) -> set[Address]:
         """Replace the *node entries*: the nodes' own addresses that a pool offers to Services on purpose.
@@ -342,7 +366,10 @@ class AllocationTable:
         Return the addresses whose entry has changed.
         """
         before, self.avoided.node_entries = self.avoided.node_entries, entries
-        return self._update_changed(before, entries)
+        changed = self._update_changed(before, entries)
+        if changed:
+            self._has_new_capacity = True
+        return changed
 
     def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
         """Replace the addresses at which ARP probes have found a host.  Return those that have changed."""
@@ -365,14 +392,15 @@ class AllocationTable:
 
     def set_spec_addresses(
         self, service: str, cluster_ips: Iterable[Address], external_ips: Iterable[Address]
-    ) -> bool:
-        """Replace the addresses in a Service's spec.  Return whether one in a pool may have become free."""
+    ) -> None:
+        """Replace the addresses in a Service's spec, which other Services should not get."""
         changed = self.avoided.cluster_ips.put(service, cluster_ips)
         for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
         # Only a cluster IP can keep a Service pending.  An external IP merely makes an address the last
         # choice.
-        return any(map(self._index.containing, changed))
+        if any(map(self._index.containing, changed)):
+            self._has_new_capacity = True
 
     def awaits_release(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
@@ -382,19 +410,34 @@ class AllocationTable:
         """Return the addresses that the Service has lost, but that are still in its status."""
         return self._pending_release.get(service, frozenset())
 
-    def set_pending_release(self, service: str, addresses: Iterable[Address]) -> bool:
-        """Replace the addresses of `pending_release`.  Return whether an address is no longer among them."""
-        before, after = self._pending_release.pop(service, frozenset()), frozenset(addresses)
-        if after:
-            self._pending_release[service] = after
-        for address in before ^ after:
-            services = self._releasing_services.setdefault(address, set())
-            # Add the Service for a new address, and remove it for an old one.
-            services ^= {service}
-            if not services:
+    def set_pending_release(self, service: str, addresses: Iterable[Address]) -> None:
+        """Replace the addresses of `pending_release`."""
+        before, after = self.pending_release(service), frozenset(addresses)
+        self._replace_pending_release(service, after)
+        if not before <= after:
+            self._has_new_capacity = True
+
+    @contextmanager
+    def ignoring_pending_release(self, service: str) -> Iterator[None]:
+        """Let a Service get the lost addresses in its own status again.  The others stay pending release."""
+        lost = self.pending_release(service)
+        self._replace_pending_release(service, frozenset())
+        yield
+        assignment = self._assignments.get(service)
+        self._replace_pending_release(service, lost.difference(assignment.addresses if assignment else ()))
+
+    def _replace_pending_release(self, service: str, addresses: frozenset[Address]) -> None:
+        before = self._pending_release.pop(service, frozenset())
+        if addresses:
+            self._pending_release[service] = addresses
+        for address in addresses - before:
+            self._releasing_services.setdefault(address, set()).add(service)
+            self._update_range(address)
+        for address in before - addresses:
+            self._releasing_services[address].remove(service)
+            if not self._releasing_services[address]:
                 del self._releasing_services[address]
             self._update_range(address)
-        return not before <= after
 
     # ---------------------------------------------------------------------- indexes
 

@@ -58,10 +58,6 @@ class Trials:
     """
 
     def __init__(self) -> None:
-        self.expects_probe: Callable[[Service, str], bool] = lambda _service, _pool: True
-        """Returns whether a speaker may probe the address that a Service gets from a pool.  The caller sets
-        it.
-        """
         self._announced: dict[str, tuple[Address, ...]] = {}
         """The last addresses that a node has announced for each Service.  They need no second trial."""
         self._trials: dict[str, _Trial] = {}
@@ -98,14 +94,8 @@ class Trials:
         if not may_return:
             self._announced.pop(service, None)
 
-    def explain_futile_retry(self, service: str, mirroring_nodes: Iterable[str]) -> str:
-        """Return why yet another address would not help the Service, or "" if it may.
-
-        `mirroring_nodes`: for each unusable address, the node that replies to all ARP probes, or "".
-        """
-        # `max` picks any name that is not "".
-        if node := max(mirroring_nodes):
-            return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
+    def explain_futile_retry(self, service: str) -> str:
+        """Return why a Service with a trial gets no further address to try, or "" if it may get one."""
         if self._trials[service].retries >= MAX_RETRIES:
             return f"hosts have answered for {MAX_RETRIES} other addresses, too"
         return self._trials[service].why_futile

@@ -490,10 +490,20 @@ def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
         AllocationTable(pools(MAIN, OTHER)).assign(Assignment("a", "other", (ip_address(FIRST),)))
 
 
-def test_an_address_that_was_never_free_causes_no_new_attempts() -> None:
-    table, nodes = AllocationTable(pools(MAIN)), {ip_address(FIRST): NodeAddress("a")}
-    assert [table.set_node_addresses(each) for each in (nodes, nodes, {})] == [False, False, True]
-    assert [table.set_pending_release("a", each) for each in (nodes, nodes, {})] == [False, False, True]
+def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
+    table, address = AllocationTable(pools(MAIN)), ip_address(FIRST)
+    assert table.take_new_capacity(), "the pools are new"
+    for _ in range(2):
+        table.set_node_addresses({address: NodeAddress("node-1")})
+        table.set_pending_release("web", [address])
+        assert not table.take_new_capacity()
+    with table.ignoring_pending_release("web"):
+        assert not table.pending_release("web")
+    assert (table.pending_release("web"), table.take_new_capacity()) == ({address}, False)
+    table.set_node_addresses({})
+    assert table.take_new_capacity()
+    table.set_pending_release("web", [])
+    assert table.take_new_capacity()
 
 
 @pytest.mark.parametrize("seed", range(12))

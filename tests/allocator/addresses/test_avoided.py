@@ -6,10 +6,10 @@ from types import SimpleNamespace
 from allocator.addresses.avoided import AvoidedAddresses
 
 
-def test_a_node_mirrors_addresses_only_if_it_has_replied_for_two_of_one_family():
+def test_a_node_counts_as_replying_for_all_addresses_only_if_it_has_replied_for_two_of_one_family():
     first, second, ipv6 = map(ip_address, ("192.0.2.1", "192.0.2.2", "2001:db8::1"))
     avoided = AvoidedAddresses()
     avoided.taken = dict.fromkeys((first, ipv6), SimpleNamespace(node="a"))
-    assert avoided.find_mirroring_node(first) == "", "these may be the node's own two addresses"
+    assert avoided.find_node_replying_for_all(first) == "", "these may be the node's own two addresses"
     avoided.taken[second] = SimpleNamespace(node="a")
-    assert [avoided.find_mirroring_node(each) for each in (first, ipv6)] == ["a", ""]
+    assert [avoided.find_node_replying_for_all(each) for each in (first, ipv6)] == ["a", ""]
