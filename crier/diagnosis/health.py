@@ -31,7 +31,7 @@ from crier.diagnosis.observations import Observations
 from crier.diagnosis.serving_nodes import judge_serving_nodes
 from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
-from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_packets
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_arp
 from crier.ops.text import format_age, some
 
 
@@ -166,7 +166,7 @@ def _explain_anomaly(
     if not confirming:
         return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
     note += f", but {some(confirming)} {'does' if len(confirming) == 1 else 'do'}"
-    next_step = _capture_arp(observed, f"see whether the requests of {some(testers)} arrive", owner)
+    next_step = watch_arp(f"see whether the requests of {some(testers)} arrive", owner, observed.address)
     cause = symptom_finding(note, next_step, Symptom.NO_ARP_REPLY, owner, *testers)
     causes = f"a switch port or VLAN between {owner} and {some(testers)}", "a filter there"
     return unhealthy("anomaly", replace(cause, causes=causes))
@@ -204,7 +204,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
     return Finding(
         "error",
         "its ARP or NDP replies reach no other node",
-        _capture_arp(observed, "see whether requests arrive and replies leave", owner),
+        watch_arp("see whether requests arrive and replies leave", owner, observed.address),
         grade="possible",
         about=owner,
         tested_from=tuple(testers),
@@ -213,12 +213,6 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
         symptom=Symptom.NO_ARP_REPLY,
         suspects=named("Node", owner),
     )
-
-
-def _capture_arp(observed: Observations, words: str, node: str) -> Remedy:
-    """Return the tcpdump command that shows the VIP's ARP or NDP packets on a node."""
-    condition = ("icmp6",) if ":" in observed.address else ("arp", "host", observed.address)
-    return watch_packets(words, node, *condition)
 
 
 def _judge_without_responder(observed: Observations) -> Verdict:

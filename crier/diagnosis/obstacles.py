@@ -26,10 +26,10 @@ from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, Ser
 from crier.election.reasons import Limit, NotAnnounceable, ServedByNode, UsedByNode
 from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
-from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
+from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import EXCLUDE_LABEL, Node
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
+from crier.ops.remedies import Remedy, describe_slices, edit, edit_service, kubectl, shell
 from crier.ops.text import some
 from crier.policy.node_addresses import NodeAddress
 
@@ -210,9 +210,7 @@ def explain_endpoints(
             return Finding("error", f"{text}, because {name} is not ready", next_step, grade="seen")
     command = kubectl(service.namespace, "describe", "pods", "-l", selector)
     if not selector:
-        command = kubectl(
-            service.namespace, "describe", "endpointslices", "-l", f"{SERVICE_LABEL}={service.name}"
-        )
+        command = describe_slices(service.namespace, service.name)
     return Finding("error", text, Remedy("find out why they are not ready", command), grade="seen")
 
 

@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from crier.diagnosis.finding import Finding
-from crier.kube.model.endpoints import SERVICE_LABEL, EndpointSlice
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.kube.model.webhooks import Webhook
-from crier.ops.remedies import Remedy, kubectl, shell
+from crier.ops.remedies import Remedy, describe_slices, shell
 
 _EFFECT: Final = "refuses changes of pools, advertisements or peers"
 
@@ -45,8 +45,7 @@ def find_unserved_webhooks(
         elif not endpoints:
             yield webhook, _explain(webhook, "has no pod that serves it", _advise_removal(webhook))
         elif not any(each.ready for each in endpoints):
-            selector = f"{SERVICE_LABEL}={service.name}"
-            command = kubectl(service.namespace, "describe", "endpointslices", "-l", selector)
+            command = describe_slices(service.namespace, service.name)
             yield webhook, _explain(webhook, "has no ready pod", Remedy("repair its pods", command))
 
 

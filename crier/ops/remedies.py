@@ -47,9 +47,20 @@ def edit_service(key: str) -> str:
     return edit("service", namespace or "default", name)
 
 
+def describe_slices(namespace: str, service: str) -> str:
+    """Return the command that shows the EndpointSlices of a Service."""
+    return kubectl(namespace, "describe", "endpointslices", "-l", f"kubernetes.io/service-name={service}")
+
+
 def watch_packets(words: str, node: str, *condition: str) -> Remedy:
     """Return a remedy that runs tcpdump on a node.  `condition` has the words of its filter."""
     return Remedy(f"{words}; on {node}", shell("tcpdump", "-eni", "any", *condition))
+
+
+def watch_arp(words: str, node: str, address: str) -> Remedy:
+    """Return a remedy that shows the ARP packets for an address on a node, or for IPv6 all ICMPv6."""
+    condition = ("icmp6",) if ":" in address else ("arp", "host", address)
+    return watch_packets(words, node, *condition)
 
 
 DOCTOR_COMMAND: Final = shell("crier", "doctor")

@@ -30,7 +30,7 @@ from crier.diagnosis.vips import VipLine, find_addresses, find_skip_reason
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.remedies import Remedy, shell, watch_arp, watch_packets
 from crier.ops.text import format_age, format_ranges, some
 from crier.policy.network_policy import is_within
 from crier_cli.common.address_query import Answer
@@ -510,9 +510,7 @@ class ClientPath:
         )
 
     def _capture_arp(self) -> Remedy:
-        address = self._vip.address
-        condition = ("icmp6",) if ":" in address else ("arp", "host", address)
-        return watch_packets("see whether its requests arrive", self._vip.owner or "a node", *condition)
+        return watch_arp("see whether its requests arrive", self._vip.owner or "a node", self._vip.address)
 
     def _make_port_failure(
         self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str

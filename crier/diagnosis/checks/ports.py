@@ -13,9 +13,9 @@ from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.election.cluster_state import group_by_service
-from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
+from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.service import Service, ServicePort
-from crier.ops.remedies import Remedy, edit_service, kubectl
+from crier.ops.remedies import Remedy, describe_slices, edit_service
 from crier.ops.text import format_ranges, printable, some
 
 
@@ -80,9 +80,7 @@ def _explain_missing(service: Service, ports: Sequence[ServicePort], where: str)
         text += f": no ready pod{where} has a port with the name of its targetPort, {targets}"
         return _make_error(text, Remedy(words, edit_service(service.key)))
     names = some(f'"{printable(port.name, 63)}" ({port.protocol})' for port in ports)
-    command = kubectl(
-        service.namespace, "describe", "endpointslices", "-l", f"{SERVICE_LABEL}={service.name}"
-    )
+    command = describe_slices(service.namespace, service.name)
     remedy = Remedy("give the ports of its EndpointSlices the names and protocols of the Service's", command)
     return _make_error(f"{text}: its EndpointSlices lack the port {names}", remedy)
 
