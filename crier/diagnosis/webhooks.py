@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from crier.diagnosis.finding import Finding
+from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.kube.model.webhooks import Webhook
@@ -29,16 +30,16 @@ def find_unserved_webhooks(
     `idle_pods` are the addresses of pods that serve no webhook.  MetalLB's Service also selects Crier's
     controller, so it has a ready endpoint at which nothing listens.
     """
+    slices_by_service = group_by_service(slices)
     for webhook in webhooks:
         service = services.get(webhook.service)
         if service is not None and service.type == "ExternalName":
             continue
         endpoints = [
-            each
-            for part in slices
-            if part.service_key == webhook.service
-            for each in part.endpoints
-            if not any(address in idle_pods for address in each.addresses)
+            endpoint
+            for part in slices_by_service.get(webhook.service, ())
+            for endpoint in part.endpoints
+            if not any(address in idle_pods for address in endpoint.addresses)
         ]
         if service is None:
             yield webhook, _explain(webhook, "does not exist", _advise_removal(webhook))
