@@ -36,28 +36,46 @@ def without_endpoints(survey: Survey) -> Iterator[Finding]:
 
 
 def _check_vip(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) -> Finding | None:
-    usable = [(part, each) for part in slices for each in part.endpoints if each.ready or each.serving]
-    if not usable or not service.ports:
+    """Return why some port of one VIP leads to no endpoint; None if all ports lead to one."""
+    if not service.ports or not any(map(_list_usable, slices)):
         return None  # the check `answers` explains a Service without any endpoint
-    in_family = [(part, each) for part, each in usable if _is_in_family(each, vip.address)]
-    if not in_family:
-        family = "IPv6" if ":" in vip.address else "IPv4"
-        remedy = Remedy(
-            f"give its pods {family} addresses, or correct its ipFamilies", edit_service(service.key)
-        )
-        return _make_error(f"none of its endpoints has an {family} address, as {vip.address} needs", remedy)
-    if missing := _find_missing(service, [part for part, _ in in_family]):
+    family_slices = [part for part in slices if _find_endpoint_nodes(part, vip.address)]
+    if not family_slices:
+        return _explain_missing_family(service, vip.address)
+    if missing := _find_missing(service, family_slices):
         return _explain_missing(service, missing, "")
-    # With the policy Local, a node uses only its own pods, which may be of another version than the rest.
-    on_nodes: dict[str, list[EndpointSlice]] = {}
-    serving = vip.serving if service.is_local else ()
-    for part, each in in_family:
-        if each.node_name in serving:
-            on_nodes.setdefault(each.node_name, []).append(part)
-    for node, parts in sorted(on_nodes.items()):
-        if missing := _find_missing(service, parts):
+    return _check_local_pods(service, vip, family_slices) if service.is_local else None
+
+
+def _check_local_pods(service: Service, vip: VipLine, slices: Sequence[EndpointSlice]) -> Finding | None:
+    """Check each node that gets the VIP's packets alone, for externalTrafficPolicy Local.
+
+    Such a node uses only its own pods.  During a rollout, they can lack a port that the pods elsewhere have.
+    """
+    slices_by_node: dict[str, list[EndpointSlice]] = {}
+    serving_nodes = vip.serving
+    for part in slices:
+        for node in _find_endpoint_nodes(part, vip.address) & serving_nodes:
+            slices_by_node.setdefault(node, []).append(part)
+    for node, node_slices in sorted(slices_by_node.items()):
+        if missing := _find_missing(service, node_slices):
             return _explain_missing(service, missing, f" on {node}")
     return None
+
+
+def _list_usable(part: EndpointSlice) -> list[Endpoint]:
+    return [endpoint for endpoint in part.endpoints if endpoint.ready or endpoint.serving]
+
+
+def _find_endpoint_nodes(part: EndpointSlice, vip: str) -> set[str]:
+    """Return the nodes of a slice's usable endpoints in the VIP's IP family; "" for one without a node."""
+    return {endpoint.node_name or "" for endpoint in _list_usable(part) if _is_in_family(endpoint, vip)}
+
+
+def _explain_missing_family(service: Service, vip: str) -> Finding:
+    family = "IPv6" if ":" in vip else "IPv4"
+    remedy = Remedy(f"give its pods {family} addresses, or correct its ipFamilies", edit_service(service.key))
+    return _make_error(f"none of its endpoints has an {family} address, as {vip} needs", remedy)
 
 
 def _is_in_family(endpoint: Endpoint, address: str) -> bool:
@@ -67,8 +85,8 @@ def _is_in_family(endpoint: Endpoint, address: str) -> bool:
 def _find_missing(service: Service, slices: Sequence[EndpointSlice]) -> list[ServicePort]:
     """Return the ports of a Service that none of these slices has."""
     distinct = {part.name: part for part in slices}.values()
-    known = {(port.name, port.protocol) for part in distinct for port in part.ports if port.port}
-    return [port for port in service.ports if (port.name, port.protocol) not in known]
+    offered = {(port.name, port.protocol) for part in distinct for port in part.ports if port.port}
+    return [port for port in service.ports if (port.name, port.protocol) not in offered]
 
 
 def _explain_missing(service: Service, ports: Sequence[ServicePort], where: str) -> Finding:
