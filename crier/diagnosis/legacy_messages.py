@@ -21,6 +21,7 @@ from crier.inspect.objects import Event
 from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
 from crier.kube.model.errors import find_object
+from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.states import ERROR
 from crier.ops.remedies import Remedy
 
@@ -28,6 +29,8 @@ _COMMAND: Final = re.compile(r"(?:^|: )((?:crictl|crier|echo|ip|kubectl|sysctl|t
 """Finds the shell command at the end of a remedy."""
 _ANNOUNCING: Final = re.compile(r'announcing from node "([^"]{1,253})" with protocol "([a-z0-9]{1,16})"')
 """Finds the node and the protocol in the Event that a speaker writes when it starts to announce a Service."""
+_REMOVE_LABEL: Final = re.compile(rf"kubectl label node (\S+) {re.escape(EXCLUDE_LABEL)}-")
+"""Finds the node in the command that removes the label which excludes it from load balancers."""
 _PEER: Final = re.compile(r'for peer config "[^"]*"/"([^"]*)"')
 """Finds the BGPPeer in MetalLB's message about its Secret."""
 
@@ -44,6 +47,12 @@ def read_fix(group: HinderedServices) -> Fix | None:
     only its text.
     """
     return next((fix for fix in Fix if group.fix == fix.name or group.remedy == fix.value), None)
+
+
+def read_labeled_node(group: HinderedServices) -> str:
+    """Return the node whose exclude label the speaker advises to remove; "" for any other advice."""
+    in_command = _REMOVE_LABEL.search(group.remedy)
+    return group.labeled_node or (in_command[1] if in_command else "")
 
 
 def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation:

@@ -108,11 +108,16 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     return _REMEDIES.get(reason) or _REMEDIES.get(type(reason), Remedy())
 
 
-def describe_obstacle(why: str, remedy: Fix | Remedy) -> HinderedServices:
-    """Return an obstacle in the form in which a speaker reports it.  The caller adds the Services."""
+def describe_obstacle(why: str, reason: object, node: str = "") -> HinderedServices:
+    """Return an obstacle in the form in which a speaker reports it.  The caller adds the Services.
+
+    `why` is its text.  `reason` and `node` select the remedy, as in `find_remedy`.
+    """
+    remedy = find_remedy(reason, node)
     if isinstance(remedy, Fix):
         return HinderedServices(why, remedy.value, command="", fix=remedy.name)
-    return HinderedServices(why, str(remedy), command=remedy.command)
+    labeled_node = node if reason is NodeExclusion.EXCLUDED else ""
+    return HinderedServices(why, str(remedy), command=remedy.command, labeled_node=labeled_node)
 
 
 def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
@@ -130,7 +135,7 @@ def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> Hinder
         return describe_obstacle(
             "no BGPAdvertisement or L2Advertisement selects its pool and its labels", Fix.ROUTE
         )
-    return describe_obstacle(objection.text, find_remedy(objection)) if objection else None
+    return describe_obstacle(objection.text, objection) if objection else None
 
 
 def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
@@ -148,7 +153,7 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     # Take the first node of the largest group.
     first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
-    return describe_obstacle(f"no node may announce it ({reasons})", find_remedy(excluded[first], first))
+    return describe_obstacle(f"no node may announce it ({reasons})", excluded[first], first)
 
 
 def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:

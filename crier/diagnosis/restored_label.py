@@ -7,31 +7,28 @@ from __future__ import annotations
 
 import json
 
-from crier.diagnosis.obstacles import find_remedy
-from crier.election.candidates import NodeExclusion
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.distributions import GUIDE
 from crier.ops.remedies import Remedy, kubectl
 
 
-def avoid_removing_restored_label(remedy: Remedy, cluster: ClusterState) -> Remedy:
-    """Return a speaker's remedy, or another one if it removes a label that the distribution would restore.
+def advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remedy | None:
+    """Return the remedy for a node whose distribution restores its exclude label; None for any other node.
 
-    The reader of a report decides that, because speakers do not know the names of Crier's workloads.
+    A speaker cannot give this advice itself, because it does not know the names of Crier's workloads.
     """
-    restoring = (name for name, node in cluster.nodes.items() if node.restores_exclude_label)
-    if not any(remedy == find_remedy(NodeExclusion.EXCLUDED, name) for name in restoring):
-        return remedy
+    node = cluster.nodes.get(labeled_node)
+    if node is None or not node.restores_exclude_label:
+        return None
     words = (
         f"{cluster.distribution.name} restores the label, so let Crier ignore it; to keep this flag in "
         f"upgrades, see {GUIDE}"
     )
     workloads = (
-        next((each.pod.workload for each in programs if each.pod.workload), usual)
-        for programs, usual in (
-            (cluster.speakers, "daemonset/speaker"),
-            (cluster.controllers, "deployment/controller"),
-        )
+        next((each.pod.workload for each in cluster.speakers if each.pod.workload), "daemonset/speaker"),
+        next(
+            (each.pod.workload for each in cluster.controllers if each.pod.workload), "deployment/controller"
+        ),
     )
     patch = [{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--ignore-exclude-lb"}]
     return Remedy(

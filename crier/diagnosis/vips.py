@@ -25,13 +25,13 @@ from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peer
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.health import judge_health
 from crier.diagnosis.kube_proxy import kube_proxy_problem
-from crier.diagnosis.legacy_messages import read_fix, read_remedy
+from crier.diagnosis.legacy_messages import read_fix, read_labeled_node, read_remedy
 from crier.diagnosis.node_entries import judge_entry
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.obstacles import BGP_FIXES, Fix, add_command, explain_endpoints
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.refused import find_refused, find_refused_cause
-from crier.diagnosis.restored_label import avoid_removing_restored_label
+from crier.diagnosis.restored_label import advise_on_restored_label
 from crier.diagnosis.verdict import Health, Verdict
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
@@ -397,7 +397,7 @@ def explain_obstacle(
     finding = Finding(
         "error",
         group.why,
-        avoid_removing_restored_label(remedy, cluster),
+        advise_on_restored_label(cluster, read_labeled_node(group)) or remedy,
         grade="possible" if fix is Fix.ASK else "follows",
         evidence=f"Crier ignores {ignored}" if ignored else "",
     )

@@ -380,6 +380,8 @@ class HinderedServices(msgspec.Struct, frozen=True):
     """The command with which the remedy ends; None if the pod is older."""
     fix: str = ""
     """The name of a `crier.diagnosis.obstacles.Fix`, if the command depends on the Service."""
+    labeled_node: str = ""
+    """If the remedy is to remove the label that excludes a node from load balancers: that node."""
 
 
 class Mistake(msgspec.Struct, frozen=True):

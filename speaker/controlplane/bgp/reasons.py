@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from crier.diagnosis.obstacles import Fix, describe_obstacle, find_remedy
+from crier.diagnosis.obstacles import Fix, describe_obstacle
 from crier.election.candidates import NodeExclusion
 from crier.election.reasons import Obstacle
 from crier.inspect.speaker_documents import HinderedServices
@@ -40,8 +40,6 @@ def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[Hinder
         if decision.root is not None:
             services.setdefault(decision.root, []).append(decision.service)
     return tuple(
-        replace(
-            describe_obstacle(root.text, find_remedy(_REMEDIES.get(root, root), node)), services=tuple(keys)
-        )
+        replace(describe_obstacle(root.text, _REMEDIES.get(root, root), node), services=tuple(keys))
         for root, keys in services.items()
     )

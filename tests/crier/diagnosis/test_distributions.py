@@ -4,6 +4,7 @@ import json
 import shlex
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from crier.diagnosis.obstacles import find_obstacle
@@ -31,10 +32,11 @@ def owned_pod(kind, owner):
     return ProgramPod.decode(json.dumps({"metadata": metadata}).encode())
 
 
-def advise_on_excluded_nodes(state):
+def advise_on_excluded_nodes(state, **changed_fields):
     excluded = dict.fromkeys(state.nodes, NodeExclusion.EXCLUDED)
     decision = ServiceDecision("default/web", objection=L2Objection.NO_CANDIDATE, excluded=excluded)
-    return explain_obstacle(state, find_obstacle(decision), "default/web", "default", None).remedy
+    report = msgspec.structs.replace(find_obstacle(decision), **changed_fields)
+    return explain_obstacle(state, report, "default/web", "default", None).remedy
 
 
 def test_a_label_that_the_distribution_restores_is_ignored_instead_of_removed():
@@ -48,6 +50,16 @@ def test_a_label_that_the_distribution_restores_is_ignored_instead_of_removed():
     assert remedy.words.startswith("Talos restores the label")
     assert words[3:6] == ["patch", "daemonset/lb-speaker", "deployment/lb-controller"]
     assert [each["value"] for each in json.loads(patch)] == ["--ignore-exclude-lb"]
+
+
+@pytest.mark.parametrize(
+    "changed_fields",
+    [{"remedy": "other words", "command": ""}, {"labeled_node": ""}],
+    ids=["a speaker with another text", "an older speaker, with only the text"],
+)
+def test_the_labeled_node_is_known_from_the_report(changed_fields):
+    remedy = advise_on_excluded_nodes(running("Talos", restores_exclude_label=True), **changed_fields)
+    assert remedy.words.startswith("Talos restores the label")
 
 
 @pytest.mark.parametrize("name", ["kubeadm", "Talos"])
