@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.diagnosis.lines import PoolLine, pool_lines
-from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import pool_index, read_node_entries, vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
@@ -123,10 +122,8 @@ def _node_addresses_table(lines: tuple[NodeAddressLine, ...]) -> Table:
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
     # Each speaker, Crier's pod on a node, publishes the results of its ARP probes in its Lease.
-    taken, pools = (
-        find_taken((lease.taken for lease in cluster.leases), cluster.at),
-        Survey(cluster).pool_index,
-    )
+    taken = find_taken((lease.taken for lease in cluster.leases), cluster.at)
+    pools = pool_index(cluster)
     for address in sorted(taken, key=lambda address: (address.version, int(address))):
         if (pool := pools.containing(address)) is not None:
             yield TakenLine(str(address), pool.name, taken[address].mac, find_expiry(taken[address]))

@@ -21,15 +21,10 @@ class Survey:
 
     def __init__(self, cluster: ClusterState) -> None:
         self.cluster = cluster
-        self.namespace = cluster.namespace
-        self.documents = cluster.documents
-        """Each speaker's `/status` document (its VIPs, gossip members and BGP sessions), by node."""
-        self.hosts = cluster.hosts
-        """Each speaker's `/host` document (its node's interfaces, routes and sysctls), by node."""
         existing = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
         self.gossip_tests = {
             (node, port.name): port
-            for node, host in self.hosts.items()
+            for node, host in cluster.hosts.items()
             for port in host.gossip
             if port.name in existing  # gossip remembers a deleted node, whose address may be in use again
         }
@@ -50,9 +45,9 @@ class Survey:
         """Return why an input of a check is missing; "" if it was read.  `check` lists the inputs."""
         if why := self.cluster.unread.get(need) or self.cluster.read_errors.get(need):
             return f"{need} were not read: {why}"
-        if need == "hosts" and not self.hosts:
+        if need == "hosts" and not self.cluster.hosts:
             return "no speaker reported the settings of its node"
-        return "no speaker answered" if need == "speakers" and not self.documents else ""
+        return "no speaker answered" if need == "speakers" and not self.cluster.documents else ""
 
 
 @dataclass(frozen=True, slots=True)

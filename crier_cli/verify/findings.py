@@ -93,7 +93,9 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
         ]
     yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in found)
     if not found:
-        yield step(StepName.SPEAKERS, "ok", f"all {len(survey.documents)} answer and reach each other")
+        yield step(
+            StepName.SPEAKERS, "ok", f"all {len(survey.cluster.documents)} answer and reach each other"
+        )
     yield from (each for each in balancing.run(survey) if each.is_problem)
 
 

@@ -6,9 +6,9 @@ reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as 
 it from these reports.
 
 `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
-which it is skipped (`needs`).  `survey.documents` has each speaker's `/status` report (its own state), and
-`survey.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by node.  A VIP's verdict
-has at most one `cause`, a finding that says why the VIP does not work.
+which it is skipped (`needs`).  `survey.cluster.documents` has each speaker's `/status` report (its own
+state), and `survey.cluster.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by
+node.  A VIP's verdict has at most one `cause`, a finding that says why the VIP does not work.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -99,7 +99,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
             yield Finding(
                 "error",
                 text,
-                advise_freeing_address(str(address), node_address, survey.namespace),
+                advise_freeing_address(str(address), node_address, cluster.namespace),
                 grade="seen",
             )
     for vip, keys in sorted(vips.items()):
@@ -110,7 +110,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
             text = f"{some(keys)} have the address {vip} but do not share it"
             remedy = Remedy(words, edit_service(keys[-1]))
             yield Finding("error", text, remedy, named("Service", *keys), grade="follows")
-    if not survey.documents:
+    if not cluster.documents:
         yield Finding("skipped", "no speaker reported other hosts on the LAN")
 
 
@@ -119,7 +119,7 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
     A verdict has only one cause, and it changes only after a speaker has got a wrong reply twice.
     """
-    if not survey.hosts:
+    if not survey.cluster.hosts:
         return
     # Speakers learn by gossip which MAC address belongs to which node.  A speaker without gossip reports
     # another node's reply as a bare MAC address, so the nodes' own MAC addresses are skipped below.
@@ -129,7 +129,9 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
         # `answered_by` has the names of nodes and, with colons, the MAC addresses of other hosts.
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:
-                host = explain_other_host(mac, vip.address, routers, without_speaker, survey.namespace)
+                host = explain_other_host(
+                    mac, vip.address, routers, without_speaker, survey.cluster.namespace
+                )
                 if verdict.cause is None or verdict.cause.about != host.about:
                     yield vip.address, replace(host, text=str(host))
 
@@ -149,7 +151,7 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
                 overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
     for name, found in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
-        remedy = Remedy(words, edit("ipaddresspool", survey.namespace, name))
+        remedy = Remedy(words, edit("ipaddresspool", cluster.namespace, name))
         yield Finding("warning", f"pool {name} overlaps {some(found)}", remedy, grade="seen")
 
 
@@ -191,7 +193,7 @@ def _explain_waiting(survey: Survey) -> Finding:
         why = f"the controller could not be asked: {reason}"
     for each in survey.cluster.controllers:
         if each.document and each.document.leading:
-            next_step = Remedy("read its log", kubectl(survey.namespace, "logs", each.pod.name))
+            next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", each.pod.name))
     suspects = named("Program", "controller")
     return Finding(
         "error",

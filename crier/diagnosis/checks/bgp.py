@@ -155,6 +155,6 @@ def _merge_faults(
             yield Finding("warning", text, next_step, subjects, grade="possible", about=some(nodes))
         else:
             # `is_here`: a setting on Crier's side, and so in the BGPPeer, can be wrong.
-            command = edit("bgppeers", survey.namespace, peer) if error.is_here else ""
+            command = edit("bgppeers", survey.cluster.namespace, peer) if error.is_here else ""
             remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())), command)
             yield Finding("warning", text, remedy, subjects, grade="seen", about=some(nodes))

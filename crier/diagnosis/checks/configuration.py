@@ -63,7 +63,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
             )
             yield Finding("warning", f"could not be read: {why}", remedy, grade="seen", about=plural)
     for each, why in cluster.invalid_objects.items():
-        remedy = Remedy("correct it", edit(each.kind.lower(), each.namespace or survey.namespace, each.name))
+        remedy = Remedy("correct it", edit(each.kind.lower(), each.namespace or cluster.namespace, each.name))
         yield Finding("error", f"is invalid: {why}", remedy, grade="follows", about=str(each))
 
 
@@ -72,7 +72,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
 )
 def mistakes(survey: Survey) -> Iterator[Finding]:
     """Report configuration objects that Crier has decoded, but refuses as invalid."""
-    return (explain_refused(each, survey.namespace) for each in find_refused(survey.cluster))
+    return (explain_refused(each, survey.cluster.namespace) for each in find_refused(survey.cluster))
 
 
 @check("pools", needs=["ipaddresspools"])
@@ -86,7 +86,10 @@ def pools(survey: Survey) -> Iterator[Finding]:
         yield Finding("hint", text, Remedy("create an IPAddressPool"), grade="follows")
     of_nodes = _find_pools_of_node_addresses(survey)
     for pool in survey.pools:
-        about, command = f"IPAddressPool {pool.name}", edit("ipaddresspool", survey.namespace, pool.name)
+        about, command = (
+            f"IPAddressPool {pool.name}",
+            edit("ipaddresspool", survey.cluster.namespace, pool.name),
+        )
         for mistake in filter(None, map(misaligned_cidr, pool.addresses)):
             yield Finding("hint", mistake, Remedy("correct it", command), grade="follows", about=about)
         full = [family.name for family in pool.families if not family.available]
@@ -128,7 +131,7 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
             # Propose a BGPAdvertisement if there are BGP peers, else an L2Advertisement.  "": for no Service
             # in particular.
-            remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
+            remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, cluster.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
             # If the pool has a VIP, the check `answers` reports the same fault as an error.
             yield Finding("hint", text, remedy, grade="follows", is_effect=name in pools_in_use)
@@ -137,7 +140,7 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
 @check("namespace", ok="all configuration is in Crier's namespace", needs=["other namespaces"])
 def other_namespaces(survey: Survey) -> Iterator[Finding]:
     """Report configuration objects that Crier ignores, because they are in another namespace."""
-    own_namespace = survey.namespace
+    own_namespace = survey.cluster.namespace
     for each in survey.cluster.surroundings.misplaced:
         text = f"Crier ignores {each}, because it is not in Crier's namespace {own_namespace}"
         remedy = Remedy(f"create it in {own_namespace}; or, if Crier runs in {each.namespace}, use -n")

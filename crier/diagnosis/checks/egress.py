@@ -7,10 +7,11 @@ conntrack has seen replies.  Each function with `@check` turns these reports int
 Faults of egress do not harm the Service's clients, so the findings explain no other symptom.  Their only
 subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.
 
-`survey.documents` has each speaker's `/status` report, by node.  In it, `unreplied` lists servers whose last
-flow got no reply, `replying` lists networks from which replies have arrived, and `reply_age` is None without
-any recent reply.  A VIP is an address of a Service.  A finding's `grade` says how sure its cause is: `seen`
-(it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
+`survey.cluster.documents` has each speaker's `/status` report, by node.  In it, `unreplied` lists servers
+whose last flow got no reply, `replying` lists networks from which replies have arrived, and `reply_age` is
+None without any recent reply.  A VIP is an address of a Service.  A finding's `grade` says how sure its cause
+is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
+observed).
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def egress(survey: Survey) -> Iterator[Finding]:
     )
     faults += (*_find_reported_problems(survey), *_find_unreplied_nodes(survey))
     yield from merge_findings("Service", faults)
-    if egress_services and survey.documents and not faults:
+    if egress_services and survey.cluster.documents and not faults:
         tested = {each.service for each in _list_reports(survey) if _has_replies(each)}
         if working := some(key for key in egress_services if key in tested):
             yield Finding("ok", f"replies reach the pods of {working}")
@@ -108,7 +109,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     """
     cluster = survey.cluster
     has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
-    if not has_slices or not any(each.egress.enabled for each in survey.documents.values()):
+    if not has_slices or not any(each.egress.enabled for each in cluster.documents.values()):
         return
     slices, found = group_by_service(cluster.slices), []
     # `is_obstacle`: no node may announce the VIP, which the check `answers` reports.
@@ -167,11 +168,11 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
 
     Older speakers lack the flag.
     """
-    if not egress_services or not survey.documents:
+    if not egress_services or not survey.cluster.documents:
         return
-    enabled_nodes = {node for node, document in survey.documents.items() if document.egress.enabled}
+    enabled_nodes = {node for node, document in survey.cluster.documents.items() if document.egress.enabled}
     # These speakers have not responded, so it is unknown whether they have the flag.
-    silent = {speaker.node for speaker in survey.cluster.speakers} - survey.documents.keys()
+    silent = {speaker.node for speaker in survey.cluster.speakers} - survey.cluster.documents.keys()
     if not enabled_nodes and not silent:
         off = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
         yield from ((key, off) for key in egress_services)
@@ -192,7 +193,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
     pod_nodes = find_pod_nodes(survey.cluster) if egress_services else {}
     known = {
         node: {each.service for each in document.egress.services}
-        for node, document in survey.documents.items()
+        for node, document in survey.cluster.documents.items()
         if document.egress.enabled
     }
     causes = "it lacks the permission to list and watch all pods", "it or the pods have just started"
@@ -201,7 +202,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
         if nodes and any(survey.cluster.services[key].ingress_ips):
             text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
             next_step = Remedy(
-                "read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(nodes[0]))
+                "read its log", kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(nodes[0]))
             )
             yield key, Finding("warning", text, next_step, grade="possible", causes=causes)
 
@@ -209,7 +210,7 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
 def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """Find nodes whose pods get no replies, although other nodes show that a dead server is not the cause."""
     reports: dict[tuple[str, str], dict[str, EgressAddress]] = defaultdict(dict)
-    for node, document in sorted(survey.documents.items()):
+    for node, document in sorted(survey.cluster.documents.items()):
         for service in document.egress.services:
             for each in service.addresses:
                 reports[service.service, each.address][node] = each
@@ -240,7 +241,9 @@ def _compare_nodes(
     dead = {server for each in working.values() for server in each.unreplied}
     # A pool's annotation `crier.dev/gateways` names the router for packets from its VIPs.  Each node reports
     # it as `active` if it uses it; None means that the node reports no such gateway.
-    gateways = {node: find_gateway(document.gateways, vip) for node, document in survey.documents.items()}
+    gateways = {
+        node: find_gateway(document.gateways, vip) for node, document in survey.cluster.documents.items()
+    }
     gateway = next((each for each in gateways.values() if each and each.state == "active"), None)
     for node, servers in silent.items():
         text = f"on {node}: connections from {vip.address} to {some(servers)} get no reply"
@@ -265,7 +268,7 @@ def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
     it.
     """
     reports: dict[tuple[str, str], dict[str, EgressProblem]] = defaultdict(dict)
-    for node, document in sorted(survey.documents.items()):
+    for node, document in sorted(survey.cluster.documents.items()):
         for each in document.egress.services:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
@@ -293,7 +296,11 @@ def _explain_problem(survey: Survey, key: str, by_node: Mapping[str, EgressProbl
 
 def _list_reports(survey: Survey, nodes: Iterable[str] = ()) -> Iterator[EgressService]:
     """Yield what the speakers on these nodes, by default on all, report about each egress Service."""
-    return (each for node in nodes or survey.documents for each in survey.documents[node].egress.services)
+    return (
+        each
+        for node in nodes or survey.cluster.documents
+        for each in survey.cluster.documents[node].egress.services
+    )
 
 
 def _has_replies(report: EgressService) -> bool:
@@ -356,5 +363,5 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
     # the Lease.
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
-        return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
+        return "possible", Remedy(words, kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))
     return "possible", Remedy("read the Service's Events", shell("crier", "events", key))  # an unknown kind

@@ -4,9 +4,9 @@ The speakers, Crier's pods on the nodes, detect failures by pings: a few speaker
 node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
 of `crier doctor`.
 
-`survey.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the process
-that sends the pings, and `keeping` is the state of connection persistence, which keeps connections open when
-an address moves.  The grade `seen` says that a finding's cause was observed.
+`survey.cluster.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the
+process that sends the pings, and `keeping` is the state of connection persistence, which keeps connections
+open when an address moves.  The grade `seen` says that a finding's cause was observed.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
     A short time causes more false failovers.  So the speakers use it only if all nodes have connection
     persistence, which makes such a failover harmless.
     """
-    documents = survey.documents
+    documents = survey.cluster.documents
     slowed = {
         node: document.dataplane
         for node, document in documents.items()
@@ -69,7 +69,7 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
     """
     delays: dict[str, float] = {}
     watchers: set[str] = set()
-    for watcher, document in survey.documents.items():
+    for watcher, document in survey.cluster.documents.items():
         # These are the seconds that the watcher adds to the timeout of each node that has paused.
         for node, seconds in document.dataplane.times_for_pauses.items():
             delays[node] = max(seconds, delays.get(node, 0.0))

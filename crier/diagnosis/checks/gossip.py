@@ -5,9 +5,9 @@ UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests 
 speakers. Only the tests in both directions together show whether a port is closed, or in which direction
 packets get lost.  Each function with `@check` is one check, and yields a finding for each fault.
 
-`survey.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port tests.
-In a test, `node_answers` says whether the target node replies on any TCP port; it is None if the testing
-speaker is too old to check that.
+`survey.cluster.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port
+tests. In a test, `node_answers` says whether the target node replies on any TCP port; it is None if the
+testing speaker is too old to check that.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -50,7 +50,7 @@ def members(survey: Survey) -> Iterator[Finding]:
     """
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     without_gossip, running = [], set()
-    for node, document in survey.documents.items():
+    for node, document in survey.cluster.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
         # An uptime of 0 means that the speaker does not report one.
         is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
@@ -68,7 +68,9 @@ def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[s
     """Return for some nodes the peers with which they have no gossip.  Each pair of nodes is listed once,
     under the node that is in more such pairs.
     """
-    missing = {(node, other) for node in running for other in survey.documents[node].find_unreached(running)}
+    missing = {
+        (node, other) for node in running for other in survey.cluster.documents[node].find_unreached(running)
+    }
     counts = Counter(node for pair in missing for node in pair)
     unreached: dict[str, set[str]] = {}
     for pair in missing:  # An isolated node is one fault, although every other speaker misses it, too.
@@ -97,7 +99,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     # Only port tests that have all succeeded rule out causes.  The check `ports` explains failed tests.
     if not tests or any(port.is_faulty for port in tests):
         return finding
-    next_step = Remedy("read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
+    next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", survey.speaker_pod(node)))
     return replace(finding, remedy=next_step, ruled_out=("closed ports", "other keys", "a smaller MTU"))
 
 
@@ -125,7 +127,7 @@ def _select_tests(survey: Survey) -> PortTests:
     """Return the tests between speakers whose gossip should work.  Other checks explain the remaining
     speakers.
     """
-    running = {node for node, each in survey.documents.items() if not each.dataplane.gossip_problem}
+    running = {node for node, each in survey.cluster.documents.items() if not each.dataplane.gossip_problem}
     running -= {
         each.node for each in survey.cluster.speakers if each.pod.terminating
     } | find_nodes_with_same_mac(survey)
@@ -178,7 +180,7 @@ def _check_keys(survey: Survey, port_tests: PortTests, key_mismatches: Collectio
     words = "let a new pod read the Secret memberlist (if you have just changed it, wait two minutes instead)"
     for nodes in minorities:
         text = f"the gossip key of {some(nodes)} is not that of {some(majority)}, so they ignore each other"
-        command = kubectl(survey.namespace, "delete", "pod", *map(survey.speaker_pod, nodes))
+        command = kubectl(survey.cluster.namespace, "delete", "pod", *map(survey.speaker_pod, nodes))
         yield _fault("gossip-key", text, Remedy(words, command), [*nodes], "seen")
 
 
@@ -265,7 +267,7 @@ def _find_port_cause(
     """
     # The target's entry in its own list of gossip members shows the address and port that it really uses.
     target_member = next(
-        (each for each in survey.documents[port.name].members if each.name == port.name), None
+        (each for each in survey.cluster.documents[port.name].members if each.name == port.name), None
     )
     if target_member and target_member.port != port.port:
         where = some(targets) if len(targets) <= len(sources) else "all nodes"
@@ -314,8 +316,8 @@ def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port:
     """Return the finding for lost large packets.  Name the receiver's interface if its MTU is too small."""
     size, nodes = port.lost_size, senders + receivers
     text = f"packets of {size} bytes from {some(senders)} do not reach {some(receivers)}, smaller ones do"
-    for node in filter(survey.hosts.get, receivers):
-        host = survey.hosts[node]
+    for node in filter(survey.cluster.hosts.get, receivers):
+        host = survey.cluster.hosts[node]
         for each in host.interfaces:
             # tunnels and the interfaces of pods have a smaller MTU on purpose
             if each.up and 0 < each.mtu < size and leads_to_speakers(host, each.name):

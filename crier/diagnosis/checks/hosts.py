@@ -1,12 +1,12 @@
 """Checks the nodes themselves: kube-proxy's ARP settings, rp_filter, clocks, interfaces and routes.
 
-Each speaker (Crier's pod on a node) reports these in its `/host` document, which `survey.hosts` has by node.
-Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  A VIP is an
-address of a Service; in layer 2, its candidates are the nodes that may own it.
+Each speaker (Crier's pod on a node) reports these in its `/host` document, which `survey.cluster.hosts` has
+by node. Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  A
+VIP is an address of a Service; in layer 2, its candidates are the nodes that may own it.
 
-`survey.documents` has each speaker's other report, `/status`, which describes the speaker's own state.
-`@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
-which it is skipped (`needs`).
+`survey.cluster.documents` has each speaker's other report, `/status`, which describes the speaker's own
+state. `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs
+without which it is skipped (`needs`).
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms, found by other checks, that
@@ -77,7 +77,9 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
     """Report kube-proxy in IPVS mode without strictARP, with which every node replies to ARP for
     every VIP.
     """
-    modes = {node: mode for node, host in survey.hosts.items() if (mode := _find_proxy_mode(survey, host))}
+    modes = {
+        node: mode for node, host in survey.cluster.hosts.items() if (mode := _find_proxy_mode(survey, host))
+    }
     not_strict = _find_without_strict_arp(survey)
     subjects, explains = named("Node", *not_strict), Symptom.SECOND_RESPONDER
     distribution = survey.cluster.distribution
@@ -105,7 +107,7 @@ def _find_without_strict_arp(survey: Survey) -> list[str]:
     """
     return sorted(
         node
-        for node, host in survey.hosts.items()
+        for node, host in survey.cluster.hosts.items()
         if _find_proxy_mode(survey, host) == "ipvs" and not _has_strict_arp(host)
     )
 
@@ -134,10 +136,10 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     without_counter: dict[str, str] = {}
     with_symmetric_routing = {
         node
-        for node, document in survey.documents.items()
+        for node, document in survey.cluster.documents.items()
         if any(each.state == "active" for each in document.gateways)
     }
-    for node, host in survey.hosts.items():
+    for node, host in survey.cluster.hosts.items():
         # `rp_filter_drops` is None if the speaker is too old to report the kernel's counter.
         if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
             (dropping if host.rp_filter_drops else without_counter)[node] = f"{node} ({', '.join(names)})"
@@ -156,7 +158,7 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
             Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
             named("Node", *dropping),
             grade="seen",
-            evidence=f"{sum(survey.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
+            evidence=f"{sum(survey.cluster.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
             explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
         )
     if without_counter:
@@ -208,9 +210,9 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
     """Report an invalid list of excluded interfaces, or one that excludes all, or not the container
     networks.
     """
-    remedy = Remedy("correct its ConfigMap", edit("configmap", survey.namespace, "metallb-excludel2"))
+    remedy = Remedy("correct its ConfigMap", edit("configmap", survey.cluster.namespace, "metallb-excludel2"))
     found = []
-    for node, host in survey.hosts.items():
+    for node, host in survey.cluster.hosts.items():
         if why := host.exclude_l2_problem:
             found.append(
                 (node, Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen"))
@@ -241,7 +243,7 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
     Routes to a single address are left out, because kube-proxy and dummy interfaces create one to the VIP.
     """
     texts: dict[str, dict[str, KernelRoute]] = {}
-    for node, host in survey.hosts.items():
+    for node, host in survey.cluster.hosts.items():
         for route in host.routes:
             texts.setdefault(route.network, {}).setdefault(node, route)
     networks = {}
@@ -260,7 +262,9 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
     for best_routes, vips in _group_by_routes(survey, in_layer2):
         # First, the nodes without any route to these VIPs.  A node that reports no routes at all is unknown.
         others = (
-            (node, host) for node, host in survey.hosts.items() if host.routes and node not in best_routes
+            (node, host)
+            for node, host in survey.cluster.hosts.items()
+            if host.routes and node not in best_routes
         )
         nodes_without_route = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
         nodes_without_route = [node for node in nodes_without_route if not _cannot_serve(survey, node, vips)]
@@ -291,7 +295,7 @@ def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
     Such a node gets no traffic for them, so it needs no route.  A speaker reports one fault for each network,
     and names only one of the affected VIPs in it.
     """
-    document = survey.documents.get(node)
+    document = survey.cluster.documents.get(node)
     if document is None or not document.cannot_serve:
         return False
     vips_in_faults = {fault.address for fault in document.cannot_serve}
@@ -381,7 +385,7 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
                 f"only BGP announces {some(addresses)}, but hosts in {subnets[0]} ask for it with "
                 f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
                 # The command creates an L2Advertisement for the pool.  "": for no Service in particular.
-                add_command(Fix.ADVERTISE, "", vips[0].pool, survey.namespace),
+                add_command(Fix.ADVERTISE, "", vips[0].pool, survey.cluster.namespace),
                 named("Address", *addresses),
                 grade="follows",
                 explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
@@ -412,7 +416,9 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                     explains=Symptom.VIP_UNREACHABLE,
                 )
             elif mistake and (pool := survey.pool_index.locate(edge)):
-                remedy = Remedy(f"remove {edge} from it", edit("ipaddresspool", survey.namespace, pool.name))
+                remedy = Remedy(
+                    f"remove {edge} from it", edit("ipaddresspool", survey.cluster.namespace, pool.name)
+                )
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
 
 
@@ -425,5 +431,5 @@ def realtime(survey: Survey) -> Iterator[Finding]:
     )
     hint = Finding("hint", "the speaker has no real-time priority", remedy, grade="seen")
     return merge_findings(
-        "Node", ((node, hint) for node, host in survey.hosts.items() if host.realtime_refused)
+        "Node", ((node, hint) for node, host in survey.cluster.hosts.items() if host.realtime_refused)
     )

@@ -1,8 +1,8 @@
 """Checks the nodes' sysctls: IP forwarding, and the kernel limits that a large cluster needs.
 
-Each speaker (Crier's pod on a node) reports the values, which `survey.hosts` has by node.  The speakers
-detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.  Each
-function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
+Each speaker (Crier's pod on a node) reports the values, which `survey.cluster.hosts` has by node.  The
+speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  `explains` names the symptoms that the fault causes, and
@@ -46,7 +46,9 @@ def forwarding(survey: Survey) -> Iterator[Finding]:
                 explains=Symptom.VIP_UNREACHABLE,
                 scope=scope,
             )
-            off = (node for node, host in survey.hosts.items() if _is_forwarding_off(host, name, is_ipv6))
+            off = (
+                node for node, host in survey.cluster.hosts.items() if _is_forwarding_off(host, name, is_ipv6)
+            )
             yield from merge_findings("Node", ((node, fault) for node in off))
 
 
@@ -67,7 +69,7 @@ def limits(survey: Survey) -> Iterator[Finding]:
     # Round up to a power of two.
     table_size = 1 << (entries - 1).bit_length()
     found = []
-    for node, host in survey.hosts.items():
+    for node, host in survey.cluster.hosts.items():
         # Check the IP families in which this speaker gossips.  A sysctl that was not reported counts as large
         # enough.
         for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):

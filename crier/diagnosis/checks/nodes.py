@@ -5,8 +5,8 @@ controller takes that node's pods out of the Services.  Each function with `@che
 doctor`, and yields a finding for each fault.
 
 `survey.cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
-nodes in `crier status`, which add what the speakers report.  `survey.documents` has the `/status` report of
-each speaker that has responded to `crier`, by node.
+nodes in `crier status`, which add what the speakers report.  `survey.cluster.documents` has the `/status`
+report of each speaker that has responded to `crier`, by node.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -109,7 +109,7 @@ def down(survey: Survey) -> Iterator[Finding]:
         )
         # The speakers consider the node dead, but its own speaker has responded to `crier`.  So the node
         # runs, and only the network between the nodes has failed.
-        if name in survey.documents:
+        if name in survey.cluster.documents:
             finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR_COMMAND))
         yield finding
 

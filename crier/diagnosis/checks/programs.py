@@ -5,8 +5,8 @@ watch each other by gossip.  A node is "away" while its speaker is down but the 
 addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
 finding for each fault.
 
-`survey.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each node,
-in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
+`survey.cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
+node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -64,7 +64,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
         remedy = Remedy(
             "apply Crier's manifests again (docs/installation.md); "
             "if the Deployment exists, see why it has no pod",
-            kubectl(survey.namespace, "describe", "deployments,replicasets"),
+            kubectl(survey.cluster.namespace, "describe", "deployments,replicasets"),
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
     if other_controllers := sorted(
@@ -72,19 +72,19 @@ def _explain_no_leader(survey: Survey) -> Finding:
     ):
         remedy = Remedy(
             "let the rollout finish, or remove the other controller; several of Crier's need --leader-elect",
-            kubectl(survey.namespace, "describe", "pod", other_controllers[0]),
+            kubectl(survey.cluster.namespace, "describe", "pod", other_controllers[0]),
         )
         text = f"the controller pauses until another one has ended: {', '.join(other_controllers)}"
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
-    next_step = Remedy("read its log", kubectl(survey.namespace, "logs", first.pod.name))
+    next_step = Remedy("read its log", kubectl(survey.cluster.namespace, "logs", first.pod.name))
     no_api = "a network policy blocks its API connections"
     if first.document:
         causes = "another one has just ended", no_api, "it may not write its Lease"
         return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
     # If no speaker responds either, the API server probably cannot reach the pods, and the controller may
     # work.
-    severity: Severity = "error" if survey.documents else "warning"
+    severity: Severity = "error" if survey.cluster.documents else "warning"
     text = f"the controller did not answer: {first.error}"
     causes = _describe_closed_port(first.pod), no_api, "it hangs"
     return Finding(severity, text, next_step, grade="possible", causes=causes)
@@ -98,7 +98,7 @@ def _describe_closed_port(pod: ProgramPod) -> str:
 def speakers(survey: Survey) -> Iterator[Finding]:
     """Report speakers that are missing or do not work, and the Services that suffer from a dead node."""
     if not survey.cluster.speakers:
-        text = f"there is no speaker pod in namespace {survey.namespace}"
+        text = f"there is no speaker pod in namespace {survey.cluster.namespace}"
         yield Finding("error", text, Remedy("install Crier, or select its namespace with -n"), grade="seen")
         return
     # The pods of a node that is away may still work, so its Services are not affected.
@@ -161,7 +161,9 @@ def _explain_new_address(
     if node.responding or _is_starting(survey, pod) or not old or not pod.ip:
         return None
     text = f"its address has changed from {old} to {pod.ip}, and its speaker does not run"
-    remedy = Remedy("start it with the new address", kubectl(survey.namespace, "delete", "pod", pod.name))
+    remedy = Remedy(
+        "start it with the new address", kubectl(survey.cluster.namespace, "delete", "pod", pod.name)
+    )
     return Finding("error", text, remedy, grade="seen", explains=Symptom.SPLIT_BRAIN)
 
 
@@ -201,10 +203,10 @@ def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[P
 
 def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | None:
     """Return the finding for a speaker that is not ready, or that does not respond to `crier`; else None."""
-    logs, is_starting = kubectl(survey.namespace, "logs", pod.name), _is_starting(survey, pod)
+    logs, is_starting = kubectl(survey.cluster.namespace, "logs", pod.name), _is_starting(survey, pod)
     if not pod.ready and not is_starting:
         text = f"{pod.name} is not ready"
-        describe = kubectl(survey.namespace, "describe", "pod", pod.name)
+        describe = kubectl(survey.cluster.namespace, "describe", "pod", pod.name)
         next_step = Remedy("check its Events for the reason", describe)
         if pod.restarts:
             text += f", after {pod.restarts} restarts"
@@ -214,7 +216,7 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
         return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
     if node.responding:
         return None
-    if is_starting and survey.documents:
+    if is_starting and survey.cluster.documents:
         return Finding(
             "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.NODE_SILENT
         )
@@ -231,17 +233,17 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
 @check("versions")
 def versions(survey: Survey) -> Iterator[Finding]:
     """Report a rolling update that has got stuck with different versions."""
-    documents = survey.documents.values()
+    documents = survey.cluster.documents.values()
     found = sorted({document.version for document in documents})
     if len(found) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_GRACE_PERIOD:
-        remedy = Remedy("find the old pods", kubectl(survey.namespace, "get", "pods", "-o", "wide"))
+        remedy = Remedy("find the old pods", kubectl(survey.cluster.namespace, "get", "pods", "-o", "wide"))
         yield Finding("hint", f"speakers have different versions: {', '.join(found)}", remedy, grade="seen")
 
 
 @check("lateness")
 def lateness(survey: Survey) -> Iterator[Finding]:
     """Report speakers whose event loop has stalled since their start."""
-    late = {node: each.dataplane.loop_late_max for node, each in survey.documents.items()}
+    late = {node: each.dataplane.loop_late_max for node, each in survey.cluster.documents.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
     next_step = Remedy(
         "see how long programs wait for a CPU; on each of them", shell("cat", "/proc/pressure/cpu")
@@ -269,7 +271,7 @@ def kube_proxies(survey: Survey) -> Iterator[Finding]:
 def persistence(survey: Survey) -> Iterator[Finding]:
     """Report nodes without connection persistence, which keeps connections open when an address moves."""
     return _check_feature(
-        {node: document.keeping for node, document in survey.documents.items()},
+        {node: document.keeping for node, document in survey.cluster.documents.items()},
         "hint",
         off="the speaker is older, or has --keep-connections=false",
         ok="have connection persistence",
@@ -284,7 +286,7 @@ def balancing(survey: Survey) -> Iterator[Finding]:
     all nodes.
     """
     return _check_feature(
-        {node: document.balancing for node, document in survey.documents.items()},
+        {node: document.balancing for node, document in survey.cluster.documents.items()},
         "warning",
         off="its speaker runs without --balance",
         ok="serve every address",

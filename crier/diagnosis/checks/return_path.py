@@ -110,7 +110,7 @@ def return_path(survey: Survey) -> Iterator[Finding]:
     """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
         if why := explain_invalid(pool.gateways):
-            remedy = Remedy("correct the annotation", edit("ipaddresspool", survey.namespace, name))
+            remedy = Remedy("correct the annotation", edit("ipaddresspool", survey.cluster.namespace, name))
             yield Finding(
                 "warning", f"pool {name}: {why}", remedy, _list_services(survey, name), grade="seen"
             )
@@ -132,10 +132,10 @@ def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:
 
 def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
     scopes = {key: frozenset(vip.address for vip in vips) for key, vips in _group_addresses(survey).items()}
-    for node, document in survey.documents.items():
+    for node, document in survey.cluster.documents.items():
         for each in document.gateways:
             if each.problem:
-                remedy = Remedy(each.fix, edit("ipaddresspool", survey.namespace, each.pool))
+                remedy = Remedy(each.fix, edit("ipaddresspool", survey.cluster.namespace, each.pool))
                 text = f"pool {each.pool}: {each.problem}"
                 scope = scopes.get((each.pool, ":" in each.gateway), frozenset())
                 yield (
@@ -155,7 +155,7 @@ def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
         vip_by_node = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
         for node, vip in sorted(vip_by_node.items()):
             found = find_asymmetry(survey.cluster, node, vip)
-            if found and (finding := _report_asymmetry(found, survey.hosts[node])):
+            if found and (finding := _report_asymmetry(found, survey.cluster.hosts[node])):
                 yield node, replace(finding, scope=scope)
 
 

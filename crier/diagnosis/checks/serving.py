@@ -4,9 +4,9 @@ Each speaker (Crier's pod on a node) tests whether its node sends and receives A
 node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
 of `crier doctor`, and yields a finding for each fault.
 
-`survey.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure its cause
-is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
-observed).  `explains` names the symptoms, found by other checks, that the fault causes.
+`survey.cluster.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure
+its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
+was observed).  `explains` names the symptoms, found by other checks, that the fault causes.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ def cannot_serve(survey: Survey) -> Iterator[Finding]:
     """Report the nodes that have failed their speaker's own test."""
     findings = (
         (node, finding)
-        for node, document in sorted(survey.documents.items())
+        for node, document in sorted(survey.cluster.documents.items())
         for fault in document.cannot_serve
-        if (finding := _explain(fault, survey.namespace)) is not None
+        if (finding := _explain(fault, survey.cluster.namespace)) is not None
     )
     return merge_findings("Node", findings)
 
@@ -99,5 +99,5 @@ def other_hosts(survey: Survey) -> Iterator[Finding]:
         text = f"pool {pool.name} contains {address}, the address of {host}.  No Service gets it"
         words = "give the pool only free addresses, because Crier does not know the other hosts of the LAN"
         yield Finding(
-            "hint", text, Remedy(words, edit("ipaddresspool", survey.namespace, pool.name)), grade="seen"
+            "hint", text, Remedy(words, edit("ipaddresspool", cluster.namespace, pool.name)), grade="seen"
         )
