@@ -367,6 +367,20 @@ def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
     assert "helm upgrade" not in script(result)
 
 
+@pytest.mark.parametrize(
+    ("sync_options", "deleted"),
+    [
+        ("Prune=false", []),
+        ("ServerSideApply=true, Prune=false,Validate=false", []),
+        ("ServerSideApply=true,Prune=confirm", ["IPAddressPool metallb-system/lan"]),
+    ],
+)
+def test_argo_cd_keeps_an_object_with_prune_false_among_its_sync_options(sync_options, deleted):
+    running = installed(annotations={"argocd.argoproj.io/tracking-id": "lb:apps/Deployment:controller"})
+    pool = member("IPAddressPool", "lan", **{"argocd.argoproj.io/sync-options": sync_options})
+    assert [each.title for each in preflight(running=running, members=[pool]).deletions] == deleted
+
+
 def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
     running = installed(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
     result = preflight(running=running, related={"flux_chart": "platform"})
