@@ -3,7 +3,7 @@
 The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
 VIP.  This module finds out which kind of host that is, and words the remedy.
 
-A `Verdict` is the health of one VIP with its cause, and the grade `seen` says that this cause was observed.
+A `VipHealth` is the health of one VIP with its cause, and the grade `seen` says that this cause was observed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.verdict import Verdict, unhealthy
+from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.ops.remedies import Remedy, edit, shell
 from crier.policy.node_addresses import NodeAddress
 
@@ -21,8 +21,8 @@ DUPLICATES_CHECK: Final = "duplicates"
 """The name under which `crier doctor` lists address conflicts."""
 
 
-def find_conflict(observed: Observations) -> Verdict | None:
-    """Return the verdict if a node has the VIP as its own address, or another host has claimed it;
+def find_conflict(observed: Observations) -> VipHealth | None:
+    """Return the health if a node has the VIP as its own address, or another host has claimed it;
     else None.
     """
     if observed.node_with_address:

@@ -29,20 +29,20 @@ from crier.diagnosis.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.serving_nodes import judge_serving_nodes
-from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
+from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_arp
 from crier.ops.text import format_age, some
 
 
-def judge_health(observed: Observations) -> Verdict:
+def judge_health(observed: Observations) -> VipHealth:
     """Return the health of a VIP, with its evidence or its cause."""
     # If the VIP is a node's own address, no speaker announces it, and `node_entries.py` has judged the path.
-    verdict = observed.serving_node_verdict or _judge_path(observed)
-    return judge_serving_nodes(observed, verdict) if verdict.health == "ok" else verdict
+    vip_health = observed.serving_node_health or _judge_path(observed)
+    return judge_serving_nodes(observed, vip_health) if vip_health.health == "ok" else vip_health
 
 
-def _judge_path(observed: Observations) -> Verdict:
+def _judge_path(observed: Observations) -> VipHealth:
     """Judge whether the VIP's packets reach exactly one node in layer 2, or a node with a BGP route."""
     if conflict := find_conflict(observed):
         return conflict
@@ -63,7 +63,7 @@ def _judge_path(observed: Observations) -> Verdict:
     return _judge_without_responder(observed)
 
 
-def _judge_owner(observed: Observations, responder: str) -> Verdict:
+def _judge_owner(observed: Observations, responder: str) -> VipHealth:
     """Judge a VIP with exactly one responder.  The VIP is still moving if speakers name another owner."""
     away_owner = observed.reports[responder].stand_in_for
     owners = {report.owner for report in observed.reports.values() if report.owner}
@@ -78,10 +78,10 @@ def _judge_owner(observed: Observations, responder: str) -> Verdict:
     )
 
 
-def _judge_routes(observed: Observations) -> Verdict:
+def _judge_routes(observed: Observations) -> VipHealth:
     """Judge a VIP that only BGP announces.  BGP does not say whether a router accepts a route."""
     if observed.announced_by:
-        return Verdict("ok", evidence=f"its route was sent by {some(observed.announced_by)}")
+        return VipHealth("ok", evidence=f"its route was sent by {some(observed.announced_by)}")
     peers = named("BGPPeer", observed.route_faults[min(observed.route_faults)].peer)
     cause = symptom_finding(
         observed.route_problem, Remedy("check the sessions", DOCTOR_COMMAND), Symptom.NO_ROUTE
@@ -89,7 +89,7 @@ def _judge_routes(observed: Observations) -> Verdict:
     return unhealthy("unanswered", replace(cause, suspects=peers))
 
 
-def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdict:
+def _judge_replies(observed: Observations, responder: str, owner: str) -> VipHealth:
     """Judge a VIP with one responder, by the replies that the other speakers' self-checks have got.
 
     `owner` is the node that gets the packets.  It differs from `responder` if that is a stand-in.
@@ -105,12 +105,12 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
     # In a private VLAN, the router replies to all ARP requests, so self-checks prove nothing.
     if unexpected_hosts and all(map(observed.is_proxy, unexpected_hosts)):
         why = "a router does local proxy ARP (a private VLAN?)"
-        return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+        return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
     ages = _find_confirmations(observed, expected)
     if observed.nodes_with_anomaly:
         return _explain_anomaly(observed, owner, expected, sorted(ages))
     if ages:
-        return Verdict(
+        return VipHealth(
             "ok", note, evidence=f"{some(sorted(ages))} got its reply {format_age(min(ages.values()))}"
         )
     # No node confirms a reply.  The remaining cases decide whether one should have.
@@ -121,12 +121,12 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdic
         )
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
-        return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+        return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
     # Only another candidate with a working interface on the VIP's LAN can run a self-check.
     off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
     other_nodes = (node for node in observed.reporting_nodes if node not in expected and node not in off_lan)
     if not any(node in observed.reports[responder].candidates for node in other_nodes):
-        return Verdict("ok", note, evidence=f"{responder} answers; no other node can probe it on the LAN")
+        return VipHealth("ok", note, evidence=f"{responder} answers; no other node can probe it on the LAN")
     text = f"{responder} should answer, but no other node has seen a recent reply"
     return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
 
@@ -153,8 +153,8 @@ def _has_only_reply_from(expected: AbstractSet[str], report: SpeakerVip) -> bool
 
 def _explain_anomaly(
     observed: Observations, owner: str, expected: set[str], confirming: Sequence[str]
-) -> Verdict:
-    """Return the verdict if self-checks get a reply from a wrong host, or no reply.
+) -> VipHealth:
+    """Return the health if self-checks get a reply from a wrong host, or no reply.
 
     `confirming` are the nodes whose self-checks get the right reply.
     """
@@ -215,7 +215,7 @@ def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]
     )
 
 
-def _judge_without_responder(observed: Observations) -> Verdict:
+def _judge_without_responder(observed: Observations) -> VipHealth:
     """Judge a VIP for which no speaker says that it responds."""
     if not observed.reporting_nodes:
         return unhealthy(
@@ -223,7 +223,7 @@ def _judge_without_responder(observed: Observations) -> Verdict:
         )
     # An obstacle is a reason in the configuration or the endpoints why no node may announce the VIP.
     if observed.obstacle is not None:
-        return Verdict("unanswered", observed.obstacle.text, observed.obstacle, is_obstacle=True)
+        return VipHealth("unanswered", observed.obstacle.text, observed.obstacle, is_obstacle=True)
     for node, report in sorted(observed.reports.items()):
         if report.missing_interfaces:
             return _explain_missing_interface(observed, node)
@@ -238,7 +238,7 @@ def _judge_without_responder(observed: Observations) -> Verdict:
     return unhealthy("unanswered", symptom_finding("no node may announce it", next_step))
 
 
-def _judge_silent_owner(observed: Observations, owner: str) -> Verdict:
+def _judge_silent_owner(observed: Observations, owner: str) -> VipHealth:
     """Judge a VIP that has an owner, although the owner's speaker does not say that it responds."""
     if observed.nodes_with_anomaly:
         return _explain_anomaly(observed, owner, {owner}, ())
@@ -252,8 +252,8 @@ def _has_interface(host: HostDocument, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(each.name, pattern) for each in host.interfaces for pattern in patterns)
 
 
-def _explain_missing_interface(observed: Observations, owner: str) -> Verdict:
-    """Return the verdict for an owner that lacks the interfaces which the L2Advertisement names.
+def _explain_missing_interface(observed: Observations, owner: str) -> VipHealth:
+    """Return the health for an owner that lacks the interfaces which the L2Advertisement names.
 
     The remedy concerns the owner if other nodes have such an interface, and otherwise the L2Advertisement.
     """

@@ -5,7 +5,7 @@ node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) ann
 evidence is that the node runs, and that it has a ready pod to forward to.  `vips.py` calls this module, and
 `health.py` then judges the node's kube-proxy as for any other address.
 
-The verdict's health is `conflict` if the address is unsafe to use, `unanswered` if the node is down,
+The health is `conflict` if the address is unsafe to use, `unanswered` if the node is down,
 `unserved` if it has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure
 its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
 was observed).
@@ -17,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.obstacles import explain_endpoints
-from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
+from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.election.candidates import find_only_nodes, serving_endpoints
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointSlice
@@ -36,7 +36,7 @@ def judge_entry(
     entry: NodeEntry,
     services: Iterable[str],
     slices: Mapping[str, Sequence[EndpointSlice]],
-) -> Verdict:
+) -> VipHealth:
     """Return whether packets for a node's address reach that node, and whether it has pods for them.
 
     `services`: the Services with the address, as `namespace/name`.  `slices`: the EndpointSlices by Service.
@@ -56,14 +56,14 @@ def judge_entry(
     if "endpointslices" not in cluster.read_errors and cluster.slices:
         for key in services:
             if fault := _find_missing_pod(cluster, cluster.services[key], slices.get(key, ()), node):
-                return Verdict("unserved", fault.text, fault, is_obstacle=True)
+                return VipHealth("unserved", fault.text, fault, is_obstacle=True)
     if not has_speaker:
         text = f"it is the own address of {node}, whose speaker did not respond"
         return unhealthy("unknown", symptom_finding(text, inspect_node, Symptom.NONE, node))
     # For example, the speaker has not reported yet which ports the node itself needs.
     if entry.missing_evidence:
         return unhealthy("unknown", symptom_finding(entry.describe(entry.missing_evidence), inspect_node))
-    return Verdict("ok", describe_entry(node), evidence=f"{node} runs, and its kubelet reports the address")
+    return VipHealth("ok", describe_entry(node), evidence=f"{node} runs, and its kubelet reports the address")
 
 
 def _find_missing_pod(

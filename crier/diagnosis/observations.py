@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.verdict import Verdict
+from crier.diagnosis.vip_health import VipHealth
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.distributions import KUBEADM, Distribution
 from crier.ops.remedies import Remedy, shell
@@ -59,7 +59,7 @@ class Observations:
     """The node that has the VIP as one of its own addresses, which is a conflict."""
     serving_node: str = ""
     """The node whose own address the VIP is on purpose, because a pool names exactly that address."""
-    serving_node_verdict: Verdict | None = None
+    serving_node_health: VipHealth | None = None
     """Whether packets reach `serving_node` (`node_entries.py`); None if there is no such node."""
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""

@@ -19,7 +19,7 @@ from typing import Final
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem, name_proxy
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
+from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import Connection
 from crier.ops.remedies import Remedy, kubectl, watch_packets
 from crier.ops.text import format_ranges, some
@@ -27,8 +27,8 @@ from crier.ops.text import format_ranges, some
 CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 
 
-def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
-    """Return the verdict for the first faulty node that gets the VIP's packets, or else `verdict`
+def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHealth:
+    """Return the health for the first faulty node that gets the VIP's packets, or else `vip_health`
     unchanged.
     """
     # A speaker may respond to ARP or NDP in place of a node whose speaker is down (`stand_in_for`); that node
@@ -38,11 +38,11 @@ def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
     for node in sorted({*owners, *observed.announced_by, observed.serving_node} - {""}):
         if fault := _find_node_fault(observed, node):
             return fault
-    return verdict
+    return vip_health
 
 
-def _find_node_fault(observed: Observations, node: str) -> Verdict | None:
-    """Return the verdict if a node's test connections fail, or its kube-proxy does not work; else None."""
+def _find_node_fault(observed: Observations, node: str) -> VipHealth | None:
+    """Return the health if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
     tried = observed.connections.get(node, ())
     # A connection to a pod has the pod's `node`; one to the VIP has "".

@@ -30,9 +30,9 @@ class Survey:
         }
         """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
         self.pool_index = pool_index(cluster)
-        self.verdicts = tuple(judge_vips(cluster))
-        """For each VIP, its table row and the verdict about its health."""
-        self.vips = tuple(line for line, _ in self.verdicts)
+        self.vips_with_health = tuple(judge_vips(cluster))
+        """For each VIP, its table row and its health."""
+        self.vips = tuple(line for line, _ in self.vips_with_health)
         self.nodes = node_lines(cluster, self.vips)
         """A table row for each node, with what the speakers report.  `cluster.nodes` has the Node objects."""
         self.pools = pool_lines(cluster)

@@ -32,7 +32,7 @@ from crier.diagnosis.obstacles import BGP_FIXES, Fix, add_command, explain_endpo
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.refused import find_refused, find_refused_cause
 from crier.diagnosis.restored_label import advise_on_restored_label
-from crier.diagnosis.verdict import Health, Verdict
+from crier.diagnosis.vip_health import Health, VipHealth
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (
@@ -125,13 +125,13 @@ def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     return tuple(line for line, _ in judge_vips(cluster))
 
 
-def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, Verdict]]:
-    """Yield the table row and the verdict of each VIP, sorted by address."""
+def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
+    """Yield the table row and the health of each VIP, sorted by address."""
     announcing = _announcing_nodes(cluster.l2_statuses)
     for observed in observe_vips(cluster):
         layer2 = {node for service in observed.services for node in announcing.get(service, ())}
-        verdict = judge_health(observed)
-        yield _vip_line(observed, sorted(layer2), verdict), verdict
+        vip_health = judge_health(observed)
+        yield _vip_line(observed, sorted(layer2), vip_health), vip_health
 
 
 def observe_vips(cluster: ClusterState) -> Iterable[Observations]:
@@ -204,7 +204,7 @@ class _Observer:
             reporting_nodes=self._kube_proxies.keys(),
             node_with_address=self._node_addresses.get(address) if address else None,
             serving_node=entry.node if entry else "",
-            serving_node_verdict=judge_entry(cluster, entry, services, self._slices) if entry else None,
+            serving_node_health=judge_entry(cluster, entry, services, self._slices) if entry else None,
             routers=self._routers,
             nodes_without_speaker=self._nodes_without_speaker,
             arp_proxies=self._arp_proxies,
@@ -443,7 +443,7 @@ def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
     return nodes
 
 
-def _vip_line(observed: Observations, layer2: Sequence[str], verdict: Verdict) -> VipLine:
+def _vip_line(observed: Observations, layer2: Sequence[str], vip_health: VipHealth) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = observed.reports.values()
     owner = observed.serving_node or _find_owner(observed, layer2)
@@ -468,11 +468,11 @@ def _vip_line(observed: Observations, layer2: Sequence[str], verdict: Verdict) -
         answered_by=tuple(sorted({name for report in reports for name in report.answered_by})),
         candidates=candidates,
         bgp_nodes=tuple(observed.announced_by),
-        health=verdict.health,
-        note=verdict.note or observed.route_problem,
+        health=vip_health.health,
+        note=vip_health.note or observed.route_problem,
         shares=observed.reports[owner].shares if owner in observed.reports else {},
-        seen=verdict.evidence,
-        cause=Cause.of(verdict.cause) if verdict.cause else None,
+        seen=vip_health.evidence,
+        cause=Cause.of(vip_health.cause) if vip_health.cause else None,
     )
 
 

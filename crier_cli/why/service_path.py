@@ -108,12 +108,14 @@ class ServicePath:
         self._planned_peers = planned_peers(cluster.bgp_statuses).get(key, {})
         """For each node, the BGP peers to which it should announce the Service."""
         self.addresses = tuple(filter(None, service.ingress_ips))
-        self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
+        self.vips_with_health = [
+            (vip, vip_health) for vip, vip_health in survey.vips_with_health if vip.address in self.addresses
+        ]
         """Each VIP with its health as the speakers observe it, and with the `cause` of a fault.
 
         The health `unserved` means that packets reach a node which does not forward them.
         """
-        self.vips = tuple(vip for vip, _ in self.verdicts)
+        self.vips = tuple(vip for vip, _ in self.vips_with_health)
         self._slices = election.view.slices.get(key, ())
         self.is_idle = is_idle_sender(cluster, service, self._slices)
         """True if the Service has egress and no pod, as between two Jobs.  Then no port has to be open."""
@@ -263,14 +265,14 @@ class ServicePath:
 
     def _explain_node_addresses(self) -> Iterator[Finding]:
         """Yield a step for each address that is a node's own, which no speaker announces."""
-        for vip, verdict in self.verdicts:
+        for vip, vip_health in self.vips_with_health:
             if NODE_PROTOCOL not in vip.protocols:
                 continue
             text = f"{vip.address}: {describe_entry(vip.owner)}; the node's kernel replies to ARP and NDP"
             yield step(StepName.ANSWER, "ok", text)
-            if verdict.cause and vip.health != "unserved":
-                severity: Severity = "error" if verdict.cause.severity == "error" else "warning"
-                yield replace(verdict.cause, check=StepName.ANSWER, severity=severity)
+            if vip_health.cause and vip.health != "unserved":
+                severity: Severity = "error" if vip_health.cause.severity == "error" else "warning"
+                yield replace(vip_health.cause, check=StepName.ANSWER, severity=severity)
 
     def _explain_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
@@ -278,7 +280,9 @@ class ServicePath:
         # The address is a node's own, which `_explain_node_addresses` describes.
         if isinstance(decision.objection, ServedByNode):
             return
-        has_obstacle = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
+        has_obstacle = any(
+            vip_health.is_obstacle for _, vip_health in self.vips_with_health
+        )  # as the speakers say
         if (candidates := decision.candidates) and not has_obstacle:
             yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
             first = candidates[0]
@@ -290,9 +294,9 @@ class ServicePath:
 
     def _find_obstacle(self) -> Finding:
         """Return why no node may announce the Service."""
-        for _, verdict in self.verdicts:
-            if verdict.is_obstacle and verdict.cause:  # the speakers' reason is more exact
-                return verdict.cause
+        for _, vip_health in self.vips_with_health:
+            if vip_health.is_obstacle and vip_health.cause:  # the speakers' reason is more exact
+                return vip_health.cause
         if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")
             return explain_obstacle(
@@ -301,12 +305,12 @@ class ServicePath:
         return Finding("error", "no node announces it", self._read_events(), grade="possible")
 
     def _explain_bgp(self) -> Iterator[Finding]:
-        for vip, verdict in self.verdicts:
+        for vip, vip_health in self.vips_with_health:
             if vip.bgp_nodes:
                 text = f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
                 yield step(StepName.BGP, "ok", text)
-            elif vip.protocols == ("bgp",) and verdict.cause:
-                yield replace(verdict.cause, check=StepName.BGP, about=vip.address)
+            elif vip.protocols == ("bgp",) and vip_health.cause:
+                yield replace(vip_health.cause, check=StepName.BGP, about=vip.address)
         if any(vip.bgp_nodes for vip in self.vips):
             yield from describe_bgp_failover(self.cluster, self._planned_peers)
         # The Service works in layer 2, and the BGPAdvertisements may be meant only for other Services.  So
@@ -496,12 +500,12 @@ class ServicePath:
 
     def _explain_responders(self) -> Iterator[Finding]:
         """Yield which node responds to ARP or NDP for each VIP, and whether other nodes get its replies."""
-        for vip, verdict in self.verdicts:
+        for vip, vip_health in self.vips_with_health:
             if "layer2" not in vip.protocols:
                 continue
             where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
             text = f"{vip.address}: {listed(vip.answering, 'no node')} answers{where}"
-            if (cause := verdict.cause) and vip.health != "unserved":
+            if (cause := vip_health.cause) and vip.health != "unserved":
                 severity: Severity = "error" if cause.severity == "error" else "warning"
                 yield replace(
                     cause, check=StepName.ANSWER, severity=severity, about="", text=f"{text}: {vip.note}"
@@ -513,12 +517,12 @@ class ServicePath:
 
     def _explain_ports(self) -> Iterator[Finding]:
         """Say whether the nodes that get the packets serve them."""
-        for vip, verdict in self.verdicts:
-            if vip.health == "unserved" and verdict.cause:
+        for vip, vip_health in self.vips_with_health:
+            if vip.health == "unserved" and vip_health.cause:
                 about, ports = vip.address, select_ports(self.service.ports)
-                if verdict.cause.symptom & Symptom.PODS_FAIL and len(ports) > 1:
+                if vip_health.cause.symptom & Symptom.PODS_FAIL and len(ports) > 1:
                     about += f" port {ports[0].port}"
-                yield replace(verdict.cause, check=StepName.PORT, about=about)
+                yield replace(vip_health.cause, check=StepName.PORT, about=about)
                 continue
             for speaker in self.cluster.speakers:
                 yield from self._describe_connections(vip, speaker)

@@ -20,7 +20,7 @@ from allocator.features.page import timeline
 from allocator.features.page.elements import Row, folded, node, section, table, tag
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
 from crier.diagnosis.overview import Overview, Problem
-from crier.diagnosis.verdict import EXPLANATIONS
+from crier.diagnosis.vip_health import EXPLANATIONS
 from crier.diagnosis.vips import VipLine
 from crier.ops.text import escape
 

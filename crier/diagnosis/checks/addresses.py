@@ -2,13 +2,13 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
 controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
-reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as `health.judge_health` derives
-it from these reports.
+reply to ARP or NDP for them.  `survey.vips_with_health` has the health of each VIP, as `health.judge_health`
+derives it from these reports.
 
 `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
 which it is skipped (`needs`).  `survey.cluster.documents` has each speaker's `/status` report (its own
 state), and `survey.cluster.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by
-node.  A VIP's verdict has at most one `cause`, a finding that says why the VIP does not work.
+node.  A VIP's health has at most one `cause`, a finding that says why the VIP does not work.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
 it) or `possible` (only a symptom was observed).  A finding with a `symptom` counts as the effect of another
@@ -47,14 +47,14 @@ def answers(survey: Survey) -> Iterator[Finding]:
     """Report the VIPs that do not work or may not work, except address conflicts, which
     `duplicates` reports.
     """
-    yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check != DUPLICATES_CHECK)
+    yield from (finding for finding in _group_vips_by_cause(survey) if finding.check != DUPLICATES_CHECK)
 
 
-def _group_verdicts_by_cause(survey: Survey) -> Iterator[Finding]:
+def _group_vips_by_cause(survey: Survey) -> Iterator[Finding]:
     """Yield one finding for each cause for which addresses do not work, or may not work."""
     groups: dict[tuple[str, ...], list[tuple[VipLine, Finding]]] = {}
-    for vip, verdict in survey.verdicts:
-        if cause := verdict.cause:
+    for vip, vip_health in survey.vips_with_health:
+        if cause := vip_health.cause:
             groups.setdefault((cause.severity, cause.about, cause.text), []).append((vip, cause))
     return map(_merge_vips, groups.values())
 
@@ -87,7 +87,7 @@ def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
 def duplicates(survey: Survey) -> Iterator[Finding]:
     """Report VIPs that a node, another host, or a Service without the same sharing key uses, too."""
     cluster, vips = survey.cluster, survey.cluster.vips
-    yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check == DUPLICATES_CHECK)
+    yield from (finding for finding in _group_vips_by_cause(survey) if finding.check == DUPLICATES_CHECK)
     yield from merge_findings("Address", _find_conflicting_hosts(survey))
     for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
         # A pool may offer a node's own address to Services.  For that, the kubelet must report the address
@@ -115,9 +115,9 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield each VIP for which a foreign host replies, unless the VIP's verdict names that host already.
+    """Yield each VIP for which a foreign host replies, unless the VIP's health names that host already.
 
-    A verdict has only one cause, and it changes only after a speaker has got a wrong reply twice.
+    That health has only one cause, and it changes only after a speaker has got a wrong reply twice.
     """
     if not survey.cluster.hosts:
         return
@@ -125,14 +125,14 @@ def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     # another node's reply as a bare MAC address, so the nodes' own MAC addresses are skipped below.
     nodes, routers = survey.cluster.macs, survey.cluster.routers
     without_speaker = survey.cluster.nodes_without_speaker
-    for vip, verdict in survey.verdicts:
+    for vip, vip_health in survey.vips_with_health:
         # `answered_by` has the names of nodes and, with colons, the MAC addresses of other hosts.
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:
                 host = explain_other_host(
                     mac, vip.address, routers, without_speaker, survey.cluster.namespace
                 )
-                if verdict.cause is None or verdict.cause.about != host.about:
+                if vip_health.cause is None or vip_health.cause.about != host.about:
                     yield vip.address, replace(host, text=str(host))
 
 

@@ -113,7 +113,12 @@ def unready(survey: Survey) -> Iterator[Finding]:
         return
     slices, found = group_by_service(cluster.slices), []
     # `is_obstacle`: no node may announce the VIP, which the check `answers` reports.
-    announced = {key for vip, verdict in survey.verdicts if not verdict.is_obstacle for key in vip.services}
+    announced = {
+        key
+        for vip, vip_health in survey.vips_with_health
+        if not vip_health.is_obstacle
+        for key in vip.services
+    }
     for key in sorted(announced):
         service, own_slices = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):

@@ -68,8 +68,8 @@ def _list_usable(part: EndpointSlice) -> list[Endpoint]:
 
 
 def _find_endpoint_nodes(part: EndpointSlice, vip: str) -> set[str]:
-    """Return the nodes of a slice's usable endpoints in the VIP's IP family; "" for one without a node."""
-    return {endpoint.node_name or "" for endpoint in _list_usable(part) if _is_in_family(endpoint, vip)}
+    """Return the nodes of a slice's usable endpoints in the VIP's IP family."""
+    return {endpoint.node_name for endpoint in _list_usable(part) if _is_in_family(endpoint, vip)}
 
 
 def _explain_missing_family(service: Service, vip: str) -> Finding:

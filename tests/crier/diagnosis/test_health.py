@@ -10,7 +10,7 @@ from crier.diagnosis.finding import Finding
 from crier.diagnosis.health import judge_health
 from crier.diagnosis.kube_proxy import MAX_STATUS_AGE
 from crier.diagnosis.observations import MAX_REPLY_AGE, Observations, RouteFault
-from crier.diagnosis.verdict import Verdict
+from crier.diagnosis.vip_health import VipHealth
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.speaker_documents import (
     Connection,
@@ -37,7 +37,7 @@ def report(node: str, **fields: Any) -> SpeakerVip:
     return SpeakerVip(VIP, **{**usual, **fields})
 
 
-def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Verdict:
+def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> VipHealth:
     """Judge a VIP.  `reports`: what is unusual in the report of each speaker."""
     usual: dict[str, Any] = {
         "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
@@ -49,9 +49,9 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Ver
 
 
 def test_ok_needs_an_answer_that_another_node_got() -> None:
-    verdict = seen()
-    assert (verdict.health, verdict.cause) == ("ok", None)
-    assert verdict.evidence == "n2, n3 got its reply 12 s ago"
+    result = seen()
+    assert (result.health, result.cause) == ("ok", None)
+    assert result.evidence == "n2, n3 got its reply 12 s ago"
 
 
 @pytest.mark.parametrize(
@@ -64,17 +64,17 @@ def test_ok_needs_an_answer_that_another_node_got() -> None:
     ids=["never asked", "old", "another owner"],
 )
 def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) -> None:
-    verdict = seen({"n2": others, "n3": others})
-    assert verdict.health == "unknown"
-    assert verdict.cause
-    assert str(verdict.cause.remedy) == "test from a host on its network: crier why default/web --lan eth0"
+    result = seen({"n2": others, "n3": others})
+    assert result.health == "unknown"
+    assert result.cause
+    assert str(result.cause.remedy) == "test from a host on its network: crier why default/web --lan eth0"
 
 
 def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
     isolated = {"answered_by": (), "is_isolated": True}
-    verdict = seen({"n2": isolated, "n3": isolated})
-    assert (verdict.health, verdict.cause) == ("ok", None)
-    assert "the nodes cannot test that" in verdict.evidence
+    result = seen({"n2": isolated, "n3": isolated})
+    assert (result.health, result.cause) == ("ok", None)
+    assert "the nodes cannot test that" in result.evidence
     assert seen({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
 
 
@@ -99,18 +99,18 @@ def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
 
 def test_answers_that_reach_no_node_reach_no_client() -> None:
     silent = {"anomaly": "unanswered", "answered_by": ()}
-    verdict = seen({"n2": silent, "n3": silent})
-    assert verdict.health == "unanswered"
-    assert verdict.cause
-    assert verdict.note == "n2, n3 get no answer from n1"
-    assert verdict.cause.about == "n1"
-    assert "port security" in verdict.cause.details
+    result = seen({"n2": silent, "n3": silent})
+    assert result.health == "unanswered"
+    assert result.cause
+    assert result.note == "n2, n3 get no answer from n1"
+    assert result.cause.about == "n1"
+    assert "port security" in result.cause.details
 
-    verdict = seen({"n2": silent})
-    assert verdict.health == "anomaly"
-    assert verdict.cause
-    assert verdict.cause.text == "n2 gets no answer from n1, but n3 does"
-    assert verdict.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
+    result = seen({"n2": silent})
+    assert result.health == "anomaly"
+    assert result.cause
+    assert result.cause.text == "n2 gets no answer from n1, but n3 does"
+    assert result.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
 
 
 def test_a_node_that_is_cut_off_is_no_witness() -> None:
@@ -123,32 +123,32 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
     """Many switches forward no multicast without MLD queries."""
     silent = {"anomaly": "unanswered", "answered_by": ()}
     reports = {node: report(node, **(silent if node != "n1" else {})) for node in NODES}
-    verdict = judge_health(
+    result = judge_health(
         Observations(address="fd00::200", now=NOW, reports=reports, reporting_nodes=frozenset(NODES))
     )
-    assert verdict.cause
-    assert "MLD" in verdict.cause.details
+    assert result.cause
+    assert "MLD" in result.cause.details
 
 
 @pytest.mark.parametrize(("host", "about"), [(STRANGER, f"host {STRANGER}"), ("n3", "n3")])
 def test_another_host_that_answers_is_named(host: str, about: str) -> None:
-    verdict = seen({"n2": {"anomaly": "answered_twice", "answered_by": ("n1", host)}})
-    assert verdict.health == "anomaly"
-    assert verdict.cause
-    assert verdict.cause.about == about
+    result = seen({"n2": {"anomaly": "answered_twice", "answered_by": ("n1", host)}})
+    assert result.health == "anomaly"
+    assert result.cause
+    assert result.cause.about == about
 
 
 def test_an_interface_that_no_node_has() -> None:
     lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}
-    verdict = seen({"n1": lacks})
-    assert verdict.health == "unanswered"
-    assert verdict.note == "n1 has no interface eth9; no host answers"
-    assert verdict.cause
-    assert "spec.interfaces" in str(verdict.cause.remedy)
+    result = seen({"n1": lacks})
+    assert result.health == "unanswered"
+    assert result.note == "n1 has no interface eth9; no host answers"
+    assert result.cause
+    assert "spec.interfaces" in str(result.cause.remedy)
     others = {"n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
     again = seen({**others, "n1": {"owner": "n2", "answering": False}})
     assert again.note.startswith("n2 has no interface eth9")
-    assert again.cause == verdict.cause, "one mistake is one cause on all nodes"
+    assert again.cause == result.cause, "one mistake is one cause on all nodes"
     alone = seen({"n1": lacks}, hosts={"n2": HostDocument("n2", (SpeakerInterface("eth9"),))}).cause
     assert alone
     assert alone.remedy.words.startswith("give n1 this interface"), "the others have it"
@@ -157,20 +157,20 @@ def test_an_interface_that_no_node_has() -> None:
 def test_why_no_node_may_announce_it() -> None:
     cause = Finding("error", "no L2Advertisement selects its pool")
     assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
-    verdict = judge_health(
+    result = judge_health(
         Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), obstacle=cause)
     )
-    assert (verdict.health, verdict.cause) == ("unanswered", cause)
+    assert (result.health, result.cause) == ("unanswered", cause)
 
 
 def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
     others = {node: report(node) for node in NODES[1:]}
-    verdict = seen(reports=None, reporting_nodes=frozenset(NODES[1:]))
-    assert verdict.health == "ok"
-    verdict = judge_health(
+    result = seen(reports=None, reporting_nodes=frozenset(NODES[1:]))
+    assert result.health == "ok"
+    result = judge_health(
         Observations(address=VIP, now=NOW, reports=others, reporting_nodes=frozenset(NODES[1:]))
     )
-    assert verdict.note == "n1 answers, although its speaker did not respond"
+    assert result.note == "n1 answers, although its speaker did not respond"
     old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
     assert (
         judge_health(Observations(address=VIP, now=NOW, reports=old, reporting_nodes=frozenset(old))).health
@@ -180,28 +180,28 @@ def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
 
 def test_a_stand_in_keeps_the_vip_healthy() -> None:
     away = {"n1": {"answering": False}, "n2": {"answering": True, "stand_in_for": "n1"}}
-    verdict = seen(away)
-    assert verdict.health == "ok"
-    assert verdict.note == "it stays on n1, whose speaker is away; n2 answers for it"
+    result = seen(away)
+    assert result.health == "ok"
+    assert result.note == "it stays on n1, whose speaker is away; n2 answers for it"
 
 
 BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
 
 
 def test_the_kube_proxy_of_the_owner_counts() -> None:
-    verdict = seen(kube_proxies=BROKEN)
-    assert verdict.health == "unknown", "its rules for older Services still work"
-    assert "`crier why default/web` tests its ports" in verdict.note
-    assert verdict.cause
-    assert "whose kube-proxy does not answer" in verdict.cause.text
-    assert "spec.nodeName=n1" in str(verdict.cause.remedy)
+    result = seen(kube_proxies=BROKEN)
+    assert result.health == "unknown", "its rules for older Services still work"
+    assert "`crier why default/web` tests its ports" in result.note
+    assert result.cause
+    assert "whose kube-proxy does not answer" in result.cause.text
+    assert "spec.nodeName=n1" in str(result.cause.remedy)
 
     served = {"n1": (Connection(VIP, 80),)}
     assert seen(kube_proxies=BROKEN, connections=served).health == "ok"
     refused = {"n1": (Connection(VIP, 80, error="no answer within 1 s"),)}
-    verdict = seen(kube_proxies=BROKEN, connections=refused)
-    assert verdict.health == "unserved"
-    assert verdict.note == "the address reaches n1, whose kube-proxy does not serve port 80"
+    result = seen(kube_proxies=BROKEN, connections=refused)
+    assert result.health == "unserved"
+    assert result.note == "the address reaches n1, whose kube-proxy does not serve port 80"
 
 
 @pytest.mark.parametrize(
@@ -226,11 +226,11 @@ def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
 
 def test_pods_that_do_not_answer_the_owner_are_named() -> None:
     pods = (Connection("10.1.2.1", 8080, "n2"), Connection("10.1.3.1", 8080, "n3", "no answer within 1 s"))
-    verdict = seen(connections={"n1": (Connection(VIP, 80), *pods)})
-    assert verdict.health == "unserved"
-    assert verdict.note.startswith("the address reaches n1, but pods on n3 do not answer there")
-    assert verdict.cause
-    assert verdict.cause.causes == ("the network or a network policy between n1 and n3", "the pods there")
+    result = seen(connections={"n1": (Connection(VIP, 80), *pods)})
+    assert result.health == "unserved"
+    assert result.note.startswith("the address reaches n1, but pods on n3 do not answer there")
+    assert result.cause
+    assert result.cause.causes == ("the network or a network policy between n1 and n3", "the pods there")
 
 
 @pytest.mark.parametrize(
@@ -251,24 +251,24 @@ def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
 
 
 def test_several_nodes_and_other_hosts() -> None:
-    verdict = seen({"n2": {"answering": True}})
-    assert (verdict.health, verdict.note) == ("several", "n1, n2 answer")
-    verdict = seen({"n2": {"claimed_by": STRANGER}})
-    assert verdict.health == "conflict"
+    result = seen({"n2": {"answering": True}})
+    assert (result.health, result.note) == ("several", "n1, n2 answer")
+    result = seen({"n2": {"claimed_by": STRANGER}})
+    assert result.health == "conflict"
     assert seen(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
     assert seen({node: {"owner": "n3"} for node in NODES}).health == "moving"
 
 
 def test_a_routed_address() -> None:
-    def routed(**fields: Any) -> Verdict:
+    def routed(**fields: Any) -> VipHealth:
         return judge_health(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), **fields))
 
     assert routed(announced_by=("n1",)).health == "ok"
     why = "the session with tor is Active"
-    verdict = routed(route_faults={"n1": RouteFault("tor", why)})
-    assert verdict.health == "unanswered"
-    assert verdict.cause
-    assert verdict.cause.suspects == (("BGPPeer", "tor"),)
+    result = routed(route_faults={"n1": RouteFault("tor", why)})
+    assert result.health == "unanswered"
+    assert result.cause
+    assert result.cause.suspects == (("BGPPeer", "tor"),)
     assert routed(announced_by=("n1",), kube_proxies=BROKEN).health == "unknown"
 
 

@@ -1,6 +1,6 @@
-"""Defines `Verdict`, the result of judging one VIP (an address of a LoadBalancer Service).
+"""Defines `VipHealth`, the result of judging one VIP (an address of a LoadBalancer Service).
 
-`health.py` and its helpers return a verdict for each VIP.  `crier status` and the status page print its
+`health.py` and its helpers return one for each VIP.  `crier status` and the status page print its
 health, and the check `answers` reports its cause.  Speakers are Crier's pods on the nodes.
 
 The owner is the node that has a VIP in layer 2.  The grade `possible` marks a finding whose cause was not
@@ -34,7 +34,7 @@ EXPLANATIONS: Final[Mapping[Health, str]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class VipHealth:
     """The health of a VIP, with its evidence or its cause."""
 
     health: Health
@@ -50,13 +50,13 @@ class Verdict:
     """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
 
 
-def unhealthy(health: Health, cause: Finding, note: str = "") -> Verdict:
-    """Return the verdict for a VIP that is not known to work.  The health sets the severity of the cause.
+def unhealthy(health: Health, cause: Finding, note: str = "") -> VipHealth:
+    """Return the health for a VIP that is not known to work.  The health sets the severity of the cause.
 
     `note` describes this VIP, if the text of the cause is worded for many VIPs.
     """
     severities: dict[Health, Severity] = {"unknown": "skipped", "moving": "warning"}
-    return Verdict(health, note or cause.text, replace(cause, severity=severities.get(health, "error")))
+    return VipHealth(health, note or cause.text, replace(cause, severity=severities.get(health, "error")))
 
 
 def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:
