@@ -20,7 +20,8 @@ import trio
 from crier.diagnosis.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.nodes import without_pod_failover
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, State
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.scales import State
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import VIEWER
 from crier.inspect.reader import SOURCES, ReadOptions

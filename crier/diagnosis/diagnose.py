@@ -32,7 +32,8 @@ from crier.diagnosis.checks import (
     return_path,
     serving,
 )
-from crier.diagnosis.finding import Finding, Severity, Subject
+from crier.diagnosis.finding import Finding, Subject
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.survey import DeclaredCheck, Survey
 from crier.inspect.cluster import ClusterState
 

@@ -11,21 +11,10 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Flag, auto
 from typing import Literal, NamedTuple, TypeAlias
 
+from crier.diagnosis.scales import STATE_OF_SEVERITY, Grade, Severity, State
 from crier.ops.remedies import Remedy
 from crier.ops.text import some
 
-Severity: TypeAlias = Literal["error", "warning", "hint", "note", "skipped", "ok"]
-"""Errors and warnings are problems.  A hint says what could be better, and a note needs no action."""
-State: TypeAlias = Literal["ok", "warn", "fail", "skipped"]
-"""The coarser form of `Severity` that `crier doctor`, `why` and `verify` print."""
-Grade: TypeAlias = Literal["seen", "follows", "possible"]
-"""How well the cause is known.  This decides what a finding may say.
-
-- `seen`: a speaker or the API has observed the cause itself.  The finding names the cause, and the fix.
-- `follows`: the configuration proves the cause.  The finding says the same.
-- `possible`: only a symptom was observed.  The text is the symptom, with `tested_from`, `ruled_out` and
-  `causes`.  The remedy is the one command that tells the causes apart, and it changes nothing.
-"""
 Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
 """The kinds of subjects.  The only `Program` is Crier's controller."""
 
@@ -140,13 +129,7 @@ class Finding:
 
     @property
     def state(self) -> State:
-        states: dict[Severity, State] = {
-            "error": "fail",
-            "warning": "warn",
-            "hint": "warn",
-            "skipped": "skipped",
-        }
-        return states.get(self.severity, "ok")
+        return STATE_OF_SEVERITY[self.severity]
 
     def with_remedy_for(self, subjects: Container[Subject]) -> Finding:
         """Return a merged finding with the remedy for the first of its subjects that is in `subjects`."""

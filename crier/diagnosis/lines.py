@@ -10,7 +10,7 @@ removed or get another meaning.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -25,15 +25,6 @@ from crier.kube.model.pool import Counters, PoolObject
 from crier.ops.text import some
 from crier.version import sort_key
 
-TONES: Final[Mapping[str, str]] = {
-    **dict.fromkeys(("ok", "alive", "yes"), "good"),
-    **dict.fromkeys(("moving", "unknown", "suspect", "away", "warning", "warn", "partial"), "warn"),
-    **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved"), "bad"),
-    **dict.fromkeys(("dead", "error", "fail"), "bad"),
-    **dict.fromkeys(("left", "skipped", "no"), "plain"),
-    "info": "info",
-}
-"""How good or bad each state in a table is.  The terminal and the status page choose its colour by that."""
 MAX_INT64: Final = 2**63 - 1
 """Limit for counts of addresses.  An IPv6 pool can have more than a 64-bit integer holds."""
 

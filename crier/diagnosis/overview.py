@@ -12,7 +12,7 @@ A move is a change of the node that announces a Service.  A finding's grade says
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final
 
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
@@ -25,6 +25,7 @@ from crier.diagnosis.lines import (
     controller_line,
     count_versions,
 )
+from crier.diagnosis.scales import STATUS_OF_SEVERITY, StatusSeverity
 from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -40,7 +41,7 @@ MAX_MOVES: Final = 200
 class Problem:
     """The result of a check (a `Finding`), in the form that the JSON of `crier status` has."""
 
-    severity: Literal["error", "warning", "info"]
+    severity: StatusSeverity
     about: str
     text: str
     remedy: str = ""
@@ -63,7 +64,7 @@ class Problem:
         if finding.names("Program") and (waiting_services := some(finding.names("Service"))):
             effect = f"; no address for {waiting_services}"
         return cls(
-            severity="error" if finding.severity == "error" else "warning" if finding.is_problem else "info",
+            severity=STATUS_OF_SEVERITY[finding.severity],
             about=finding.about or finding.check,
             text="; ".join(filter(None, (finding.text + effect, finding.background))),
             remedy=str(remedy),

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.diagnosis.finding import Grade
+from crier.diagnosis.scales import Grade
 from crier.ops.remedies import Remedy, shell, watch_packets
 
 _LIST_BPF_PROGRAMS: Final = shell("bpftool", "net", "show")

@@ -9,28 +9,11 @@ observed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Final, Literal, TypeAlias
 
-from crier.diagnosis.finding import Finding, Severity, Symptom, named
+from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.scales import SEVERITY_OF_HEALTH, Health
 from crier.ops.remedies import Remedy
-
-Health: TypeAlias = Literal[
-    "ok", "moving", "unanswered", "several", "conflict", "anomaly", "unserved", "unknown"
-]
-"""The values are in the JSON of `crier status`, so they never change."""
-EXPLANATIONS: Final[Mapping[Health, str]] = {
-    "ok": "only the owner answers",
-    "moving": "it is moving to another node",
-    "unanswered": "no host answers",
-    "several": "several nodes answer",
-    "conflict": "another host uses the address",
-    "anomaly": "some nodes get its reply, others get none or one from another host",
-    "unserved": "it reaches its node, but the node does not serve it",
-    "unknown": "nothing shows whether it works",
-}
-"""Each health in words, for the status page.  "Answer" means an ARP or NDP reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +38,7 @@ def unhealthy(health: Health, cause: Finding, note: str = "") -> VipHealth:
 
     `note` describes this VIP, if the text of the cause is worded for many VIPs.
     """
-    severities: dict[Health, Severity] = {"unknown": "skipped", "moving": "warning"}
-    return VipHealth(health, note or cause.text, replace(cause, severity=severities.get(health, "error")))
+    return VipHealth(health, note or cause.text, replace(cause, severity=SEVERITY_OF_HEALTH[health]))
 
 
 def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:

@@ -32,7 +32,8 @@ from crier.diagnosis.obstacles import BGP_FIXES, Fix, add_command, explain_endpo
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.refused import find_refused, find_refused_cause
 from crier.diagnosis.restored_label import advise_on_restored_label
-from crier.diagnosis.vip_health import Health, VipHealth
+from crier.diagnosis.scales import Health
+from crier.diagnosis.vip_health import VipHealth
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (

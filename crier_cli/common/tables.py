@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from crier.diagnosis.history import Move
-from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
+from crier.diagnosis.lines import ControllerLine, NodeLine, PoolLine, VersionLine, count_text
+from crier.diagnosis.scales import TONES
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
 from crier.ops.text import format_age, some

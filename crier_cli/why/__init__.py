@@ -7,6 +7,6 @@ A step is one stage of that path with its result, such as the allocation of the 
   speaker_probes.py   lets the speakers (Crier's pods on the nodes) connect to the Service
   local_probes.py     connects from this machine; `client_location.py` says what that proves
   client_path.py      turns the results of both into steps, and into the table of `port_table.py`
-  verdict.py          has the rule for the verdict; `conclusion.py` applies it, and words the result
+  conclusion.py       words the verdict; `causes.py` chooses the fault that it names
   command.py          puts the parts together and prints the result; `egress.py` adds the SNAT of the pods
 """

@@ -25,7 +25,8 @@ import msgspec
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.return_path import find_asymmetry, find_interfaces
 from crier.diagnosis.conflicts import explain_other_host
-from crier.diagnosis.finding import Finding, Severity, Symptom, named, step
+from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
 from crier.diagnosis.vips import VipLine, find_addresses, find_skip_reason
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
@@ -35,7 +36,7 @@ from crier.ops.text import format_age, format_ranges, some
 from crier.policy.network_policy import is_within
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.port_table import Outcome, PortRow, combine
+from crier_cli.why.port_table import PortRow, combine
 from crier_cli.why.steps import StepName
 
 THIS_MACHINE: Final = "this machine"
@@ -545,10 +546,7 @@ def _describe_replies(replies: Sequence[ClientFlows]) -> Iterator[Finding]:
 
 def _read_outcome(failure: Finding) -> Outcome:
     """Return the outcome of a port that has this step.  Only a `CLIENT` step reports a fault of the port."""
-    outcomes: dict[Severity, Outcome] = {"error": "fail", "warning": "partial"}
-    return (
-        outcomes.get(failure.severity, "inconclusive") if failure.check == StepName.CLIENT else "inconclusive"
-    )
+    return OUTCOME_OF_SEVERITY[failure.severity] if failure.check == StepName.CLIENT else "inconclusive"
 
 
 def _make_inconclusive_failure(doubt: str) -> Finding:

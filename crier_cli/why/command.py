@@ -16,7 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from crier.diagnosis.finding import Finding, Grade, State
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.scales import Grade, State, Verdict
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
@@ -29,6 +30,7 @@ from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled, Table
+from crier_cli.why.causes import find_cause
 from crier_cli.why.client_path import ClientPath, LocalProbe, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
@@ -37,7 +39,6 @@ from crier_cli.why.port_table import PortRow, has_differences, make_ports_table
 from crier_cli.why.service_path import NodeRole, ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
 from crier_cli.why.steps import StepName
-from crier_cli.why.verdict import Verdict, find_cause
 
 MAX_EVENTS: Final = 5
 MAX_STEPS: Final = 6

@@ -2,7 +2,7 @@
 
 The input is the result of each step on the path from a client to the Service.  "It works" needs proof from a
 client for each port of each address: a connection from this machine, or replies to real clients in a node's
-conntrack.  Without a fault and without that proof, the verdict is "Not confirmed".  `verdict.py` has the
+conntrack.  Without a fault and without that proof, the verdict is "Not confirmed".  `decide_verdict` has the
 rule.
 
 Steps and the results of the cluster's checks are `Finding`s.  A finding's `symptom` is what was observed, and
@@ -18,16 +18,26 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, Literal, NamedTuple
 
-from crier.diagnosis.finding import Finding, Grade, Symptom
+from crier.diagnosis.finding import Finding, Symptom
+from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
 from crier.kube.model.service import Service
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell
 from crier.ops.text import format_ranges, some
+from crier_cli.why.causes import find_cause, is_fault, rank
 from crier_cli.why.client_path import LocalProbe
-from crier_cli.why.port_table import MAX_NAMED_RANGES, PortRow, Unproven, find_unproven
+from crier_cli.why.port_table import (
+    MAX_NAMED_RANGES,
+    WORKS_IN_PART,
+    PortRow,
+    Unproven,
+    describe_partial_success,
+    find_unproven,
+    passes_any_connection,
+    proves_all_ports,
+)
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.steps import StepName
-from crier_cli.why.verdict import VERDICTS, Reach, Verdict, find_cause, find_reach, is_fault, rank
 
 UNTESTED_SYMPTOMS: Final = Symptom.CLIENTS_FAIL | Symptom.SPLIT_BRAIN | Symptom.SECOND_RESPONDER
 """Symptoms that clients can have although the tests succeed."""
@@ -71,22 +81,18 @@ class Results(NamedTuple):
 
 def conclude(results: Results) -> Conclusion:
     """Return the verdict.  Name the most basic fault, or else the first missing proof, or else the proof."""
-    faults = list(filter(is_fault, results.steps))
-    doubts = list(_find_doubts(results))
-    verdict, opening = VERDICTS[bool(faults), _find_reach(results, has_doubts=bool(doubts))]
+    faults, doubts = list(filter(is_fault, results.steps)), list(_find_doubts(results))
+    has_tested_all_addresses = {row.address for row in results.rows} == set(results.path.addresses)
+    is_proven = proves_all_ports(results.rows) and has_tested_all_addresses and not doubts
+    verdict = decide_verdict(has_fault=bool(faults), is_proven=is_proven, passes_any=_passes_any(results))
     if faults:
-        cause = min((find_cause(each, results.path.findings) for each in faults), key=rank)
-        opening = NOT_ABOUT_CLIENTS.get(cause.check, opening)
-        if not cause.remedy.words:
-            return Conclusion(
-                verdict, f"{opening}: {cause}", Remedy("run all checks", DOCTOR_COMMAND), "possible"
-            )
-        return Conclusion(verdict, f"{opening}: {cause}", cause.remedy, cause.grade)
-    risks = sorted((each for each in results.steps if each.explains & UNTESTED_SYMPTOMS), key=rank)
+        cause = min((find_cause(step, results.path.findings) for step in faults), key=rank)
+        return _describe_fault(verdict, _choose_opening(results, verdict, is_proven=is_proven), cause)
+    risks = sorted((step for step in results.steps if step.explains & UNTESTED_SYMPTOMS), key=rank)
     asymmetry = _describe_asymmetry(results)
     if verdict == "unconfirmed":
-        return _describe_unconfirmed(results, opening, doubts, risks, asymmetry)
-    return _describe_success(results, opening, risks, asymmetry)
+        return _describe_unconfirmed(results, doubts, risks, asymmetry)
+    return _describe_success(results, risks, asymmetry)
 
 
 def _find_doubts(results: Results) -> Iterator[Finding]:
@@ -103,18 +109,40 @@ def _find_doubts(results: Results) -> Iterator[Finding]:
     yield from (each for each in steps if each.check == StepName.EGRESS and each.symptom)
 
 
-def _find_reach(results: Results, *, has_doubts: bool) -> Reach:
-    """Return the reach that the table of ports shows, corrected by what is about no single port."""
-    if any(each.symptom & Symptom.ADDRESS_CONFLICT for each in results.steps):
-        return Reach.NOTHING
-    reach = find_reach(results.rows)
-    has_doubts |= {row.address for row in results.rows} != set(results.path.addresses)
-    # A `PORT` step also fails if the node cannot connect to a pod, which a client's test may miss by luck.
-    has_failed = any(is_fault(each) and each.check == StepName.PORT for each in results.steps)
-    if reach is Reach.NOTHING:
-        is_untested = all("fail" not in (row.this_machine, row.other_nodes) for row in results.rows)
-        return Reach.SOME if has_failed and is_untested and results.path.reaches_some_pods else reach
-    return Reach.SOME if has_failed or (has_doubts and reach is Reach.CLIENTS) else reach
+def _passes_any(results: Results) -> bool:
+    """Return whether at least one connection has reached the Service."""
+    if any(step.symptom & Symptom.ADDRESS_CONFLICT for step in results.steps):
+        return False  # the replies may come from the foreign host
+    if passes_any_connection(results.rows):
+        return True
+    # Without a failure over the LAN, it also counts that a node reaches some of the pods directly.
+    fails_over_lan = any("fail" in (row.this_machine, row.other_nodes) for row in results.rows)
+    return _has_failed_on_node(results) and results.path.reaches_some_pods and not fails_over_lan
+
+
+def _has_failed_on_node(results: Results) -> bool:
+    """Return whether a serving node cannot connect to the Service, or to one of its pods.
+
+    A client's test can miss such a pod by luck.
+    """
+    return any(is_fault(step) and step.check == StepName.PORT for step in results.steps)
+
+
+def _choose_opening(results: Results, verdict: Verdict, *, is_proven: bool) -> str:
+    """Return the first words for a Service with a fault."""
+    if verdict == "broken":
+        return "It does not work"
+    is_proof_doubtful = proves_all_ports(results.rows) and not is_proven
+    if is_proof_doubtful or _has_failed_on_node(results):
+        return WORKS_IN_PART
+    return describe_partial_success(results.rows)
+
+
+def _describe_fault(verdict: Verdict, opening: str, cause: Finding) -> Conclusion:
+    text = f"{NOT_ABOUT_CLIENTS.get(cause.check, opening)}: {cause}"
+    if not cause.remedy.words:
+        return Conclusion(verdict, text, Remedy("run all checks", DOCTOR_COMMAND), "possible")
+    return Conclusion(verdict, text, cause.remedy, cause.grade)
 
 
 def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
@@ -184,7 +212,7 @@ def _explain_untestable(
 
 
 def _describe_unconfirmed(
-    results: Results, opening: str, doubts: Sequence[Finding], risks: Sequence[Finding], asymmetry: str
+    results: Results, doubts: Sequence[Finding], risks: Sequence[Finding], asymmetry: str
 ) -> Conclusion:
     """Say how far the tests have got, and why that proves nothing.
 
@@ -203,7 +231,7 @@ def _describe_unconfirmed(
         "skipped", "a node's own connection to it fails", Remedy("run all checks", DOCTOR_COMMAND)
     )
     reason = next(chain(doubts, risks, unknown, unproven), otherwise)
-    text = f"{opening}: {progress}, but {reason}"
+    text = f"Not confirmed: {progress}, but {reason}"
     # Whatever the reason is, the first line names the ports that fail here, or that `crier` cannot test.
     text += "".join(f"; {each}" for each, is_needed in unproven.items() if is_needed and each != reason)
     if asymmetry:
@@ -213,17 +241,17 @@ def _describe_unconfirmed(
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
 
 
-def _describe_success(results: Results, opening: str, risks: Sequence[Finding], asymmetry: str) -> Conclusion:
+def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str) -> Conclusion:
     """Name the proof, and the clients for which it does not hold."""
     connected = [each for each in results.local if each.open_ports]
     untested = tuple(_list_untested(results, asymmetry))
     if any(not row.this_machine for row in results.rows):
-        opening += " from this machine, and" if connected else ":"
+        opening = "It works from this machine, and" if connected else "It works:"
         text = f"{opening} clients got replies in the last minute."
     elif all(each.has_tested_close for each in connected):
-        text = f"{opening} from this machine: connections open and close. No request was sent."
+        text = "It works from this machine: connections open and close. No request was sent."
     else:
-        text = f"{opening} from this machine, as far as a handshake shows."
+        text = "It works from this machine, as far as a handshake shows."
     if asymmetry:
         text += f" {asymmetry}"
     for risk in risks:

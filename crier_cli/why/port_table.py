@@ -10,20 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
+from crier.diagnosis.scales import Outcome
 from crier.ops.text import format_ranges
 from crier_cli.common.output import Table
 from crier_cli.common.tables import mark
 
-Outcome: TypeAlias = Literal["ok", "partial", "fail", "inconclusive", ""]
-"""The result of a test at one place; "" if there was none.
-
-With `partial`, some connections have worked.  An `inconclusive` test has failed, but a client need not, for
-example because a policy blocks the test's sender.
-"""
 FAILURES: Final = frozenset({"partial", "fail"})
+SUCCESSES: Final = frozenset({"ok", "partial"})
+"""The outcomes in which at least one connection has failed, and those in which at least one has worked."""
 MAX_NAMED_RANGES: Final = 20
+WORKS_IN_PART: Final = "It works only in part"
 
 
 class Unproven(Enum):
@@ -77,6 +75,37 @@ def combine(outcomes: Iterable[Outcome]) -> Outcome:
     found = set(outcomes) - {""}
     conclusive = found - {"inconclusive"}
     return "partial" if len(conclusive) > 1 else min(conclusive or found, default="")
+
+
+def proves_all_ports(rows: Sequence[PortRow]) -> bool:
+    """Return whether a client gets through on every port, and no test has failed."""
+    return bool(rows) and all(row.is_proven and not row.has_failed for row in rows)
+
+
+def passes_any_connection(rows: Sequence[PortRow]) -> bool:
+    """Return whether anything gets through.  If the places disagree, the one nearest to a client counts."""
+    if any(row.this_machine in SUCCESSES or row.serves_clients for row in rows):
+        return True
+    if any(row.this_machine == "fail" for row in rows):
+        return False
+    if over_lan := {row.other_nodes for row in rows} & {"ok", "partial", "fail"}:
+        return over_lan != {"fail"}
+    # A node's connection to itself does not cross the LAN.  It only shows that a failure is not complete.
+    return any(row.has_failed for row in rows) and any(row.serving_nodes in SUCCESSES for row in rows)
+
+
+def describe_partial_success(rows: Sequence[PortRow]) -> str:
+    """Return who gets through to a Service that has a fault, as the first words of `crier why`."""
+    if proves_all_ports(rows):
+        return "Clients get through, but it has a fault"
+    if any(row.this_machine in SUCCESSES for row in rows):
+        return WORKS_IN_PART
+    if failing_here := [row for row in rows if row.this_machine == "fail"]:
+        serves_others = all(row.serves_clients for row in failing_here)
+        return "Other clients get through, but not this machine" if serves_others else WORKS_IN_PART
+    if any(row.has_failed or row.serves_clients for row in rows):
+        return WORKS_IN_PART
+    return "Other nodes get through, but it has a fault"
 
 
 def find_unproven(rows: Sequence[PortRow]) -> dict[tuple[Unproven, str, str], list[int]]:

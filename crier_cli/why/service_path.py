@@ -28,11 +28,12 @@ from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
 from crier.diagnosis.conflicts import DUPLICATES_CHECK
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
+from crier.diagnosis.finding import Finding, Subject, Symptom, named, step
 from crier.diagnosis.history import moves
 from crier.diagnosis.node_entries import describe_entry
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
 from crier.diagnosis.refused import explain_refused, find_refused, may_concern
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine, explain_obstacle, find_skip_reason
 from crier.election.candidates import L2Objection, ServiceDecision

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TypeAlias
 
-from crier.diagnosis.lines import TONES
+from crier.diagnosis.scales import TONES
 from crier.ops.text import escape
 
 Row: TypeAlias = tuple[str, ...]

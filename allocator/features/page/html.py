@@ -20,7 +20,7 @@ from allocator.features.page import timeline
 from allocator.features.page.elements import Row, folded, node, section, table, tag
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
 from crier.diagnosis.overview import Overview, Problem
-from crier.diagnosis.vip_health import EXPLANATIONS
+from crier.diagnosis.scales import HEALTH_IN_WORDS
 from crier.diagnosis.vips import VipLine
 from crier.ops.text import escape
 
@@ -177,7 +177,7 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
         note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
         # The tooltip explains the health.  For a healthy VIP with only BGP, it has the evidence instead.
-        meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else EXPLANATIONS[vip.health]
+        meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else HEALTH_IN_WORDS[vip.health]
         rows.append(
             (
                 f"<code>{escape(vip.address)}</code>",

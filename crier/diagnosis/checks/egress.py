@@ -23,8 +23,9 @@ from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.return_path import find_gateway
-from crier.diagnosis.finding import Finding, Grade, Severity, merge_findings
+from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.obstacles import explain_endpoints
+from crier.diagnosis.scales import Grade, Severity
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidates import serving_endpoints

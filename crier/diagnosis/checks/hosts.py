@@ -24,8 +24,9 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Severity, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix, add_command
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine, try_parse
 from crier.inspect.speaker_documents import HostDocument, KernelRoute

@@ -19,10 +19,11 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Severity, Symptom, merge_findings, named
+from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.persistence import KERNEL_REFUSAL, advise_on_bpf_problem
+from crier.diagnosis.scales import Severity
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
 from crier.election.cluster_state import group_by_service

@@ -10,6 +10,7 @@ from typing import get_args
 
 import pytest
 
+from crier.diagnosis.scales import Outcome
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows, LanConnection
 from crier.inspect.speaker_documents import Connection, WhyDocument
@@ -20,8 +21,7 @@ from crier_cli.common.command import Exit
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain, render_all
-from crier_cli.why.port_table import Outcome, PortRow
-from crier_cli.why.verdict import Reach, find_reach
+from crier_cli.why.port_table import PortRow, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports
 from tests.crier_cli.builders import NODES, cluster
 from tests.crier_cli.why.rendering import show
@@ -62,9 +62,9 @@ def table_of(found: Explanation) -> list[str]:
 def test_only_a_table_with_proof_in_each_row_reaches_clients() -> None:
     good = PortRow(WEB, "TCP", 80, "ok")
     for here, clients, others, own in product(get_args(Outcome), repeat=4):
-        reach = find_reach([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
+        is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
         has_proof = here == "ok" or (not here and clients == "ok")
-        assert (reach is Reach.CLIENTS) == (has_proof and not {"fail", "partial"} & {others, own})
+        assert is_proven == (has_proof and not {"fail", "partial"} & {others, own})
 
 
 def test_one_udp_port_does_not_vouch_for_another() -> None:

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace as change
 
 from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.scales import decide_verdict
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
@@ -16,7 +17,6 @@ from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
-from crier_cli.why.verdict import VERDICTS, Reach
 from tests.crier.diagnosis.builders import (
     TWO_NETWORKS,
     UP,
@@ -52,12 +52,11 @@ def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explan
     return explain(state, state.services[KEY], NODES_CONNECT if has_tcp else {}, own, flows)
 
 
-def test_the_rule_is_complete_and_only_proof_without_a_fault_works() -> None:
-    assert VERDICTS.keys() == set(product((False, True), Reach))
-    for (has_fault, reach), (verdict, words) in VERDICTS.items():
-        assert (verdict == "works") == (not has_fault and reach is Reach.CLIENTS)
+def test_only_proof_without_a_fault_works() -> None:
+    for has_fault, is_proven, passes_any in product((False, True), repeat=3):
+        verdict = decide_verdict(has_fault=has_fault, is_proven=is_proven, passes_any=passes_any)
+        assert (verdict == "works") == (is_proven and not has_fault)
         assert (verdict in ("partial", "broken")) == has_fault
-        assert verdict != "unconfirmed" or not words.startswith("It works")
 
 
 @pytest.mark.parametrize(
