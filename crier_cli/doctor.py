@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from crier.diagnosis.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.nodes import without_pod_failover
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding

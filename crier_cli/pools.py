@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.diagnosis.lines import PoolLine, pool_lines
-from crier.diagnosis.vips import pool_index, read_node_entries, vip_lines
+from crier.diagnosis.observer import pool_index, read_node_entries
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.policy.taken_addresses import find_expiry, find_taken

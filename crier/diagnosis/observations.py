@@ -16,8 +16,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from crier.diagnosis.checks.vip.vip_health import VipHealth
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.vip_health import VipHealth
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.distributions import KUBEADM, Distribution
 from crier.ops.remedies import Remedy, shell

@@ -13,23 +13,16 @@ observed).
 
 from __future__ import annotations
 
-import json
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Mapping
 from enum import Enum
-from itertools import chain
 from typing import Final
 
-from crier.diagnosis.finding import Finding, named
 from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.election.reasons import Limit, NotAnnounceable, ServedByNode, UsedByNode
 from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
-from crier.kube.model.endpoints import Endpoint, EndpointSlice
-from crier.kube.model.node import EXCLUDE_LABEL, Node
-from crier.kube.model.service import Service
-from crier.ops.remedies import Remedy, describe_slices, edit, edit_service, kubectl, shell
+from crier.kube.model.node import EXCLUDE_LABEL
+from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
 from crier.policy.node_addresses import NodeAddress
 
@@ -58,18 +51,6 @@ class Fix(Enum):
     ASK = "read the reason of each node"
     """No speaker has named a cause, so the user must look at the details of `crier why`."""
 
-
-BGP_FIXES: Final = frozenset(
-    {
-        Fix.ROUTE,
-        Fix.ROUTE_FROM_NODES,
-        Fix.ROUTE_TO_PEERS,
-        Fix.PEER_WITH_NODES,
-        Fix.PEER_WITH_FAMILY,
-        Fix.DEFINE_COMMUNITIES,
-    }
-)
-"""The fixes for a Service that BGP should announce, but does not."""
 
 USE_NODE_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
 _ANOTHER_ADDRESS: Final = "remove it from the IPAddressPool, and give the Service another address"
@@ -154,96 +135,3 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
     return describe_obstacle(f"no node may announce it ({reasons})", excluded[first], first)
-
-
-def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
-    """Return a fix with the shell command for this Service.  `pool` is the Service's pool, or ""."""
-    if fix in (Fix.ADVERTISE, Fix.ROUTE):
-        return Remedy(
-            fix.value, _create_advertisement_command("BGP" if fix is Fix.ROUTE else "L2", pool, namespace)
-        )
-    # No general command starts pods, so START_PODS gets none.
-    if fix in (Fix.START_PODS, Fix.MOVE_PODS):
-        return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
-    if fix is Fix.ASK:
-        return Remedy(fix.value, shell("crier", "why", service, "-o", "wide"))
-    kinds = {
-        Fix.PEER_WITH_FAMILY: "bgppeers",
-        Fix.SELECT_NODES: "l2advertisements",
-        Fix.ADD_TO_POOL: "ipaddresspools",
-        Fix.PEER_WITH_NODES: "bgppeers",
-    }
-    return Remedy(fix.value, edit(kinds.get(fix, "bgpadvertisements"), namespace))
-
-
-def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> str:
-    item = {
-        "apiVersion": "metallb.io/v1beta1",
-        "kind": f"{protocol}Advertisement",
-        "metadata": {"generateName": f"{pool or 'all'}-"},
-        "spec": {"ipAddressPools": [pool]} if pool else {},
-    }
-    return f"{shell('echo', json.dumps(item))} | {kubectl(namespace, 'create', '-f', '-')}"
-
-
-def count_pods(endpoints: Iterable[Endpoint]) -> int:
-    """Return the number of pods behind these endpoints.  A dual-stack pod is an endpoint in two
-    EndpointSlices.
-    """
-    # Count the distinct endpoints of each IP family, and take the larger number.
-    addresses = {each.addresses: ":" in "".join(each.addresses) for each in endpoints}
-    return max(Counter(addresses.values()).values(), default=0)
-
-
-def explain_endpoints(
-    service: Service, slices: Iterable[EndpointSlice], nodes: Mapping[str, Node]
-) -> Finding:
-    """Return why a Service has no ready endpoint.  `nodes` has all nodes by name."""
-    endpoints = [each for part in slices for each in part.endpoints]
-    selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
-    if not endpoints:
-        return _explain_no_pod(service, selector, nodes.values())
-    count = count_pods(endpoints)
-    text = "its pod is not ready" if count == 1 else f"none of its {count} pods is ready"
-    for name in sorted(nodes.keys() & {each.node_name for each in endpoints}):
-        for fault in find_pressures(nodes[name]):
-            return replace(fault, text=f"{text}, because {fault.text}")
-        if not nodes[name].ready:
-            next_step = Remedy(
-                "check its power, network and kubelet", shell("kubectl", "describe", "node", name)
-            )
-            return Finding("error", f"{text}, because {name} is not ready", next_step, grade="seen")
-    command = kubectl(service.namespace, "describe", "pods", "-l", selector)
-    if not selector:
-        command = describe_slices(service.namespace, service.name)
-    return Finding("error", text, Remedy("find out why they are not ready", command), grade="seen")
-
-
-def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> Finding:
-    """Return why a Service has no endpoint at all, not even an unready one."""
-    if not selector:
-        remedy = Remedy("set its spec.selector, or create an EndpointSlice for it", edit_service(service.key))
-        return Finding("error", "it has no selector and no endpoint", remedy, grade="follows")
-    text = f"its selector {selector} matches no running pod"
-    # an evicted pod is no endpoint any more
-    if pressure := next(chain.from_iterable(map(find_pressures, nodes)), None):
-        command = kubectl(service.namespace, "get", "pods", "-l", selector, "-o", "wide")
-        causes = "a wrong selector", f"an eviction, because {pressure.text}"
-        return Finding("error", text, Remedy("list its pods", command), grade="possible", causes=causes)
-    remedy = Remedy("start its pods, or correct its spec.selector", edit_service(service.key))
-    return Finding("error", text, remedy, grade="seen")
-
-
-def find_pressures(node: Node) -> Iterator[Finding]:
-    """Yield a finding for each pressure condition of a node (disk, memory, PIDs), under which pods are
-    evicted.
-    """
-    name, prune = node.name, shell("crictl", "rmi", "--prune")
-    for kind in node.pressures:
-        what, remedy = {
-            "DiskPressure": ("disk space", Remedy(f"delete old logs and unused images; on {name}", prune)),
-            "MemoryPressure": ("memory", Remedy(f"give the pods on {name} memory limits, or move some away")),
-            "PIDPressure": ("process ids", Remedy(f"find the pod on {name} that starts too many processes")),
-        }[kind]
-        text = f"{name} has no free {what} ({kind}): its kubelet evicts pods and starts no new ones"
-        yield Finding("error", text, remedy, named("Node", name), grade="seen")

@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.lines import node_lines, pool_lines
-from crier.diagnosis.vips import judge_vips, pool_index
+from crier.diagnosis.observer import pool_index
+from crier.diagnosis.vips import judge_vips
 from crier.inspect.cluster import ClusterState
 
 

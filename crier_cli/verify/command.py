@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.step_names import StepName
 from crier.inspect.reader import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
@@ -28,7 +29,6 @@ from crier_cli.verify import failover, findings, objects
 from crier_cli.verify.findings import CheckedVip
 from crier_cli.verify.stage import Stage
 from crier_cli.why.command import explain
-from crier_cli.why.steps import StepName
 
 EPILOG: Final = """\
 Everything that it creates is in a namespace of its own, which it deletes at the end.

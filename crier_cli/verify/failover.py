@@ -16,6 +16,7 @@ import trio
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import Speaker
 from crier.inspect.reader import ReadOptions
 from crier.kube.resources import PODS
@@ -27,7 +28,6 @@ from crier_cli.verify.backend import GREETING
 from crier_cli.verify.client import PORT
 from crier_cli.verify.findings import CheckedVip, longest_gap
 from crier_cli.verify.stage import Stage
-from crier_cli.why.steps import StepName
 
 RESTART_TIMEOUT: Final = 30.0
 POLL_INTERVAL: Final = 0.5

@@ -17,8 +17,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from crier.diagnosis.checks.gossip import members
-from crier.diagnosis.checks.programs import balancing, speakers
+from crier.diagnosis.checks.persistence import balancing
+from crier.diagnosis.checks.programs import speakers
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.step_names import StepName
 from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BgpPlacement
@@ -28,7 +30,6 @@ from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
 from crier_cli.why.command import Explanation
-from crier_cli.why.steps import StepName
 
 GUIDE: Final = "docs/operating.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"

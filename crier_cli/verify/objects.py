@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
@@ -22,7 +23,6 @@ from crier.kube.model.timestamps import parse_time
 from crier.ops.remedies import Remedy
 from crier.ops.text import some
 from crier_cli.verify.client import PORT
-from crier_cli.why.steps import StepName
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABELS: Final = {MANAGED_BY: "crier-verify"}

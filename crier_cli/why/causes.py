@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from crier.diagnosis.finding import Finding, Symptom
-from crier_cli.why.steps import StepName
+from crier.diagnosis.step_names import StepName
 
 
 def is_fault(step: Finding) -> bool:

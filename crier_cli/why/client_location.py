@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from crier.diagnosis.vips import is_off_subnet, try_parse
+from crier.diagnosis.observer import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import KernelRoute
 from crier.policy.network_policy import is_within

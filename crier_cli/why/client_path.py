@@ -24,10 +24,12 @@ import msgspec
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.return_path import find_asymmetry, find_interfaces
-from crier.diagnosis.conflicts import explain_other_host
+from crier.diagnosis.checks.vip.conflicts import explain_other_host
 from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.observer import find_addresses, find_skip_reason
 from crier.diagnosis.scales import OUTCOME_OF_SEVERITY, Outcome
-from crier.diagnosis.vips import VipLine, find_addresses, find_skip_reason
+from crier.diagnosis.step_names import StepName
+from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.kube.model.service import Service
@@ -37,7 +39,6 @@ from crier.policy.network_policy import is_within
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.port_table import PortRow, combine
-from crier_cli.why.steps import StepName
 
 THIS_MACHINE: Final = "this machine"
 ANTI_SPOOFING: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"

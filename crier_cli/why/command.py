@@ -18,6 +18,7 @@ from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.scales import Grade, State, Verdict
+from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
@@ -38,7 +39,6 @@ from crier_cli.why.local_probes import probe_from_this_machine
 from crier_cli.why.port_table import PortRow, has_differences, make_ports_table
 from crier_cli.why.service_path import NodeRole, ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
-from crier_cli.why.steps import StepName
 
 MAX_EVENTS: Final = 5
 MAX_STEPS: Final = 6

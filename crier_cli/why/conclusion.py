@@ -20,6 +20,7 @@ from typing import Final, Literal, NamedTuple
 
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.scales import Grade, Verdict, decide_verdict
+from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
 from crier.kube.model.service import Service
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell
@@ -37,7 +38,6 @@ from crier_cli.why.port_table import (
     proves_all_ports,
 )
 from crier_cli.why.service_path import ServicePath
-from crier_cli.why.steps import StepName
 
 UNTESTED_SYMPTOMS: Final = Symptom.CLIENTS_FAIL | Symptom.SPLIT_BRAIN | Symptom.SECOND_RESPONDER
 """Symptoms that clients can have although the tests succeed."""

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.dynamic_pools import WantedLease
 from crier.kube.model.service import Service
-from crier_cli.why.steps import StepName
 
 
 def explain_dynamic_addresses(cluster: ClusterState, service: Service) -> Iterator[Finding]:

@@ -19,13 +19,13 @@ from msgspec.structs import asdict
 
 from crier.diagnosis.checks.egress import EXCLUDED_POD_PROBLEMS, find_pod_nodes, requests_egress
 from crier.diagnosis.finding import Finding, Symptom, step
+from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import format_age, some
 from crier_cli.common.output import Table
-from crier_cli.why.steps import StepName
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""

@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace as replace_fields
 
-from crier.diagnosis.vips import is_off_subnet, try_parse
+from crier.diagnosis.observer import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, SYNS, LanConnection
 from crier.kube.model.service import Service

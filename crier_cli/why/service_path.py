@@ -22,20 +22,24 @@ from itertools import product
 from typing import Final
 
 from crier.diagnosis.admission import Admissions
-from crier.diagnosis.bgp_failover import describe_bgp_failover
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
+from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
-from crier.diagnosis.conflicts import DUPLICATES_CHECK
+from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK
+from crier.diagnosis.checks.vip.endpoints import count_pods, explain_endpoints
+from crier.diagnosis.checks.vip.node_entries import describe_entry
+from crier.diagnosis.checks.vip.refused import explain_refused, find_refused, may_concern
+from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Subject, Symptom, named, step
 from crier.diagnosis.history import moves
-from crier.diagnosis.node_entries import describe_entry
-from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
-from crier.diagnosis.refused import explain_refused, find_refused, may_concern
+from crier.diagnosis.observer import find_skip_reason
+from crier.diagnosis.obstacles import find_obstacle
 from crier.diagnosis.scales import Severity
+from crier.diagnosis.step_names import StepName
 from crier.diagnosis.survey import Survey
-from crier.diagnosis.vips import NODE_PROTOCOL, VipLine, explain_obstacle, find_skip_reason
+from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidates import L2Objection, ServiceDecision
 from crier.election.moves import MoveReason
 from crier.election.own_addresses import find_own_addresses
@@ -50,7 +54,6 @@ from crier.ops.text import format_ranges, printable, some
 from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
 from crier_cli.why.dynamic_pools import explain_dynamic_addresses
-from crier_cli.why.steps import StepName
 
 CHECKS_WITH_OWN_STEP: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
 """The checks whose findings are left out, because a step says the same about this Service alone."""

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
+from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
 from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overwritten import find_overwritten

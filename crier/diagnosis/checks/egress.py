@@ -23,9 +23,10 @@ from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.return_path import find_gateway
+from crier.diagnosis.checks.vip.endpoints import explain_endpoints
 from crier.diagnosis.finding import Finding, merge_findings
-from crier.diagnosis.obstacles import explain_endpoints
 from crier.diagnosis.scales import Grade, Severity
+from crier.diagnosis.step_names import StepName
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidates import serving_endpoints
@@ -40,7 +41,6 @@ from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packe
 from crier.ops.text import printable, some
 from crier.policy.network_policy import is_within
 
-EGRESS: Final = "egress"
 EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})
 """The kinds of problems that exclude some pods from SNAT.  The Service's remaining pods are not affected."""
 _REPLY_PATH_PROBLEMS: Final = frozenset({"no_path", "not_passed_on"})
@@ -72,7 +72,7 @@ _PROPOSED_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|e
 """Matches the annotations that a speaker may propose as a remedy.  No other text gets into a command."""
 
 
-@check(EGRESS)
+@check(StepName.EGRESS.value)
 def egress(survey: Survey) -> Iterator[Finding]:
     """Report all faults of egress.  Without a fault, say for which Services replies were seen."""
     egress_services, faults = [], []

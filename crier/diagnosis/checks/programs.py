@@ -15,21 +15,21 @@ finding that `explains` this symptom at the same node, address or Service.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
-from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem
+from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
-from crier.diagnosis.persistence import KERNEL_REFUSAL, advise_on_bpf_problem
+from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
 from crier.diagnosis.survey import Survey, check
-from crier.diagnosis.vips import read_kube_proxies
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import port_of
-from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus, PortCheck
+from crier.inspect.speaker_documents import PortCheck
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, kubectl, shell
 
@@ -266,63 +266,3 @@ def kube_proxies(survey: Survey) -> Iterator[Finding]:
         if (problem := kube_proxy_problem(state, survey.cluster.at))
     )
     return merge_findings("Node", found)
-
-
-@check("keeping")
-def persistence(survey: Survey) -> Iterator[Finding]:
-    """Report nodes without connection persistence, which keeps connections open when an address moves."""
-    return _check_feature(
-        {node: document.keeping for node, document in survey.cluster.documents.items()},
-        "hint",
-        off="the speaker is older, or has --keep-connections=false",
-        ok="have connection persistence",
-        fault="no connection persistence, so moving a VIP resets its connections",
-        section="Connections are not kept",
-    )
-
-
-@check("balancing")
-def balancing(survey: Survey) -> Iterator[Finding]:
-    """Report nodes that take no part in `--balance`, which spreads an address's connections over
-    all nodes.
-    """
-    return _check_feature(
-        {node: document.balancing for node, document in survey.cluster.documents.items()},
-        "warning",
-        off="its speaker runs without --balance",
-        ok="serve every address",
-        fault="does not balance with all nodes",
-        section="Balancing does not work",
-    )
-
-
-def _check_feature(
-    states: Mapping[str, KeepingStatus | BalancingStatus], severity: Severity, **texts: str
-) -> Iterator[Finding]:
-    """Report the nodes on which a feature is off or has a problem, if at least one node has it on.
-
-    `texts` has the words for a node where it is `off`, for a `fault`, for the case that all is `ok`, and the
-    `section` of docs/operating.md.
-    """
-    if not any(state.enabled for state in states.values()):
-        return
-    found = []
-    for node, state in states.items():
-        if why := state.problem if state.enabled else texts["off"]:
-            # `silent` lists the peers that do not return this node's test frames.
-            grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
-            # A feature that a flag has turned off is the user's choice, and gets the caller's `severity`.  If
-            # the kernel has refused the BPF program, the user does not expect that, so it is always a
-            # warning.
-            fault = Finding(
-                "warning" if KERNEL_REFUSAL in why else severity,
-                f"{texts['fault']}: {why}",
-                remedy,
-                grade=grade,
-                symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
-                suspects=named("Node", *state.silent),
-            )
-            found.append((node, fault))
-    yield from merge_findings("Node", found)
-    if not found:
-        yield Finding("ok", f"all {len(states)} nodes {texts['ok']}")

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crier.diagnosis.webhooks import delete_command
+from crier.diagnosis.checks.webhooks import delete_command
 from crier.inspect.surroundings import WEBHOOKS
 from crier.ops.remedies import kubectl, shell
 from crier.ops.text import printable

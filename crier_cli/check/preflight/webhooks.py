@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crier.diagnosis.webhooks import find_unserved_webhooks
+from crier.diagnosis.checks.webhooks import find_unserved_webhooks
 from crier.kube.model.webhooks import Webhook
 from crier_cli.check.preflight.findings import ClusterFinding
 from crier_cli.check.preflight.snapshot import Snapshot

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from crier.diagnosis.bgp_failover import describe_bgp_failover
+from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
 from crier.diagnosis.diagnose import diagnose
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerBgpSession

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import pkgutil
 from collections.abc import Mapping
 from dataclasses import replace
@@ -16,6 +17,7 @@ from crier.diagnosis import checks as check_modules
 from crier.diagnosis.diagnose import ALL_CHECKS
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.overview import overview
+from crier.diagnosis.survey import DeclaredCheck
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (
     ControlPlaneStatus,
@@ -502,10 +504,11 @@ def test_a_cluster_without_kube_proxy_hears_nothing_about_its_modes() -> None:
     assert "network plugin" in check.text
 
 
-def test_the_checks_of_every_module_run() -> None:
+def test_every_declared_check_runs() -> None:
     """If this fails, add the new module to `ALL_CHECKS`."""
-    modules = pkgutil.iter_modules(check_modules.__path__, f"{check_modules.__name__}.")
-    assert {rule.find.__module__ for rule in ALL_CHECKS} == {module.name for module in modules}
+    names = pkgutil.walk_packages(check_modules.__path__, f"{check_modules.__name__}.")
+    members = (member for each in names for member in vars(importlib.import_module(each.name)).values())
+    assert {member for member in members if isinstance(member, DeclaredCheck)} == set(ALL_CHECKS)
 
 
 def test_findings_are_joined_only_if_nothing_but_the_remedy_differs() -> None:

@@ -7,9 +7,9 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from crier.diagnosis.checks.persistence import advise_on_bpf_problem
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overview import overview
-from crier.diagnosis.persistence import advise_on_bpf_problem
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject

@@ -7,8 +7,8 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.obstacles import find_obstacle
-from crier.diagnosis.vips import explain_obstacle
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision
 from crier.inspect.cluster import Controller, Speaker
 from crier.inspect.objects import ProgramPod

@@ -15,10 +15,10 @@ import crier
 from bgp_lite import PeerConfig
 from bgp_lite.diagnosis import connect_failed, no_open, notification_received
 from bgp_lite.wire.messages import Notification
-from crier.diagnosis.conflicts import explain_other_host
+from crier.diagnosis.checks.vip.conflicts import explain_other_host
+from crier.diagnosis.checks.vip.endpoints import count_pods
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.obstacles import count_pods
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import (

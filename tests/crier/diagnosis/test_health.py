@@ -1,4 +1,4 @@
-"""Tests `crier.diagnosis.health`: what clients see, and why."""
+"""Tests `crier.diagnosis.checks.vip.health`: what clients see, and why."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from crier.diagnosis.checks.vip.health import judge_health
+from crier.diagnosis.checks.vip.vip_health import VipHealth
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.health import judge_health
 from crier.diagnosis.kube_proxy import MAX_STATUS_AGE
 from crier.diagnosis.observations import MAX_REPLY_AGE, Observations, RouteFault
-from crier.diagnosis.vip_health import VipHealth
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.speaker_documents import (
     Connection,

@@ -7,9 +7,9 @@ import shlex
 from dataclasses import replace
 from typing import Any
 
+from crier.diagnosis.checks.vip.unannounced import explain_obstacle
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.obstacles import find_obstacle
-from crier.diagnosis.vips import explain_obstacle
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import Endpoint, EndpointSlice

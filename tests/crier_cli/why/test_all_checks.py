@@ -90,7 +90,8 @@ WITHOUT_SUCH_ERROR = {
     "links": "loss same_mac",
     "nodes": "down drains pressure renamed",
     "placement": "failed_moves",
-    "programs": "balancing controller kube_proxies lateness persistence versions",
+    "programs": "controller kube_proxies lateness versions",
+    "persistence": "balancing persistence",
     "return_path": "return_path",
     "serving": "cannot_serve other_hosts",
 }

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from crier.diagnosis.conflicts import explain_other_host
+from crier.diagnosis.checks.vip.conflicts import explain_other_host
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import LOOKUP_INTERVAL, MAX_LOOKUPS, NodeMacs

@@ -7,17 +7,15 @@ option that they have left off.  `crier doctor` and `crier why` call it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
 
 from crier.diagnosis.bgp_routes import ESTABLISHED
 from crier.diagnosis.finding import Finding, merge_findings
+from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.annotations import GOSSIP_FAILOVER_ANNOTATION
 from crier.kube.model.bgppeer import BgpPeer, read_bgp_peers
 from crier.ops.remedies import Remedy, kubectl
-
-CHECK: Final = "bgp-failover"
 
 
 def describe_bgp_failover(
@@ -54,11 +52,11 @@ def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_a
     outage = "a dead node would get its share of the traffic"
     if session.med and not session.failover_problem:
         text = f"{outage} for less than a second (failover by gossip), if the router compares the MED"
-        return Finding("ok", text, check=CHECK)
+        return Finding("ok", text, check=StepName.BGP_FAILOVER)
     if session.bfd == "Up" and session.bfd_time:
-        return Finding("ok", f"{outage} for {session.bfd_time:g} s (BFD)", check=CHECK)
+        return Finding("ok", f"{outage} for {session.bfd_time:g} s (BFD)", check=StepName.BGP_FAILOVER)
     if session.bfd == "Up":
-        return Finding("ok", f"{outage} until BFD notices it", check=CHECK)
+        return Finding("ok", f"{outage} until BFD notices it", check=StepName.BGP_FAILOVER)
     text = f"{outage} for up to {peer.hold_time} s, the hold time" if peer.hold_time else f"{outage} for ever"
     if not is_annotated:
         command = kubectl(
@@ -69,8 +67,8 @@ def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_a
             command,
         )
         text += f", without BFD or {GOSSIP_FAILOVER_ANNOTATION}"  # `crier why` prints no remedy for a hint
-        return Finding("hint", text, remedy, grade="follows", check=CHECK)
+        return Finding("hint", text, remedy, grade="follows", check=StepName.BGP_FAILOVER)
     why = session.failover_problem or "a speaker is too old for it"
     remedy = Remedy("docs/failover.md#bgp-without-bfd says when it starts; otherwise use BFD")
     evidence = f"failover by gossip is not in effect: {why}"
-    return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=CHECK)
+    return Finding("hint", text, remedy, grade="seen", evidence=evidence, check=StepName.BGP_FAILOVER)

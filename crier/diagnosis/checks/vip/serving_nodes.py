@@ -16,14 +16,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.vip.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem, name_proxy
+from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import Connection
-from crier.ops.remedies import Remedy, kubectl, watch_packets
+from crier.kube.model.distributions import Distribution
+from crier.ops.remedies import Remedy, kubectl, shell, watch_packets
 from crier.ops.text import format_ranges, some
 
+HEALTH_URL: Final = "http://localhost:10256/healthz"
 CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 
 
@@ -70,7 +72,7 @@ def _name_ports(connections: Sequence[Connection]) -> str:
 
 def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -> Finding:
     """Return the finding for a VIP on a node whose kube-proxy has a problem.  `effect` ends the sentence."""
-    text = f"the address reaches {node}, whose {name_proxy(has_kube_proxy=observed.has_kube_proxy)} {effect}"
+    text = f"the address reaches {node}, whose {_name_proxy(has_kube_proxy=observed.has_kube_proxy)} {effect}"
     fault = kube_proxy_fault(node, problem, observed.distribution, has_kube_proxy=observed.has_kube_proxy)
     return replace(
         fault, text=text, explains=Symptom.NONE, symptom=Symptom.PORT_FAILS, suspects=named("Node", node)
@@ -124,3 +126,33 @@ def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection])
         causes = network, "a wrong targetPort"
     cause = symptom_finding(text, next_step, Symptom.PODS_FAIL, node, *(pod.node for pod in failed_pods))
     return replace(cause, causes=causes)
+
+
+def _name_proxy(*, has_kube_proxy: bool) -> str:
+    """Return what to call the program on kube-proxy's health port, which a replacement may use, too."""
+    return "kube-proxy" if has_kube_proxy else "service proxy (kube-proxy or its replacement)"
+
+
+def kube_proxy_fault(node: str, problem: str, distribution: Distribution, *, has_kube_proxy: bool) -> Finding:
+    """Return the finding for a node on which kube-proxy's health port shows a problem.
+
+    `has_kube_proxy` is False if no speaker has identified kube-proxy itself.  A network plugin may then serve
+    the port, so the finding is only a warning, and does not advise a restart.
+    """
+    text = f"its {_name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
+    if not has_kube_proxy:
+        next_step = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", HEALTH_URL))
+        causes = "it has exited or hangs", "its health port 10256 is turned off"
+        return Finding(
+            "warning", text, next_step, grade="possible", causes=causes, explains=Symptom.PORT_FAILS
+        )
+    text += ", so new and changed Services do not work there"
+    remedy = _advise_restart(node, distribution)
+    return Finding("error", text, remedy, grade="seen", explains=Symptom.PORT_FAILS)
+
+
+def _advise_restart(node: str, distribution: Distribution) -> Remedy:
+    if distribution.restart_kube_proxy:
+        return Remedy(f"restart it; on {node}", shell(*distribution.restart_kube_proxy))
+    selectors = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
+    return Remedy("restart it", kubectl("kube-system", "delete", "pod", *selectors))

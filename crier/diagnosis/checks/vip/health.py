@@ -25,11 +25,11 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from crier.diagnosis.conflicts import explain_other_host, find_conflict
+from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_conflict
+from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
+from crier.diagnosis.checks.vip.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.serving_nodes import judge_serving_nodes
-from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_arp
 from crier.ops.text import format_age, some

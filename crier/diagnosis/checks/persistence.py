@@ -11,9 +11,13 @@ are marked by a low TTL.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from typing import Final
 
-from crier.diagnosis.scales import Grade
+from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.scales import Grade, Severity
+from crier.diagnosis.survey import Survey, check
+from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.remedies import Remedy, shell, watch_packets
 
 _LIST_BPF_PROGRAMS: Final = shell("bpftool", "net", "show")
@@ -67,3 +71,63 @@ def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: b
         # The filter matches the TTL in IPv4 and the hop limit in IPv6.
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     return "seen", Remedy(f"docs/operating.md, section {section}, says what a node needs")
+
+
+@check("keeping")
+def persistence(survey: Survey) -> Iterator[Finding]:
+    """Report nodes without connection persistence, which keeps connections open when an address moves."""
+    return _check_feature(
+        {node: document.keeping for node, document in survey.cluster.documents.items()},
+        "hint",
+        off="the speaker is older, or has --keep-connections=false",
+        ok="have connection persistence",
+        fault="no connection persistence, so moving a VIP resets its connections",
+        section="Connections are not kept",
+    )
+
+
+@check("balancing")
+def balancing(survey: Survey) -> Iterator[Finding]:
+    """Report nodes that take no part in `--balance`, which spreads an address's connections over
+    all nodes.
+    """
+    return _check_feature(
+        {node: document.balancing for node, document in survey.cluster.documents.items()},
+        "warning",
+        off="its speaker runs without --balance",
+        ok="serve every address",
+        fault="does not balance with all nodes",
+        section="Balancing does not work",
+    )
+
+
+def _check_feature(
+    states: Mapping[str, KeepingStatus | BalancingStatus], severity: Severity, **texts: str
+) -> Iterator[Finding]:
+    """Report the nodes on which a feature is off or has a problem, if at least one node has it on.
+
+    `texts` has the words for a node where it is `off`, for a `fault`, for the case that all is `ok`, and the
+    `section` of docs/operating.md.
+    """
+    if not any(state.enabled for state in states.values()):
+        return
+    found = []
+    for node, state in states.items():
+        if why := state.problem if state.enabled else texts["off"]:
+            # `silent` lists the peers that do not return this node's test frames.
+            grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
+            # A feature that a flag has turned off is the user's choice, and gets the caller's `severity`.  If
+            # the kernel has refused the BPF program, the user does not expect that, so it is always a
+            # warning.
+            fault = Finding(
+                "warning" if KERNEL_REFUSAL in why else severity,
+                f"{texts['fault']}: {why}",
+                remedy,
+                grade=grade,
+                symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
+                suspects=named("Node", *state.silent),
+            )
+            found.append((node, fault))
+    yield from merge_findings("Node", found)
+    if not found:
+        yield Finding("ok", f"all {len(states)} nodes {texts['ok']}")

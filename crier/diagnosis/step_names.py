@@ -7,9 +7,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from crier.diagnosis import bgp_failover
-from crier.diagnosis.checks import egress
-
 
 class StepName(StrEnum):
     """The name of a step.  The values are in the JSON output, so they never change.
@@ -27,7 +24,7 @@ class StepName(StrEnum):
     LAYER2 = "layer 2"
     """Which nodes may announce the Service by ARP or NDP (its candidates)."""
     BGP = "bgp"
-    BGP_FAILOVER = bgp_failover.CHECK
+    BGP_FAILOVER = "bgp-failover"
     """For how long routers would send traffic to a dead node."""
     NODE = "node"
     """Why the VIP is on this candidate."""
@@ -51,7 +48,7 @@ class StepName(StrEnum):
     """The replies to real clients that a node's conntrack has seen."""
     HERE = "here"
     """A test from this machine that proves nothing, or was not sent."""
-    EGRESS = egress.EGRESS
+    EGRESS = "egress"
     SOURCE_PORT = "source-port"
 
     # only in `crier verify`

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from crier.diagnosis.checks.vip.endpoints import explain_endpoints
+from crier.diagnosis.checks.vip.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.obstacles import explain_endpoints
-from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.election.candidates import find_only_nodes, serving_endpoints
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointSlice

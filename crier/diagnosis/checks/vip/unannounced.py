@@ -1,0 +1,181 @@
+"""Turns the speakers' reason why no node may announce a Service (an *obstacle*) into a finding with a
+command.
+
+For example, a speaker (Crier's pod on a node) reports that no L2Advertisement selects the pool of
+default/web.  Its report, a `HinderedServices`, has that text, all Services with the same obstacle, and the
+kind of remedy (a `Fix`).  This module adds the command that creates an L2Advertisement for this pool.  It
+also looks for a cause that speakers cannot see, such as an L2Advertisement that exists, but is invalid or in
+the wrong namespace.
+
+`crier status`, `why` and `doctor` show the result.  Its grade is `follows` if the configuration proves the
+cause, and `possible` if it is a guess.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+import msgspec
+
+from crier.diagnosis.checks.vip.endpoints import explain_endpoints
+from crier.diagnosis.checks.vip.refused import find_refused_cause
+from crier.diagnosis.finding import Finding, Symptom
+from crier.diagnosis.legacy_messages import read_fix, read_labeled_node, read_remedy
+from crier.diagnosis.obstacles import Fix
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import HinderedServices, Mistake
+from crier.kube.model.distributions import GUIDE
+from crier.kube.model.endpoints import EndpointSlice
+from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
+from crier.ops.text import some
+
+BGP_FIXES: Final = frozenset(
+    {
+        Fix.ROUTE,
+        Fix.ROUTE_FROM_NODES,
+        Fix.ROUTE_TO_PEERS,
+        Fix.PEER_WITH_NODES,
+        Fix.PEER_WITH_FAMILY,
+        Fix.DEFINE_COMMUNITIES,
+    }
+)
+"""The fixes for a Service that BGP should announce, but does not."""
+
+
+def read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
+    """Return for each Service without a layer 2 candidate why that is so, or why BGP does not announce it.
+
+    A `HinderedServices` is one reason with the Services that it affects.  A speaker lists those for layer 2
+    in `unannounced`, and those for BGP in `unrouted`.  The reason is shown only if no node announces the
+    Service by either protocol.
+    """
+    documents = cluster.documents
+    # All speakers compute the same candidates for layer 2, so one speaker's list is enough.  For BGP, each
+    # node has its own reasons (`unrouted`).
+    groups = next(filter(None, (each.unannounced for each in documents.values())), ())
+    obstacles = {key: group for group in groups for key in group.services}
+    reports: dict[str, dict[str, HinderedServices]] = {}
+    for node, document in documents.items():
+        for group in document.unrouted or ():
+            for key in group.services:
+                reports.setdefault(key, {})[node] = group
+    for key, obstacle in obstacles.items():
+        if _may_be_routed(cluster, read_fix(obstacle)):
+            obstacles[key] = _explain_unrouted(reports.get(key, {}))
+    return obstacles
+
+
+def _may_be_routed(cluster: ClusterState, fix: Fix | None) -> bool:
+    """Return whether a Service for which layer 2 needs this fix may be meant for BGP."""
+    if cluster.bgp_advertisements:
+        return fix in (Fix.ADVERTISE, Fix.ROUTE)
+    return fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread
+
+
+def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServices:
+    """Return why no node announces a Service by BGP.  `reasons` has each speaker's own reason, by node."""
+    if not reasons:
+        why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
+        return HinderedServices(why, fix=Fix.ASK.name)
+    # A node that the BGPAdvertisement selects has a more specific reason than "not selected".
+    best = min(reasons.values(), key=lambda group: group.fix == Fix.ROUTE_FROM_NODES.name)
+    nodes = some(node for node, group in reasons.items() if group.why == best.why)
+    why = f"no L2Advertisement selects it, and no node announces it by BGP ({nodes}: {best.why})"
+    return msgspec.structs.replace(best, why=why)
+
+
+def explain_obstacle(
+    cluster: ClusterState,
+    group: HinderedServices,
+    key: str,
+    pool: str,
+    slices: Iterable[EndpointSlice] | None,
+    refused: Sequence[Mistake] = (),
+) -> Finding:
+    """Return the finding for a Service that no node may announce: the speakers' reason, with a remedy.
+
+    Args:
+        group: the reason as a speaker reports it.
+        key: the Service, as `namespace/name`.
+        slices: the Service's EndpointSlices; None if they were not read.
+        refused: the invalid configuration objects, one of which may be the real cause.
+    """
+    fix, service = read_fix(group), cluster.services[key]
+    if cause := find_refused_cause(cluster, refused, fix, pool):
+        return replace(cause, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else cause
+    # A Service without a selector and without EndpointSlices has nothing behind it.  But the status page
+    # drops the selectors to save memory, which it marks as unread "annotations".  Then an empty selector
+    # proves nothing.
+    is_without_selector = not slices and "annotations" not in cluster.unread
+    if fix is Fix.START_PODS and slices is not None and (service.selector or is_without_selector):
+        return explain_endpoints(service, slices, cluster.nodes)
+    remedy = (
+        add_command(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
+    )
+    wanted = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}.get(fix) if fix else None
+    ignored = some(str(each) for each in cluster.surroundings.misplaced if each.kind == wanted)
+    finding = Finding(
+        "error",
+        group.why,
+        _advise_on_restored_label(cluster, read_labeled_node(group)) or remedy,
+        grade="possible" if fix is Fix.ASK else "follows",
+        evidence=f"Crier ignores {ignored}" if ignored else "",
+    )
+    return replace(finding, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else finding
+
+
+def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
+    """Return a fix with the shell command for this Service.  `pool` is the Service's pool, or ""."""
+    if fix in (Fix.ADVERTISE, Fix.ROUTE):
+        return Remedy(
+            fix.value, _create_advertisement_command("BGP" if fix is Fix.ROUTE else "L2", pool, namespace)
+        )
+    # No general command starts pods, so START_PODS gets none.
+    if fix in (Fix.START_PODS, Fix.MOVE_PODS):
+        return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
+    if fix is Fix.ASK:
+        return Remedy(fix.value, shell("crier", "why", service, "-o", "wide"))
+    kinds = {
+        Fix.PEER_WITH_FAMILY: "bgppeers",
+        Fix.SELECT_NODES: "l2advertisements",
+        Fix.ADD_TO_POOL: "ipaddresspools",
+        Fix.PEER_WITH_NODES: "bgppeers",
+    }
+    return Remedy(fix.value, edit(kinds.get(fix, "bgpadvertisements"), namespace))
+
+
+def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> str:
+    item = {
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": f"{protocol}Advertisement",
+        "metadata": {"generateName": f"{pool or 'all'}-"},
+        "spec": {"ipAddressPools": [pool]} if pool else {},
+    }
+    return f"{shell('echo', json.dumps(item))} | {kubectl(namespace, 'create', '-f', '-')}"
+
+
+def _advise_on_restored_label(cluster: ClusterState, labeled_node: str) -> Remedy | None:
+    """Return the remedy for a node whose distribution restores its exclude label; None for any other node.
+
+    A speaker cannot give this advice itself, because it does not know the names of Crier's workloads.
+    """
+    node = cluster.nodes.get(labeled_node)
+    if node is None or not node.restores_exclude_label:
+        return None
+    words = (
+        f"{cluster.distribution.name} restores the label, so let Crier ignore it; to keep this flag in "
+        f"upgrades, see {GUIDE}"
+    )
+    workloads = (
+        next((each.pod.workload for each in cluster.speakers if each.pod.workload), "daemonset/speaker"),
+        next(
+            (each.pod.workload for each in cluster.controllers if each.pod.workload), "deployment/controller"
+        ),
+    )
+    patch = [{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--ignore-exclude-lb"}]
+    return Remedy(
+        words, kubectl(cluster.namespace, "patch", *workloads, "--type=json", "-p", json.dumps(patch))
+    )
