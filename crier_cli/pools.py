@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import PoolLine, pool_lines
 from crier.diagnosis.observer import pool_index, read_node_entries
-from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.reader import ReadOptions
 from crier.policy.taken_addresses import find_expiry, find_taken

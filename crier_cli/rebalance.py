@@ -18,9 +18,9 @@ from urllib.parse import urlencode
 
 import trio
 
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.spread import Relocation, uneven_vips
-from crier.diagnosis.vips import vip_lines
 from crier.inspect import move_tests
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanDocument

@@ -33,9 +33,9 @@ from crier.diagnosis.checks import (
     return_path,
     serving,
 )
+from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject
 from crier.diagnosis.scales import Severity
-from crier.diagnosis.survey import DeclaredCheck, Survey
 from crier.inspect.cluster import ClusterState
 
 ALL_CHECKS: Final = tuple(

@@ -1,7 +1,7 @@
 """Defines `Observations`: everything that is known about one VIP (an address of a LoadBalancer Service).
 
-`vips.py` collects the observations, and `health.py` judges them.  Most come from the speakers, Crier's pods
-on the nodes.  One speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP
+`observer.py` collects the observations, and `checks/vip/` judges them.  Most come from the speakers, Crier's
+pods on the nodes.  One speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP
 request or neighbor solicitation for it (a self-check), and report which hosts replied.
 
 The owner is the node that gets the VIP's packets in layer 2.  In a speaker's report, `answering` says that
@@ -16,12 +16,13 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from crier.diagnosis.checks.vip.vip_health import VipHealth
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.vip_health import VipHealth
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip
 from crier.kube.model.distributions import KUBEADM, Distribution
 from crier.ops.remedies import Remedy, shell
 from crier.policy.node_addresses import NodeAddress
+from crier.policy.node_entries import NodeEntry
 
 MAX_REPLY_AGE: Final = 180.0
 """Seconds for which the result of a self-check counts.  Speakers check each VIP once a minute."""
@@ -57,10 +58,10 @@ class Observations:
     """The nodes whose speakers have returned their `/status`, even if it does not list this VIP."""
     node_with_address: NodeAddress | None = None
     """The node that has the VIP as one of its own addresses, which is a conflict."""
-    serving_node: str = ""
-    """The node whose own address the VIP is on purpose, because a pool names exactly that address."""
-    serving_node_health: VipHealth | None = None
-    """Whether packets reach `serving_node` (`node_entries.py`); None if there is no such node."""
+    node_entry: NodeEntry | None = None
+    """Set if the VIP is a node's own address on purpose, because a pool names exactly that address."""
+    node_entry_health: VipHealth | None = None
+    """Whether packets reach that node; None without `node_entry`."""
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""
     nodes_without_speaker: Mapping[str, str] = field(default_factory=dict)
@@ -97,6 +98,11 @@ class Observations:
     def service(self) -> str:
         """The first Service with the VIP, for the commands in remedies."""
         return self.services[0] if self.services else "SERVICE"
+
+    @property
+    def serving_node(self) -> str:
+        """The node whose own address the VIP is on purpose; "" for a normal VIP."""
+        return self.node_entry.node if self.node_entry else ""
 
     @property
     def read_events(self) -> Remedy:

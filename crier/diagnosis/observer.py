@@ -3,7 +3,7 @@
 `ClusterState` has the reports by speaker, Crier's pod on a node: `cluster.documents` has each one's `/status`
 (its own state), and `cluster.hosts` its `/host` (the node's interfaces and routes).  To judge 192.0.2.10, one
 needs what all speakers say about that address.  So this module sorts the reports by VIP, converts their times
-to this machine's clock, and drops those that prove nothing.  `vips.py` then has each VIP judged, for `crier`
+to this machine's clock, and drops those that prove nothing.  `checks/vip/` then judges each VIP, for `crier`
 and the status page.
 
 In layer 2, a VIP's owner is the node that gets its packets.  The other speakers test it with ARP requests or
@@ -19,19 +19,15 @@ import msgspec
 
 from crier.diagnosis.admission import Admission, Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peers
-from crier.diagnosis.checks.vip.node_entries import judge_entry
-from crier.diagnosis.checks.vip.refused import find_refused
-from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
-from crier.diagnosis.finding import Finding
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.overwritten import find_overwritten
-from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyStatus, SpeakerVip, WhyDocument
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolIndex, read_pools
+from crier.policy.dynamic_pools import resolve_pools
 from crier.policy.network_policy import is_within
 from crier.policy.node_addresses import find_node_addresses
 from crier.policy.node_entries import NodeEntry, find_node_entries
@@ -64,10 +60,6 @@ class _Observer:
         """The nodes' own addresses that a pool offers to Services on purpose."""
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
-        self._obstacles = read_obstacles(cluster)
-        self._refused = find_refused(cluster) if self._obstacles else []
-        """The configuration objects that Crier ignores because they are invalid."""
-        self._slices = group_by_service(cluster.slices)
         self._hosts = cluster.hosts
         self._cut_off = {
             node
@@ -99,7 +91,6 @@ class _Observer:
         route_faults = self._receivers.problems(peers, vip) if peers else {}
         pool = _find_pool(cluster, self._index, address, services)
         reports = self._reports.get(vip, {})
-        entry = self._node_entries.get(address) if address else None
         return Observations(
             address=vip,
             services=tuple(services),
@@ -109,14 +100,12 @@ class _Observer:
             # `_kube_proxies` has an entry for each speaker that has responded.
             reporting_nodes=self._kube_proxies.keys(),
             node_with_address=self._node_addresses.get(address) if address else None,
-            serving_node=entry.node if entry else "",
-            serving_node_health=judge_entry(cluster, entry, services, self._slices) if entry else None,
+            node_entry=self._node_entries.get(address) if address else None,
             routers=self._routers,
             nodes_without_speaker=self._nodes_without_speaker,
             arp_proxies=self._arp_proxies,
             announced_by=tuple(sorted(peers.keys() - route_faults.keys())),
             route_faults=route_faults,
-            obstacle=self._find_obstacle(services, pool),
             kube_proxies=self._kube_proxies,
             has_kube_proxy=self._has_kube_proxy,
             distribution=cluster.distribution,
@@ -127,16 +116,6 @@ class _Observer:
             vip_count=len(self.vips),
             namespace=cluster.namespace,
         )
-
-    def _find_obstacle(self, services: Sequence[str], pool: str) -> Finding | None:
-        """Return why no node may announce one of these Services; None if nodes may announce them all."""
-        cluster = self._cluster
-        has_slices = "endpointslices" not in cluster.read_errors and bool(cluster.slices)
-        for key in services:
-            if key in self._obstacles:
-                slices = self._slices.get(key, ()) if has_slices else None
-                return explain_obstacle(cluster, self._obstacles[key], key, pool, slices, self._refused)
-        return None
 
     def _find_connections(self, address: str, services: Sequence[str]) -> dict[str, list[Connection]]:
         """Return each node's test connections, without the failures that prove no fault."""
@@ -260,7 +239,7 @@ def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float
 
 def pool_index(cluster: ClusterState) -> PoolIndex:
     """Return an index of what is valid in the pools."""
-    return PoolIndex(cluster.dynamic_pools.resolve(read_pools(cluster.pools.values())[0]))
+    return PoolIndex(resolve_pools(cluster.dynamic_pools, read_pools(cluster.pools.values())[0]))
 
 
 def read_node_entries(cluster: ClusterState, pools: PoolIndex) -> dict[Address, NodeEntry]:

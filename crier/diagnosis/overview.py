@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.history import Move, Outage, moves, outages
@@ -26,7 +27,6 @@ from crier.diagnosis.lines import (
     count_versions,
 )
 from crier.diagnosis.scales import STATUS_OF_SEVERITY, StatusSeverity
-from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.timestamps import format_time

@@ -10,18 +10,14 @@ owner is the one of its candidate nodes that gets the packets.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from crier.diagnosis.checks.vip.health import judge_health
-from crier.diagnosis.checks.vip.vip_health import VipHealth
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.observer import observe_vips
 from crier.diagnosis.scales import Health
-from crier.inspect.cluster import ClusterState
-from crier.kube.model.states import ServiceStatus
+from crier.diagnosis.vip_health import VipHealth
 
 NODE_PROTOCOL: Final = "node"
 """In `VipLine.protocols`: the address is a node's own, so that its kernel replies to ARP and NDP."""
@@ -86,30 +82,7 @@ class VipLine:
         return {*in_layer2, *self.bgp_nodes} - {""}
 
 
-def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
-    """Return a line for each address of a Service, sorted."""
-    return tuple(line for line, _ in judge_vips(cluster))
-
-
-def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
-    """Yield the table row and the health of each VIP, sorted by address."""
-    announcing = _announcing_nodes(cluster.l2_statuses)
-    for observed in observe_vips(cluster):
-        layer2 = {node for service in observed.services for node in announcing.get(service, ())}
-        vip_health = judge_health(observed)
-        yield _vip_line(observed, sorted(layer2), vip_health), vip_health
-
-
-def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
-    """Return the nodes that announce each Service, by `namespace/name`."""
-    nodes: dict[str, set[str]] = {}
-    for status in statuses:
-        if status.node:
-            nodes.setdefault(status.status_service_key, set()).add(status.node)
-    return nodes
-
-
-def _vip_line(observed: Observations, layer2: Sequence[str], vip_health: VipHealth) -> VipLine:
+def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: VipHealth) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = observed.reports.values()
     owner = observed.serving_node or _find_owner(observed, layer2)

@@ -8,30 +8,18 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Iterable
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, Final
 
 import trio
 
+from crier.inspect.local_probe import Answer
 from crier.net.lan_client import hardware_address, own_address
 from crier_cli.common.command import CliError, Exit
 
 REQUESTS: Final = 2
 TIMEOUT: Final = 0.3
 """Seconds to wait for replies after each request."""
-
-
-@dataclass(frozen=True, slots=True)
-class Answer:
-    """The hosts that replied to the ARP requests or neighbor solicitations for one address."""
-
-    address: str
-    macs: tuple[str, ...]
-    problem: str = ""
-    """Why the request could not be sent; "" if it was."""
-    nodes: tuple[str, ...] = ()
-    """The node of each MAC address; "" for another host."""
 
 
 def check_interface(interface: str | None) -> None:

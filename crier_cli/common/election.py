@@ -84,6 +84,10 @@ class Election:
         """Run the election again for a changed cluster."""
         return replace(self, view=view, plan=_plan(view, self.options, has_egress=self.has_egress))
 
+    def find_decision(self, key: str) -> ServiceDecision:
+        """Return the decision for a Service; one without candidates if the election has ignored it."""
+        return self.plan.decisions.get(key) or ServiceDecision(key)
+
     def owner(self, decision: ServiceDecision) -> str:
         """Return the node that should have a Service's VIPs, or "" if there is none."""
         present_owner = next(filter(None, map(self.owners.get, decision.addresses)), None)

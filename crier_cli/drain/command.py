@@ -20,7 +20,8 @@ from functools import partial
 from typing import Final
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
-from crier.diagnosis.vips import NODE_PROTOCOL, vip_lines
+from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.diagnosis.vips import NODE_PROTOCOL
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden

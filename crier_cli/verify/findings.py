@@ -19,9 +19,9 @@ from typing import Final
 from crier.diagnosis.checks.gossip import members
 from crier.diagnosis.checks.persistence import balancing
 from crier.diagnosis.checks.programs import speakers
+from crier.diagnosis.checks.survey import Survey
 from crier.diagnosis.finding import Finding, step
 from crier.diagnosis.step_names import StepName
-from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BgpPlacement
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell, watch_packets

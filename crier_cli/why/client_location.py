@@ -15,6 +15,7 @@ from ipaddress import ip_address
 
 from crier.diagnosis.observer import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
+from crier.inspect.local_probe import ClientLocation
 from crier.inspect.speaker_documents import KernelRoute
 from crier.policy.network_policy import is_within
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes
@@ -33,22 +34,6 @@ class Machine:
     def find_route(self, address: str) -> KernelRoute | None:
         parsed = try_parse(address)
         return find_route(parsed, parse_routes(self.routes)) if parsed else None
-
-
-@dataclass(frozen=True, slots=True)
-class ClientLocation:
-    """Where this machine is, relative to one address of a Service."""
-
-    source: str = ""
-    """The source address of this machine's packets to the Service."""
-    interface: str = ""
-    """This machine's interface in the subnet of the address; "" if a router is between them."""
-    doubt: str = ""
-    """Why a failed test from this machine proves nothing; "" if this machine is on the LAN of the nodes."""
-    obstacle: str = ""
-    """Why this machine sends no test at all; "" if it does."""
-    gateway: str = ""
-    """The next hop to the address; "" if there is none, or if it is unknown."""
 
 
 def find_location(cluster: ClusterState, machine: Machine, address: str, source: str) -> ClientLocation:

@@ -22,22 +22,23 @@ from crier.diagnosis.step_names import StepName
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows
+from crier.inspect.local_probe import Answer, LocalProbe
 from crier.inspect.reader import ReadOptions
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
 from crier_cli.common import tables
-from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled, Table
 from crier_cli.why.causes import find_cause
-from crier_cli.why.client_path import ClientPath, LocalProbe, TestsBySender, drop_disproved
+from crier_cli.why.client_path import ClientPath, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
 from crier_cli.why.local_probes import probe_from_this_machine
+from crier_cli.why.node_roles import NodeRole
 from crier_cli.why.port_table import PortRow, has_differences, make_ports_table
-from crier_cli.why.service_path import NodeRole, ServicePath
+from crier_cli.why.service_path import ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
 
 MAX_EVENTS: Final = 5

@@ -22,11 +22,11 @@ from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.scales import Grade, Verdict, decide_verdict
 from crier.diagnosis.step_names import StepName
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows
+from crier.inspect.local_probe import LocalProbe
 from crier.kube.model.service import Service
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell
 from crier.ops.text import format_ranges, some
 from crier_cli.why.causes import find_cause, is_fault, rank
-from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.port_table import (
     MAX_NAMED_RANGES,
     WORKS_IN_PART,

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import asdict
 
 from crier.diagnosis.checks.egress import EXCLUDED_POD_PROBLEMS, find_pod_nodes, requests_egress
+from crier.diagnosis.checks.service import check_udp_source_ports
 from crier.diagnosis.finding import Finding, Symptom, step
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
@@ -120,26 +121,12 @@ def describe_senders(
         yield step(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
     elif not any(sender.problems for sender in senders):
         yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
-    yield from _describe_udp_ports(service)
+    yield from check_udp_source_ports(service)
     silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
     if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):
         yield step(
             StepName.EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there"
         )
-
-
-def _describe_udp_ports(service: Service) -> Iterator[Finding]:
-    """Hint that a pod may not keep its UDP source port, unless externalTrafficPolicy is Local.
-
-    With the policy Cluster, kube-proxy masquerades a peer that sends first, and that flow takes the conntrack
-    tuple which the pod's own flow would need.
-    """
-    ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
-    if ports and service.external_traffic_policy != "Local":
-        text = (
-            f"a pod that sends from UDP port {ports} keeps it reliably only with externalTrafficPolicy: Local"
-        )
-        yield step(StepName.SOURCE_PORT, "hint", text, grade="follows")
 
 
 def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:

@@ -24,12 +24,12 @@ from msgspec.structs import replace as replace_fields
 from crier.diagnosis.observer import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, SYNS, LanConnection
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.kube.model.service import Service
 from crier.net import tcp_check
-from crier_cli.common.address_query import Answer, check_interface, may_send_frames, resolve
+from crier_cli.common.address_query import check_interface, may_send_frames, resolve
 from crier_cli.common.command import Command
-from crier_cli.why.client_location import ClientLocation, Machine, find_location
-from crier_cli.why.client_path import LocalProbe
+from crier_cli.why.client_location import Machine, find_location
 from speaker.controlplane.pages import lan_check, path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 

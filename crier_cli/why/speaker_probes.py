@@ -18,7 +18,8 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from crier.diagnosis.vips import VipLine, vip_lines
+from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import LanDocument
 from crier.inspect.speaker_documents import WhyDocument

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.speaker_documents import (

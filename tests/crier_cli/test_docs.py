@@ -14,9 +14,9 @@ from crier.diagnosis.history import Move, Outage
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, SessionLine, VersionLine
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.vips import Cause, VipLine
+from crier.inspect.local_probe import Answer
 from crier.inspect.objects import Event
 from crier_cli import rebalance, undrain
-from crier_cli.common.address_query import Answer
 from crier_cli.common.command import Exit
 from crier_cli.doctor import Check, Report
 from crier_cli.drain import command as drain

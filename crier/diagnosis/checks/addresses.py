@@ -21,12 +21,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
 from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.spread import uneven_vips
-from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_only_nodes
 from crier.kube.model.addresses import valid_addresses

@@ -20,10 +20,10 @@ from typing import Final, NamedTuple
 
 from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, describe_session_problem, session_problem
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.scales import Severity
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, edit, watch_packets
 from crier.ops.text import some

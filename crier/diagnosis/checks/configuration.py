@@ -17,13 +17,13 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.admission import Admission, Admissions, name_policies
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.refused import explain_refused, find_refused
 from crier.diagnosis.checks.vip.unannounced import add_command
 from crier.diagnosis.checks.webhooks import find_unserved_webhooks
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.observer import read_node_entries
 from crier.diagnosis.obstacles import Fix
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.surroundings import WEBHOOKS
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.advertisement import read_l2_advertisements

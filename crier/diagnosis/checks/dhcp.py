@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, named
-from crier.diagnosis.survey import Survey, check
 from crier.kube.model.dynamic_pools import decode_report
 from crier.ops.remedies import Remedy
 from crier.ops.text import printable, some

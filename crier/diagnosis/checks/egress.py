@@ -23,11 +23,11 @@ from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.return_path import find_gateway
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import explain_endpoints
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.scales import Grade, Severity
 from crier.diagnosis.step_names import StepName
-from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidates import serving_endpoints
 from crier.election.cluster_state import group_by_service

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, named
-from crier.diagnosis.survey import Survey, check
 from crier.ops.remedies import Remedy
 from crier.ops.text import some
 

@@ -24,9 +24,9 @@ from itertools import chain
 from typing import Final, TypeAlias
 
 from crier.diagnosis.checks.links import find_nodes_with_same_mac, leads_to_speakers
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named, step
 from crier.diagnosis.scales import Grade
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import PortCheck
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell, watch_packets
 from crier.ops.text import some

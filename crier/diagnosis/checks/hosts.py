@@ -24,12 +24,12 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.unannounced import add_command
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.observer import try_parse
 from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
 from crier.diagnosis.scales import Severity
-from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.kube.model.addresses import Network

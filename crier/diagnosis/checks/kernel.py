@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import HostDocument
 from crier.ops.remedies import Remedy, shell
 

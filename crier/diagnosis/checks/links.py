@@ -19,8 +19,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 from typing import Final, TypeAlias
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import HostDocument, PortCheck
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some

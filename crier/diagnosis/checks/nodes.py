@@ -19,9 +19,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.endpoints import find_pressures
 from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.cluster import ClusterState
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell
 from crier.ops.text import some

@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.scales import Grade, Severity
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.remedies import Remedy, shell, watch_packets
 

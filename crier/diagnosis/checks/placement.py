@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, merge_findings
-from crier.diagnosis.survey import Survey, check
 from crier.election.cluster_state import group_by_service
 from crier.election.moves import find_ready_nodes
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
-from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.election.cluster_state import group_by_service
 from crier.kube.model.endpoints import Endpoint, EndpointSlice

@@ -19,13 +19,13 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.checks.vip.serving_nodes import kube_proxy_fault
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.observer import read_kube_proxies
 from crier.diagnosis.scales import Severity
-from crier.diagnosis.survey import Survey, check
 from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import port_of

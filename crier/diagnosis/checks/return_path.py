@@ -20,8 +20,8 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
-from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import GatewayStatus, HostDocument, KernelRoute

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings
-from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import CannotServe
 from crier.ops.remedies import Remedy, edit, shell
 from crier.ops.text import some

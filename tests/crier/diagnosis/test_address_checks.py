@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from crier.diagnosis.vips import vip_lines
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (
     KernelRoute,

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from crier.diagnosis.checks.bgp import affinity
-from crier.diagnosis.survey import Survey
+from crier.diagnosis.checks.survey import Survey
 from tests.crier_cli.builders import cluster
 
 

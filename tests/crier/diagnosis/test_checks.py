@@ -14,10 +14,10 @@ import pytest
 from allocator.events import status_overwritten
 from bgp_lite.errors import Explanation
 from crier.diagnosis import checks as check_modules
+from crier.diagnosis.checks.survey import DeclaredCheck
 from crier.diagnosis.diagnose import ALL_CHECKS
 from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.overview import overview
-from crier.diagnosis.survey import DeclaredCheck
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (
     ControlPlaneStatus,

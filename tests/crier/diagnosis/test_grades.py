@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -46,10 +47,24 @@ def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
     """Yield each call that makes a finding, with its place and its severity."""
     root = Path(crier.__file__).parent
     for file in (*root.glob("diagnosis/**/*.py"), *root.parent.glob("crier_cli/**/*.py")):
-        text = file.read_text(encoding="utf-8")
+        text, name = file.read_text(encoding="utf-8"), file.relative_to(root.parent)
         for call in ast.walk(ast.parse(text if "crier.diagnosis.finding" in text else "")):
-            if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("Finding", "step"):
-                yield f"{file.name}:{call.lineno}", call, call.args[name == "step"]
+            if isinstance(call, ast.Call) and (function := ast.unparse(call.func)) in ("Finding", "step"):
+                yield f"{name}:{call.lineno}", call, call.args[function == "step"]
+
+
+def test_only_the_checks_explain_faults() -> None:
+    places = (
+        "crier/diagnosis/checks/",
+        "crier/diagnosis/vip_health.py",  # `symptom_finding` gets its text from a check
+        "crier_cli/verify/",  # the failures of its own test pods
+        "crier_cli/doctor.py",  # the user's permissions
+    )
+    assert [
+        place
+        for place, _, severity in find_calls()
+        if not place.startswith(places) and re.search("error|warning|hint|note", ast.unparse(severity))
+    ] == []
 
 
 def test_each_finding_names_its_grade() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crier.diagnosis.vips import vip_lines
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.election.reasons import ServedByNode
 from crier.inspect.speaker_documents import EgressStatus
 from crier.kube.model.node_facts import NodeFacts

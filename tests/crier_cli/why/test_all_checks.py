@@ -10,18 +10,17 @@ import pytest
 import trio
 
 from crier.diagnosis import diagnose
+from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject, named
-from crier.diagnosis.survey import DeclaredCheck, Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
+from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import EgressStatus, KernelRoute
 from crier.kube.model.service import ServicePort
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
 from crier_cli.common.command import Exit
 from crier_cli.why import command
-from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.client_path import LocalProbe
 from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host, with_same_address
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster, event
 from tests.speaker.controlplane.builders import endpoint, slice_of

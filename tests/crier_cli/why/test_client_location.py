@@ -8,11 +8,10 @@ import pytest
 import trio
 
 from crier.inspect.lan_document import LanConnection
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
-from crier_cli.common.address_query import Answer
-from crier_cli.why.client_location import ClientLocation, Machine, find_location
-from crier_cli.why.client_path import LocalProbe
+from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import Explanation, explain
 from crier_cli.why.local_probes import confirm_with_kernel, try_closing
 from tests.crier.diagnosis.builders import with_host

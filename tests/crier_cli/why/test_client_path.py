@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crier.diagnosis.vips import vip_lines
+from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
-from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.client_path import ClientPath, LocalProbe
+from crier.inspect.local_probe import ClientLocation, LocalProbe
+from crier_cli.why.client_path import ClientPath
 from crier_cli.why.command import Explanation, explain
 from tests.crier.diagnosis.builders import TWO_NETWORKS, clones, losing, with_host
 from tests.crier_cli.builders import cluster

@@ -8,10 +8,8 @@ import pytest
 from msgspec.structs import replace as change
 
 from crier.inspect.lan_document import LanConnection
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement, WhyDocument
-from crier_cli.common.address_query import Answer
-from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.builders import cluster

@@ -13,13 +13,11 @@ import pytest
 from crier.diagnosis.scales import Outcome
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows, LanConnection
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection, WhyDocument
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
-from crier_cli.common.address_query import Answer
 from crier_cli.common.command import Exit
-from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain, render_all
 from crier_cli.why.port_table import PortRow, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports

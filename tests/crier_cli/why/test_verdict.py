@@ -12,10 +12,10 @@ from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.scales import decide_verdict
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
 from crier.kube.model.service import ServicePort
-from crier_cli.why.client_location import ClientLocation, Machine, find_location
-from crier_cli.why.client_path import LocalProbe
+from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import Explanation, explain
 from tests.crier.diagnosis.builders import (
     TWO_NETWORKS,

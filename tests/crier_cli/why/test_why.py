@@ -11,6 +11,7 @@ import pytest
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import Controller
 from crier.inspect.lan_document import LanConnection
+from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier.inspect.speaker_documents import (
     Connection,
     ControllerDocument,
@@ -26,8 +27,6 @@ from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
 from crier_cli.common.command import CliError, Exit
-from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain, find_service, render_all
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import TWO_NETWORKS, policy, with_host

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from crier.diagnosis.checks.vip.vip_health import VipHealth, unhealthy
 from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.observations import Observations
+from crier.diagnosis.vip_health import VipHealth, unhealthy
 from crier.ops.remedies import Remedy, edit, shell
 from crier.policy.node_addresses import NodeAddress
 

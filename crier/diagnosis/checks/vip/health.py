@@ -27,9 +27,9 @@ from fnmatch import fnmatchcase
 
 from crier.diagnosis.checks.vip.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.checks.vip.serving_nodes import judge_serving_nodes
-from crier.diagnosis.checks.vip.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.observations import Observations
+from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
 from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_arp
 from crier.ops.text import format_age, some
@@ -38,7 +38,7 @@ from crier.ops.text import format_age, some
 def judge_health(observed: Observations) -> VipHealth:
     """Return the health of a VIP, with its evidence or its cause."""
     # If the VIP is a node's own address, no speaker announces it, and `node_entries.py` has judged the path.
-    vip_health = observed.serving_node_health or _judge_path(observed)
+    vip_health = observed.node_entry_health or _judge_path(observed)
     return judge_serving_nodes(observed, vip_health) if vip_health.health == "ok" else vip_health
 
 

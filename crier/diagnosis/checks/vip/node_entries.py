@@ -2,8 +2,8 @@
 
 A pool entry that is exactly a node's address is a *node entry* (`crier/policy/node_entries.py`).  The
 node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) announces the address.  So the
-evidence is that the node runs, and that it has a ready pod to forward to.  `vips.py` calls this module, and
-`health.py` then judges the node's kube-proxy as for any other address.
+evidence is that the node runs, and that it has a ready pod to forward to.  `all_vips.py` calls this module,
+and `health.py` then judges the node's kube-proxy as for any other address.
 
 The health is `conflict` if the address is unsafe to use, `unanswered` if the node is down,
 `unserved` if it has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure
@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from crier.diagnosis.checks.vip.endpoints import explain_endpoints
-from crier.diagnosis.checks.vip.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.vip_health import VipHealth, symptom_finding, unhealthy
 from crier.election.candidates import find_only_nodes, serving_endpoints
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import EndpointSlice

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from crier.diagnosis.checks.vip.all_vips import judge_vips
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.lines import node_lines, pool_lines
 from crier.diagnosis.observer import pool_index
-from crier.diagnosis.vips import judge_vips
 from crier.inspect.cluster import ClusterState
 
 

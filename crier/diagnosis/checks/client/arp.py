@@ -1,0 +1,151 @@
+"""Explains what the user's machine ("this machine") sees when `crier why` resolves a Service's address (VIP).
+
+On the VIP's LAN, `crier why` sends ARP requests or neighbor solicitations.  Exactly one node should reply:
+the VIP's owner.  The faults are no reply, several replies, a reply from a foreign host, and a neighbor table
+that still had the previous owner.  Each result is one step of the output, with the name `lan`.
+
+`location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
+is "" on the nodes' LAN.  Most findings have the grade `possible`: the test shows only a `symptom`, for which
+`crier why` then looks for a cause among the cluster's checks.  Speakers are Crier's pods on the nodes, and
+`cluster.hosts` has the interfaces that they report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from crier.diagnosis.checks.vip.conflicts import explain_other_host
+from crier.diagnosis.finding import Finding, Symptom, step
+from crier.diagnosis.step_names import StepName
+from crier.diagnosis.vips import VipLine
+from crier.inspect.cluster import ClusterState
+from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell, watch_arp
+from crier.ops.text import some
+
+THIS_MACHINE: Final = "this machine"
+IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
+IGNORES_NDP: Final = "/proc/sys/net/ipv6/conf/{}/drop_unsolicited_na"
+"""The sysctls with which Linux ignores gratuitous ARP and unsolicited neighbor advertisements."""
+
+
+def check_neighbor_entry(cluster: ClusterState, vip: VipLine, local: LocalProbe) -> Iterator[Finding]:
+    """Report a stale neighbor entry: this machine has missed the gratuitous ARP of a failover."""
+    if not _had_old_mac(cluster, vip, local):
+        return
+    who = some(_find_nodes_with_mac(cluster, local.known_mac)) or "a former owner"
+    text = f"{THIS_MACHINE} still had the MAC address of {who} ({local.known_mac}) in its neighbor table"
+    file = IGNORES_NDP if ":" in local.address else IGNORES_ARP
+    interfaces = filter(None, ("all", local.location.interface))
+    settings = shell("cat", *map(file.format, interfaces))
+    yield Finding(
+        "error",
+        f"{text}, so it has missed the move to {vip.owner or 'another node'}",
+        Remedy("see whether it ignores gratuitous ARP; then each failover fails for it", settings),
+        grade="possible",
+        about=local.address,
+        evidence="the query of this test may have corrected the entry" if local.answer else "",
+        causes=("it ignores gratuitous ARP or NDP", "a switch filters them", "a static entry"),
+        check=StepName.LAN,
+    )
+
+
+def _had_old_mac(cluster: ClusterState, vip: VipLine, local: LocalProbe) -> bool:
+    """Return whether this machine's neighbor table had another host than the one that has the address."""
+    if not local.known_mac or vip.owner in _find_nodes_with_mac(cluster, local.known_mac):
+        return False
+    if local.answer and local.answer.macs:
+        return local.known_mac not in local.answer.macs
+    # No host has replied to ARP or NDP, so the entry cannot be compared.  It may be right, if an access point
+    # does proxy ARP for the owner.  So count it as stale only if connections from the nodes' LAN fail, too.
+    return vip.owner in cluster.hosts and bool(local.closed_ports) and not local.location.doubt
+
+
+def _find_nodes_with_mac(cluster: ClusterState, mac: str) -> list[str]:
+    return [node for node, host in cluster.hosts.items() if any(each.mac == mac for each in host.interfaces)]
+
+
+def judge_replies(cluster: ClusterState, vip: VipLine, answer: Answer, location: ClientLocation) -> Finding:
+    """Return the step that says which nodes or foreign hosts reply to this machine's requests."""
+    address, nodes, foreign_macs = vip.address, sorted(set(filter(None, answer.nodes))), answer.foreign_macs
+    if answer.problem:
+        return step(StepName.LAN, "skipped", f"{address}: {answer.problem}")
+    if foreign_macs and cluster.arp_proxies >= set(foreign_macs):
+        text = f"a router ({some(foreign_macs)}) answers {THIS_MACHINE} by local proxy ARP"
+        return step(StepName.LAN, "ok", f"{address}: {text}")
+    if nodes and foreign_macs:
+        return _explain_conflict(cluster, address, nodes, foreign_macs[0])
+    if len(nodes) == 1:
+        return step(StepName.LAN, "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {THIS_MACHINE}")
+    if nodes:
+        return _explain_several_replies(address, "nodes", nodes)
+    # On the nodes' LAN, several unknown MAC addresses may be nodes whose speakers have not responded to
+    # `crier`.
+    if len(foreign_macs) > 1 and not location.doubt and not vip.is_only_routed:
+        return _explain_several_replies(address, "hosts", foreign_macs)
+    if foreign_macs:
+        return _judge_foreign_reply(cluster, vip, foreign_macs, location)
+    return _explain_no_reply(vip, location)
+
+
+def _explain_conflict(cluster: ClusterState, address: str, nodes: Sequence[str], foreign_mac: str) -> Finding:
+    cause = explain_other_host(
+        foreign_mac, address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
+    )
+    text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {THIS_MACHINE}"
+    return replace(cause, check=StepName.LAN, about=address, text=text)
+
+
+def _explain_several_replies(address: str, kind: str, names: Sequence[str]) -> Finding:
+    return Finding(
+        "error",
+        f"{address}: several {kind} answer {THIS_MACHINE}: {some(names)}",
+        Remedy("run all checks", DOCTOR_COMMAND),
+        grade="possible",
+        check=StepName.LAN,
+        symptom=Symptom.SECOND_RESPONDER,
+    )
+
+
+def _judge_foreign_reply(
+    cluster: ClusterState, vip: VipLine, macs: Sequence[str], location: ClientLocation
+) -> Finding:
+    """Return the step if only MAC addresses of no known node reply."""
+    text = f"{vip.address}: {some(macs)} answers {THIS_MACHINE}"
+    # With BGP alone, the host is a router.  Or it is an owner whose speaker has not reported its interfaces.
+    if vip.is_only_routed or (vip.owner and vip.owner not in cluster.hosts):
+        return step(StepName.LAN, "ok", text)
+    causes = "another host has the address", "a router or access point does proxy ARP"
+    return Finding(
+        "warning",
+        f"{text}, and is not a node",
+        _watch_requests(vip),
+        grade="possible",
+        causes=("this machine is on another LAN", *causes) if location.doubt else causes,
+        check=StepName.LAN,
+        symptom=Symptom.ADDRESS_CONFLICT,
+    )
+
+
+def _explain_no_reply(vip: VipLine, location: ClientLocation) -> Finding:
+    text = f"no host answers {THIS_MACHINE}"
+    if location.doubt:
+        return Finding("skipped", f"{text}; {location.doubt}", about=vip.address, check=StepName.HERE)
+    # `seen` is the speakers' evidence that the VIP works, so then the fault is near this machine.
+    causes = ("a VLAN or filter between this machine and the nodes",) if vip.seen else ()
+    return Finding(
+        "error",
+        text,
+        _watch_requests(vip),
+        grade="possible",
+        about=vip.address,
+        causes=causes,
+        check=StepName.LAN,
+        symptom=Symptom.NO_ARP_REPLY,
+    )
+
+
+def _watch_requests(vip: VipLine) -> Remedy:
+    return watch_arp("see whether its requests arrive", vip.owner or "a node", vip.address)

@@ -1,0 +1,211 @@
+"""Explains why a test connection of `crier why` to a Service's address (VIP) has failed, and if that is a
+fault.
+
+Two kinds of senders take a client's path.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to
+the nodes that serve the VIP.  And the user's machine ("this machine") connects to the VIP.  A failure is a
+fault only if a real client would fail, too.  For example, if port 80 refuses node-2, but
+loadBalancerSourceRanges admits only 198.51.100.0/24, the step is `skipped`.
+
+`location.doubt` is the reason why a failure from this machine proves nothing, such as a router in between; it
+is "" on the nodes' LAN.  Such a failure has the step name `here`, and a real fault the name `client`.  The
+findings have the grade `possible`: a test shows only a `symptom`.  `crier why` then looks for a finding of
+the cluster's checks that `explains` this symptom.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from crier.diagnosis.admission import Admission
+from crier.diagnosis.checks.client.arp import THIS_MACHINE
+from crier.diagnosis.checks.return_path import find_interfaces
+from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.observer import find_addresses
+from crier.diagnosis.step_names import StepName
+from crier.diagnosis.vips import VipLine
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.local_probe import ClientLocation, LocalProbe
+from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.text import some
+from crier.policy.network_policy import is_within
+
+ANTI_SPOOFING: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
+LOCAL_CAUSES: Final = (
+    f"an old MAC address, a route or a firewall on {THIS_MACHINE}",
+    f"the node's route back to {THIS_MACHINE}",
+)
+
+
+class FailureExplainer:
+    """Explains the failed connections to one VIP.  The caller adds a heading with address and port."""
+
+    def __init__(self, cluster: ClusterState, vip: VipLine, admission: Admission) -> None:
+        self._cluster, self._vip = cluster, vip
+        self._admission = admission
+        """Says which source addresses the Service's source ranges and NetworkPolicies may block."""
+
+    def explain_from_nodes(
+        self, node: str, port: int, results: Mapping[str, LanConnection], local: LocalProbe | None
+    ) -> Finding:
+        """Return the step for a port of `node` that has not accepted all SYNs of any other node.
+
+        `results` are by the sending node.  `local` is this machine's test of the VIP, if there was one.
+        """
+        address = self._vip.address
+        # A foreign host (`conflict`) or a second node (`several`) also replies to ARP or NDP for the VIP.
+        # The SYNs went to the host that replied first, so their failure says nothing about this node.
+        if self._vip.health in ("conflict", "several"):
+            return step(StepName.CLIENT, "skipped", "the SYNs may have gone to another host")
+        policies = {
+            sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
+            for sender in results
+        }
+        conclusive = {sender: each for sender, each in results.items() if not policies[sender]}
+        if not conclusive:
+            why = f"{some(policies.values())} may block the nodes"
+            return step(StepName.CLIENT, "skipped", f"not tested from the nodes, because {why}")
+        failure = _describe_failure(conclusive.values())
+        text = f"{node} {failure} that come over the LAN from {some(sorted(conclusive))}"
+        fault = self._make_port_failure(port, [node], conclusive.values(), text)
+        if fault.severity == "warning":  # some SYNs pass, so no filter blocks the nodes
+            return replace(
+                fault, suspects=named("Node", *conclusive), symptom=fault.symptom | Symptom.CLIENTS_FAIL
+            )
+        # This machine reaches the only serving node from the LAN, so only the other nodes are blocked, and no
+        # client.
+        if local and port in local.open_ports and not local.location.doubt and self._vip.serving == {node}:
+            text += f", but it answers {THIS_MACHINE}, which is a client"
+            return step(StepName.CLIENT, "skipped", text)
+        barrier = "a firewall or policy that admits clients, but no nodes"
+        if local and port in local.closed_ports:
+            barrier = "a firewall or policy"  # this machine is blocked, too
+        return replace(fault, causes=("the node does not forward them", barrier, ANTI_SPOOFING))
+
+    def explain_from_this_machine(
+        self, result: LanConnection, local: LocalProbe, *, serves_clients: bool, serves_nodes: bool
+    ) -> Finding:
+        """Return the step for a port that has not accepted all connections of this machine.
+
+        `serves_clients` and `serves_nodes` say whether the same port replies to real clients, and to other
+        nodes.
+        """
+        location = local.location
+        if result.port in local.stalled_ports:
+            return self._explain_stall(result, location)
+        text = f"it {_describe_failure([result])} from {THIS_MACHINE}"
+        fault = self._make_port_failure(result.port, sorted(self._vip.serving), [result], text)
+        fault = replace(fault, symptom=Symptom.CLIENTS_FAIL | fault.symptom)
+        if result.accepted:  # some connections pass, so neither a policy nor a missing route is the cause
+            return _add_kernel_evidence(fault, result, local)
+        if policy := self._admission.find_blocking_policy([location.source], result.address):
+            return _make_inconclusive_failure(f"{policy} may block it")
+        # A connection to any other port of the address shows that this machine has a route there.
+        doubt = "" if any(each.accepted for each in local.connections) else location.doubt
+        if doubt and (nodes := self._find_without_route(location.source)):
+            return _explain_no_route_back(fault, nodes, location.source)
+        # The SYNs of nodes pass no router.  So only real clients show that a client can have a route.
+        if doubt and not serves_clients:
+            return _make_inconclusive_failure(f"{_compare_with('nodes')}; {doubt}" if serves_nodes else doubt)
+        if serves_clients or serves_nodes:
+            fault = _blame_way_to_lan(fault, location, serves_clients=serves_clients)
+        return _add_kernel_evidence(fault, result, local)
+
+    def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
+        """Return the finding for connections that get no reply after their handshake."""
+        serving = sorted(self._vip.serving)
+        count = f"{result.sent - result.accepted} of {result.sent} connections"
+        text = f"it answers the handshake of {THIS_MACHINE}, but no packet after it ({count})"
+        fault = replace(self._make_port_failure(result.port, serving, [result], text), symptom=Symptom.NONE)
+        hosts = self._cluster.hosts
+        nodes_in_subnet = [
+            node
+            for node in serving
+            if node in hosts and find_interfaces(hosts[node].routes, [location.source])
+        ]
+        # The requests pass a router.  If a serving node is in this machine's subnet, its replies do not.
+        if not (location.gateway and nodes_in_subnet):
+            return replace(fault, causes=("a stateful firewall that sees only one direction",))
+        return replace(
+            fault,
+            evidence=f"the SYN went to the router {location.gateway}, and the reply came straight from "
+            f"{some(nodes_in_subnet)}, in the subnet of {THIS_MACHINE}",
+            causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
+        )
+
+    def _find_without_route(self, client: str) -> list[str]:
+        """Return the nodes that serve the address, but have no route to a client in their main table."""
+        tables = {node: host.routes for node, host in self._cluster.hosts.items() if host.routes}
+        return [
+            node
+            for node in sorted(self._vip.serving & tables.keys())
+            if client and not is_within(client, [route.network for route in tables[node]])
+        ]
+
+    def _make_port_failure(
+        self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str
+    ) -> Finding:
+        """Return the finding about failed connections: an error if all have failed, and else a warning."""
+        address = self._vip.address
+        condition = "host", address, "and", "port", str(port)
+        return Finding(
+            "warning" if any(each.accepted for each in results) else "error",
+            text,
+            watch_packets("see where the packets are dropped", some(nodes) or "a node", *condition),
+            named("Node", *nodes),
+            grade="possible",
+            check=StepName.CLIENT,
+            symptom=Symptom.PORT_FAILS,
+        )
+
+
+def _compare_with(senders: str) -> str:
+    return f"other {senders} get replies, so the fault lies between {THIS_MACHINE} and the LAN"
+
+
+def _blame_way_to_lan(fault: Finding, location: ClientLocation, *, serves_clients: bool) -> Finding:
+    """Add to a failure of this machine that real clients, or else other nodes, get replies."""
+    causes = [] if serves_clients else ["a firewall that admits only the cluster"]
+    if location.gateway:
+        causes.append(f"a firewall or route of the router {location.gateway}")
+    evidence = _compare_with("clients" if serves_clients else "nodes")
+    return replace(fault, symptom=Symptom.CLIENTS_FAIL, evidence=evidence, causes=(*causes, *LOCAL_CAUSES))
+
+
+def _add_kernel_evidence(fault: Finding, result: LanConnection, local: LocalProbe) -> Finding:
+    """Blame this machine's own routes or firewall, if its raw frames pass where its kernel's packets fail."""
+    if result.port not in local.ports_failing_in_kernel:
+        return fault
+    words = "see to which MAC address, and from which address, its packets go"
+    next_step = watch_packets(words, THIS_MACHINE, "host", result.address)
+    evidence = fault.evidence, "it answers frames that bypass the kernel of this machine"
+    return replace(fault, remedy=next_step, evidence="; ".join(filter(None, evidence)), causes=LOCAL_CAUSES)
+
+
+def _explain_no_route_back(fault: Finding, nodes: Sequence[str], client: str) -> Finding:
+    """Add to a failure that the nodes lack a route back to this machine.
+
+    That is only a guess: a router may translate the source address, and a node may have more routing
+    tables.
+    """
+    return replace(
+        fault,
+        severity="warning",
+        evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
+        remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
+        check=StepName.LAN,
+        explains=Symptom.CLIENTS_FAIL,
+    )
+
+
+def _make_inconclusive_failure(doubt: str) -> Finding:
+    """Return the step for a port to which this machine gets no connection, although clients may."""
+    return step(StepName.HERE, "warning", f"{THIS_MACHINE} gets no connection; {doubt}", grade="possible")
+
+
+def _describe_failure(results: Collection[LanConnection]) -> str:
+    if accepted := sum(each.accepted for each in results):
+        return f"accepts only {accepted} of {sum(each.sent for each in results)} connections"
+    return "refuses connections" if any(each.refused for each in results) else "answers no connections"

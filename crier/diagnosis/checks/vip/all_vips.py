@@ -1,0 +1,57 @@
+"""Judges every VIP (an address of a LoadBalancer Service) of a cluster, for `crier` and the status page.
+
+`observe_vips` collects what the speakers, Crier's pods on the nodes, report about each VIP.  This module adds
+what only the Kubernetes objects explain, and lets `judge_health` decide whether clients reach the VIP.  The
+result is the VIP's health with its cause, and its row in the table of VIPs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from crier.diagnosis.checks.vip.health import judge_health
+from crier.diagnosis.checks.vip.node_entries import judge_entry
+from crier.diagnosis.checks.vip.refused import find_refused
+from crier.diagnosis.checks.vip.unannounced import explain_obstacle, read_obstacles
+from crier.diagnosis.observer import observe_vips
+from crier.diagnosis.vip_health import VipHealth
+from crier.diagnosis.vips import VipLine, make_vip_line
+from crier.election.cluster_state import group_by_service
+from crier.inspect.cluster import ClusterState
+from crier.kube.model.states import ServiceStatus
+
+
+def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
+    """Return a line for each address of a Service, sorted."""
+    return tuple(line for line, _ in judge_vips(cluster))
+
+
+def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, VipHealth]]:
+    """Yield the table row and the health of each VIP, sorted by address."""
+    announcing, slices = _announcing_nodes(cluster.l2_statuses), group_by_service(cluster.slices)
+    has_slices = "endpointslices" not in cluster.read_errors and bool(cluster.slices)
+    # An obstacle is the speakers' reason why no node may announce a Service.  Its real cause can be an object
+    # that Crier refuses as invalid.
+    obstacles = read_obstacles(cluster)
+    refused = find_refused(cluster) if obstacles else []
+    for reported in observe_vips(cluster):
+        observed, services = reported, reported.services
+        if key := next((key for key in services if key in obstacles), None):
+            own_slices = slices.get(key, ()) if has_slices else None
+            obstacle = explain_obstacle(cluster, obstacles[key], key, observed.pool, own_slices, refused)
+            observed = replace(observed, obstacle=obstacle)
+        if entry := observed.node_entry:  # the VIP is a node's own address, which no speaker announces
+            observed = replace(observed, node_entry_health=judge_entry(cluster, entry, services, slices))
+        vip_health = judge_health(observed)
+        layer2_nodes = {node for key in services for node in announcing.get(key, ())}
+        yield make_vip_line(observed, sorted(layer2_nodes), vip_health), vip_health
+
+
+def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
+    """Return the nodes that announce each Service, by `namespace/name`."""
+    nodes: dict[str, set[str]] = {}
+    for status in statuses:
+        if status.node:
+            nodes.setdefault(status.status_service_key, set()).add(status.node)
+    return nodes

@@ -1,0 +1,137 @@
+"""Says for `crier why` why a Service's addresses are on their present node (the owner).  Does no I/O.
+
+A typical line is "node-1: the controller placed the addresses there; the node is cordoned, and the addresses
+move to node-2 as soon as that resets nothing".  Its first half says how the owner was chosen.  Normally
+Crier's controller or a user writes a node into the Service's annotation `crier.dev/node`.  The speakers
+(Crier's pods on the nodes) obey that if the node is one of the Service's best candidates, and works.  In
+MetalLB's mode, a hash chooses instead.  The second half appears if the controller wants to move the
+addresses.
+
+`election` repeats the speakers' election, and `decision` is its result for this Service.  `decision.tiers`,
+the sizes of the groups of equally preferred candidates, is empty if the hash chooses.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from crier.diagnosis.checks.service import check_node_annotation, explain_owner_outside_subnet
+from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.history import moves
+from crier.diagnosis.step_names import StepName
+from crier.election.moves import Move, MoveReason
+from crier.inspect.cluster import ClusterState
+from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.service import Service
+from crier.ops.text import some
+from crier_cli.common.election import Election
+
+
+class OwnerExplainer:
+    """Explains the owner of one Service."""
+
+    def __init__(self, cluster: ClusterState, service: Service, election: Election, owner: str) -> None:
+        self._cluster, self._service, self._election, self._owner = cluster, service, election, owner
+        self._decision = election.find_decision(service.key)
+
+    def list_steps(self) -> Iterator[Finding]:
+        """Yield the line about the owner, and the warnings about its choice; nothing without an owner."""
+        if not self._decision.candidates or not self._owner:
+            return
+        yield from check_node_annotation(self._cluster, self._service)
+        yield step(
+            StepName.NODE, "ok", f"{self._owner}: {self._describe_choice()}{self._describe_due_move()}"
+        )
+        yield from self._check_subnet()
+
+    def _check_subnet(self) -> Iterator[Finding]:
+        """Warn if only one node has an interface in the subnet of the addresses, and it is not the owner."""
+        plan = self._election.plan
+        planned = plan.services.get(self._service.key)
+        if planned is None or not planned.ips:
+            return
+        node_subnets = plan.selections[planned.ads].subnets  # of the nodes that the L2Advertisements select
+        if subnet_with_one_node := node_subnets.find_sole(planned.ips):
+            subnet, node = subnet_with_one_node
+            if node != self._owner:
+                yield explain_owner_outside_subnet(self._owner, str(subnet), node)
+
+    def _describe_choice(self) -> str:
+        """Return why the addresses have come to their owner."""
+        if not self._decision.tiers:
+            reason = "a hash of its name and the address chose it"
+            if self._election.view.metallb_election:
+                reason += ", as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
+            return reason
+        annotated_node = self._service.annotations.get(NODE_ANNOTATION, "")
+        if annotated_node != self._owner:
+            return self._describe_ignored_annotation(annotated_node)
+        if self._service.is_pinned:
+            return f"a user has chosen it in the annotation {NODE_ANNOTATION}"
+        if self._election.find_ready_nodes(self._decision) == {self._owner}:
+            return "all ready pods are there"
+        return self._describe_last_move() or "the controller placed the addresses there"
+
+    def _describe_ignored_annotation(self, annotated_node: str) -> str:
+        """Return why the addresses are not on the node that `crier.dev/node` names."""
+        decision, why_not = self._decision, ""
+        if annotated_node in decision.excluded:
+            why_not = decision.excluded[annotated_node].text
+        elif annotated_node in decision.candidates:
+            why_not = self._election.obstacle(decision, annotated_node)
+        if why_not:
+            return f"the controller placed the addresses on {annotated_node}, but {why_not}"
+        if decision.candidates[0] != annotated_node:
+            return "preferredNodeSelectors prefers it"
+        return f"the addresses stay there, although {annotated_node} is available again"
+
+    def _describe_last_move(self) -> str:
+        """Return from where and when the addresses have moved to the owner; "" if no Event shows it."""
+        key = self._service.key
+        for move in moves(self._cluster.events, {key: self._owner}):
+            is_split_brain = bool(move.second)  # a second node has announced the Service, too
+            if (move.service, move.node) == (key, self._owner) and not is_split_brain:
+                cause = f" ({move.why})" if move.why else ""
+                text = f"the addresses moved there from {move.before} at {move.at}{cause}, and stay"
+                return text if move.before else ""
+        return ""
+
+    def _describe_due_move(self) -> str:
+        """Return why the addresses should leave their owner, and what they wait for, as a clause; or ""."""
+        due = self._election.find_due_move(self._decision, self._owner)
+        if due is None:
+            return self._describe_stay_on_cordoned_node()
+        reason = _describe_reason(due.move)
+        if due.why_not:
+            return f"; {reason}, but {due.why_not}"
+        vip_counts = Counter(self._election.owners.values())
+        target = due.move.rank_targets(vip_counts)[0]
+        verb = "follow" if due.move.reason is MoveReason.PODS else f"move to {target}"
+        text = f"; {reason}, and the addresses {verb} as soon as that resets nothing"
+        if nodes := some(filter(self._lacks_persistence, (self._owner, target))):
+            text += f": without connection persistence on {nodes}, that is when no connection is open"
+            text += " (`crier rebalance` does not wait)"
+        return text
+
+    def _describe_stay_on_cordoned_node(self) -> str:
+        node = self._cluster.nodes.get(self._owner)
+        if node is None or not node.cordoned or not self._decision.tiers:
+            return ""
+        until = "a pod is ready elsewhere"
+        if self._owner in self._election.find_ready_nodes(self._decision):
+            until = "its pods terminate, or one is ready elsewhere"
+        return f"; the node is cordoned, but the addresses stay until {until}"
+
+    def _lacks_persistence(self, node: str) -> bool:
+        """Return whether a node's speaker reports that it cannot keep connections open during a move."""
+        document = self._cluster.documents.get(node)
+        return document is not None and (not document.keeping.enabled or bool(document.keeping.problem))
+
+
+def _describe_reason(move: Move) -> str:
+    if move.reason is MoveReason.PODS:
+        return f"all ready pods are on {some(move.ready_nodes)}"
+    if move.reason is MoveReason.CORDON:
+        return "the node is cordoned"
+    return f"its pods are terminating, and a ready one runs on {some(sorted(move.ready_nodes))}"
