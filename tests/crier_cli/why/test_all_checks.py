@@ -1,15 +1,19 @@
-"""Tests the verdict over all checks: an error about a Service decides its first line and the exit status."""
+"""Tests that an error about a Service decides the first line and exit status of `crier why`.
+
+The checks are those of `crier doctor`; `RULES` has them as "module.function".  `cluster()` builds a healthy
+cluster with the nodes iris1 to iris3 and the Service default/web, whose address is `WEB`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from types import SimpleNamespace
+from types import CodeType, FunctionType, SimpleNamespace
 
 import pytest
 import trio
 
-from crier.diagnosis import diagnose
+from crier.diagnosis import checks, diagnose
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
 from crier.diagnosis.finding import Finding, Subject, named
 from crier.inspect.cluster import ClusterState
@@ -37,7 +41,7 @@ def with_web(state: ClusterState, **fields: object) -> ClusterState:
 
 
 def sharing(*, key: str) -> ClusterState:
-    """Return a cluster in which `web` has the address of `other`, but its only pod on another node."""
+    """Return a cluster in which `web` and `other` have the same address, and this sharing key."""
     state = cluster({"other": (WEB,), "web": (WEB,)}, owners={WEB: "iris1"})
     annotations = {"metallb.io/allow-shared-ip": key}
     services = {name: replace(each, annotations=annotations) for name, each in state.services.items()}
@@ -50,6 +54,7 @@ def without_a_pod_on_the_owner() -> ClusterState:
 
 
 def sending(*, has_component: bool) -> ClusterState:
+    """Return a cluster in which `web` asks for egress.  `has_component`: the speakers run with `--egress`."""
     state = with_web(cluster(), annotations={"crier.dev/egress": "true"}, selector={"app": "web"})
     return change_documents(state, egress=EgressStatus(has_component))
 
@@ -76,25 +81,6 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
     "programs.speakers": lambda: with_dead_node("iris3", placed={"web": "iris1"}),
 }
 """For each check that can have an error about a Service or its address, a cluster in which it has one."""
-WITHOUT_SUCH_ERROR = {
-    "addresses": "cluster_networks uneven",
-    "bgp": "affinity bfd sessions",
-    "configuration": "advertisements annotations_ external_ips kinds mistakes network_policies objects "
-    "other_namespaces pools webhooks",
-    "dhcp": "renewals",
-    "failover": "pauses_delay_the_failover short_time_is_not_used",
-    "gossip": "members ports",
-    "hosts": "clocks interfaces realtime routed_on_the_lan routes_back rp_filter strict_arp unreported",
-    "kernel": "forwarding limits",
-    "links": "loss same_mac",
-    "nodes": "down drains pressure renamed",
-    "placement": "failed_moves",
-    "programs": "controller kube_proxies lateness versions",
-    "persistence": "balancing persistence",
-    "return_path": "return_path",
-    "serving": "cannot_serve other_hosts",
-}
-"""The other checks, by their module.  Their findings name a Service only as warnings, or as causes."""
 
 
 def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[command.Explanation, Exit]:
@@ -118,6 +104,7 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
 def replace_check(
     rule: DeclaredCheck, subjects: tuple[Subject, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Let one check report an error about these subjects, instead of its real findings."""
     error = Finding("error", "it has a new fault", Remedy("repair it"), subjects, grade="seen")
     rules = [
         DeclaredCheck(rule.name, "", (), lambda _: [error]) if each is rule else each
@@ -126,9 +113,29 @@ def replace_check(
     monkeypatch.setattr(diagnose, "ALL_CHECKS", rules)
 
 
-def test_each_check_is_in_one_of_the_tables() -> None:
-    others = [f"{module}.{name}" for module, names in WITHOUT_SUCH_ERROR.items() for name in names.split()]
-    assert sorted((*ERRORS, *others)) == sorted(RULES)
+def list_words(function: FunctionType) -> set[object]:
+    """Return the constants and attribute names in a check's function, and in the helpers that it calls."""
+    words: set[object] = set()
+    waiting = [(function.__code__, function.__globals__)]
+    while waiting:
+        code, module = waiting.pop()
+        words.update(code.co_consts, code.co_names)
+        waiting += [(inner, module) for inner in code.co_consts if isinstance(inner, CodeType)]
+        for helper in map(module.get, code.co_names):
+            if isinstance(helper, FunctionType) and helper.__module__.startswith(checks.__name__):
+                waiting.append((helper.__code__, helper.__globals__))
+    return words
+
+
+def test_the_table_has_each_check_that_can_report_an_error_about_a_service() -> None:
+    """Such a check has a Service or an address as a subject, and a finding with the severity `error`."""
+    able = set()
+    for name, rule in RULES.items():
+        words = list_words(rule.find)
+        # The causes in `survey.vips_with_health` are errors, too.
+        if words & {"Service", "Address"} and words & {"error", "vips_with_health"}:
+            able.add(name)
+    assert able == ERRORS.keys()
 
 
 @pytest.mark.parametrize("name", ERRORS)
@@ -137,29 +144,29 @@ def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.M
     about_web = {*named("Service", KEY), *named("Address", *state.services[KEY].ingress_ips)}
     (error,) = [each for each in RULES[name].run(Survey(state)) if each.severity == "error"]
     assert not about_web.isdisjoint(error.subjects)
-    found, status = run_why(state, monkeypatch)
-    assert error.text in found.conclusion
-    assert (found.remedy, status) == (str(error.remedy), Exit.WRONG)
-    assert not found.conclusion.startswith("It works")
+    explanation, status = run_why(state, monkeypatch)
+    assert error.text in explanation.conclusion
+    assert (explanation.remedy, status) == (str(error.remedy), Exit.WRONG)
+    assert not explanation.conclusion.startswith("It works")
 
 
 @pytest.mark.variants
 @pytest.mark.parametrize("subject", [Subject("Service", KEY), Subject("Address", WEB)], ids=str)
 @pytest.mark.parametrize("name", RULES)
-def test_so_is_any_error_that_a_check_may_get(
+def test_a_new_error_of_any_check_about_the_service_is_the_first_line(
     name: str, subject: Subject, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replace_check(RULES[name], (subject,), monkeypatch)
-    found, status = run_why(HEALTHY, monkeypatch)
-    assert found.conclusion.endswith(": it has a new fault")
-    assert (found.verdict, found.remedy, status) == ("partial", "repair it", Exit.WRONG)
+    explanation, status = run_why(HEALTHY, monkeypatch)
+    assert explanation.conclusion.endswith(": it has a new fault")
+    assert (explanation.verdict, explanation.remedy, status) == ("partial", "repair it", Exit.WRONG)
 
 
 @pytest.mark.variants
 @pytest.mark.parametrize("name", RULES)
-def test_an_error_about_others_does_not_appear(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_about_another_service_does_not_appear(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     others = *named("Service", "default/other"), *named("Address", "10.20.30.2"), *named("Node", "iris2")
     replace_check(RULES[name], others, monkeypatch)
-    found, status = run_why(HEALTHY, monkeypatch)
-    assert (found.verdict, status) == ("works", Exit.OK)
-    assert {step.state for step in found.steps} == {"ok"}
+    explanation, status = run_why(HEALTHY, monkeypatch)
+    assert (explanation.verdict, status) == ("works", Exit.OK)
+    assert {step.state for step in explanation.steps} == {"ok"}
