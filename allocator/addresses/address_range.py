@@ -84,11 +84,10 @@ def make_ranges(pool: Pool, pod_ranges: Iterable[Network] = ()) -> list[AddressR
         skip_buggy = pool.avoid_buggy_ips and network.version == 4
         for first, last, risk in _split(network, filter(network.overlaps, ordered)):
             previous = ranges[-1] if ranges else None
-            if previous and (previous.version, previous.end + 1, previous.risk) == (
-                network.version,
-                first,
-                risk,
-            ):
+            is_adjacent = (
+                previous is not None and previous.version == network.version and previous.end + 1 == first
+            )
+            if previous is not None and is_adjacent and previous.risk is risk:
                 previous.end = last
             else:
                 ranges.append(AddressRange(network.version, first, last, skip_buggy=skip_buggy, risk=risk))

@@ -107,19 +107,25 @@ class NewAddresses:
         in_use = set(review.status_addresses).difference(review.service.untried_addresses)
         used_before = in_use.union(self._trials.announced(key))
         untried = list(self._trials.addresses(key))
-        for address in choice.addresses:
-            if address in avoided.node_entries:
-                continue  # the address is a node's own on purpose, and no speaker probes it
-            risk, is_new = avoided.find(address).risk, address not in used_before
+        # A node's own address, which a pool offers on purpose, gets no trial: no speaker probes it.
+        for address in (chosen for chosen in choice.addresses if chosen not in avoided.node_entries):
             if self._table.is_leased(address) and address not in in_use:
-                untried.append(address)  # even a doubtful one, because the server can grant another
+                untried.append(address)  # whatever its risk, because the DHCP server can grant another
                 continue
-            # The Service gets a doubtful address only because no better one is free.  Say so in an Event.
-            if risk >= UNUSABLE or (risk > Risk.NONE and is_new and not self._table.holders(address)):
+            is_new = address not in used_before
+            if self._needs_warning(address, is_new=is_new):
                 review.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))
-            if risk < UNUSABLE and is_new:
+            if is_new and avoided.find(address).risk < UNUSABLE:
                 untried.append(address)
         self._trials.begin(key, untried if self._expects_probe(review.service, choice.pool) else ())
+
+    def _needs_warning(self, address: Address, *, is_new: bool) -> bool:
+        """Return whether a Service gets this address at a risk, only because no better one is free."""
+        risk = self._table.avoided.find(address).risk
+        if risk >= UNUSABLE:
+            return True
+        # A small risk is worth a warning only for the first Service that uses the address.
+        return risk > Risk.NONE and is_new and not self._table.holders(address)
 
     def try_successor(self, review: ServiceReview) -> None:
         """Begin a trial if the DHCP lease of a Service has got another address."""

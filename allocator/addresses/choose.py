@@ -14,9 +14,10 @@ Terms:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
+from math import inf
 from typing import Final
 
 from allocator.addresses.assignment import Assignment
@@ -212,21 +213,20 @@ def choose_in_pool(
         if leased is None or isinstance(leased, LeaseKey):
             return None
         return leased if table.avoided.find(leased).risk < request.refused_risk else None
-    usable_node_entries = [
+    node_entries = [
         address
         for address in _list_node_entries(pool, table)
         if address.version == version and isinstance(_check_new((address,), request, table), Pool)
     ]
     reservation = table.reservation(request.service)
-    for address in usable_node_entries:
+    for address in node_entries:
         if reservation is not None and address in reservation.addresses:
-            return address
+            return address  # the Service gets the address back that it has lost
     free = table.lowest(
         pool, version, request.service, request.ports, request.key, below=request.refused_risk
     )
-    return free or next(
-        iter(usable_node_entries), None
-    )  # a node's own address is last, because it has no failover
+    # A node's own address is the last choice, because it has no failover.
+    return free or next(iter(node_entries), None)
 
 
 def _list_node_entries(pool: str, table: AllocationTable) -> list[Address]:
@@ -319,12 +319,11 @@ def _check_new(
     Unlike `check_existing`, refuse addresses that belong to a host or are reserved for another Service.
     """
     pool = check_existing(addresses, request, table)
-    if isinstance(pool, Pool) and (refusal := _check_pool(pool, request)):
+    if isinstance(pool, Refusal):
+        return pool
+    if refusal := _check_pool(pool, request) or _check_node_entries(addresses, request, table, is_new=True):
         return refusal
-    if isinstance(pool, Pool) and (refusal := _check_node_entries(addresses, request, table, is_new=True)):
-        return refusal
-    # Here `pool` may still be the refusal of `check_existing`, which is then returned as it is.
-    for address in addresses if isinstance(pool, Pool) else ():
+    for address in addresses:
         if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
             return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
     return pool
@@ -430,32 +429,48 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
     pools = [
         pool for _, pool in sorted(table.pools.pools.items()) if pool.uses_dhcp or not request.wants_dhcp
     ]
-    skipped_pools: list[tuple[str, str]] = []
-    matching: list[tuple[tuple[bool, int], Pool]] = []
-    unrestricted: list[Pool] = []
-    for pool in pools:
-        if exclusion := find_exclusion(pool, request):
-            skipped_pools.append((pool.name, exclusion))
-        elif not pool.auto_assign and not request.wants_dhcp:
-            skipped_pools.append((pool.name, "autoAssign is false"))
-        elif pool.allocation is None:
-            unrestricted.append(pool)
-        else:
-            # Priority 0 means that none is set: such pools come last.
-            matching.append(((pool.allocation.priority == 0, pool.allocation.priority), pool))
-    matching.sort(key=lambda pair: pair[0])  # stable: pools of one priority stay in the order of their names
-    for pool_group in ([pool for _, pool in matching], unrestricted):
+    why_skipped = {pool.name: why for pool in pools if (why := _explain_not_automatic(pool, request))}
+    automatic = [pool for pool in pools if pool.name not in why_skipped]
+    # The sort is stable, so pools of one priority stay in the order of their names.
+    matching = sorted((pool for pool in automatic if pool.allocation is not None), key=_priority)
+    unrestricted = [pool for pool in automatic if pool.allocation is None]
+    for pool_group in (matching, unrestricted):
         if outcome := _choose_or_await_lease(pool_group, request, table):
             return outcome
-        for pool in pool_group:
-            shortage = _explain_blocked_pool(pool, request, table) or _explain_shortage(pool, request.family)
-            skipped_pools.append((pool.name, shortage))
-    usable = [*(pool for _, pool in matching), *unrestricted]
+    return _refuse_all_pools(pools, [*matching, *unrestricted], why_skipped, request, table)
+
+
+def _explain_not_automatic(pool: Pool, request: AddressRequest) -> str:
+    """Return why a Service that names no pool may not get an address from this one, or "" if it may."""
+    if exclusion := find_exclusion(pool, request):
+        return exclusion
+    return "" if pool.auto_assign or request.wants_dhcp else "autoAssign is false"
+
+
+def _priority(pool: Pool) -> float:
+    """Return the sort key of a pool.  Priority 0 means that none is set, so such a pool comes last."""
+    return pool.allocation.priority if pool.allocation and pool.allocation.priority else inf
+
+
+def _refuse_all_pools(
+    pools: Sequence[Pool],
+    usable: Sequence[Pool],
+    why_skipped: Mapping[str, str],
+    request: AddressRequest,
+    table: AllocationTable,
+) -> Refusal:
+    """Return the refusal with a reason for each pool: the `usable` ones are full, and the rest was
+    skipped."""
+    reasons = dict(why_skipped)
+    for pool in usable:
+        reasons[pool.name] = _explain_blocked_pool(pool, request, table) or _explain_shortage(
+            pool, request.family
+        )
     hint, faulty_pool = _find_remedy(pools, usable, request)
     if node_entry_refusal := _refuse_node_entries(usable, request, table):
         hint, faulty_pool = _advise_on_node_entry(node_entry_refusal)
     return Refusal(
-        RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(skipped_pools)), hint, faulty_pool
+        RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(reasons.items())), hint, faulty_pool
     )
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
@@ -22,6 +22,12 @@ FORMER_ADDRESS_GRACE_PERIOD: Final = 600.0
 """Seconds for which an address that a node has lost stays reserved."""
 
 
+class _LostAddress(NamedTuple):
+    node: NodeAddress
+    until: float
+    """Unix time from which Services may get the address."""
+
+
 class ReservedNodeAddresses:
     """Tracks the nodes' addresses.  Call `update` after each change of nodes or Leases, and at `next_at`."""
 
@@ -30,8 +36,8 @@ class ReservedNodeAddresses:
         """Unix time at which the next reservation ends."""
         self._legacy: dict[Address, NodeAddress] = {}
         """The addresses that legacy speakers publish."""
-        self._lost_by_legacy: dict[Address, tuple[NodeAddress, float]] = {}
-        """The addresses that legacy speakers no longer publish, and the Unix time at which each is free."""
+        self._lost_by_legacy: dict[Address, _LostAddress] = {}
+        """The addresses that legacy speakers no longer publish."""
 
     def update(
         self, nodes: Iterable[Node], node_leases: Collection[NodeFacts], now: float
@@ -41,19 +47,27 @@ class ReservedNodeAddresses:
         `node_leases`: what each speaker has published about its node.
         """
         present = find_node_addresses(nodes, node_leases)
-        # A legacy speaker publishes in the annotations of its ConfigurationState, and not in a Lease.
-        legacy = find_node_addresses((), (lease for lease in node_leases if lease.from_annotations))
-        for address in self._legacy.keys() - legacy.keys():
-            self._lost_by_legacy[address] = self._legacy[address], now + FORMER_ADDRESS_GRACE_PERIOD
-        self._legacy = legacy
-        self._lost_by_legacy = {
-            address: lost for address, lost in self._lost_by_legacy.items() if now < lost[1]
-        }
+        self._remember_legacy(node_leases, now)
         former = dict(self._lost_by_legacy)
         for lease in node_leases:
             for address, lost_at in lease.former.items():
                 if abs(now - lost_at) < FORMER_ADDRESS_GRACE_PERIOD:  # the clock of the node may be wrong
-                    former[address] = NodeAddress(lease.node), lost_at + FORMER_ADDRESS_GRACE_PERIOD
+                    former[address] = _LostAddress(
+                        NodeAddress(lease.node), lost_at + FORMER_ADDRESS_GRACE_PERIOD
+                    )
         former = {address: lost for address, lost in former.items() if address not in present}
-        self.next_at = min((until for _, until in former.values()), default=inf)
-        return present | {address: replace(node, is_former=True) for address, (node, _) in former.items()}
+        self.next_at = min((lost.until for lost in former.values()), default=inf)
+        return present | {address: replace(lost.node, is_former=True) for address, lost in former.items()}
+
+    def _remember_legacy(self, node_leases: Iterable[NodeFacts], now: float) -> None:
+        """Note the addresses that legacy speakers have stopped publishing, and forget the expired ones."""
+        # A legacy speaker publishes in the annotations of its ConfigurationState, and not in a Lease.
+        legacy = find_node_addresses((), (lease for lease in node_leases if lease.from_annotations))
+        for address in self._legacy.keys() - legacy.keys():
+            self._lost_by_legacy[address] = _LostAddress(
+                self._legacy[address], now + FORMER_ADDRESS_GRACE_PERIOD
+            )
+        self._legacy = legacy
+        self._lost_by_legacy = {
+            address: lost for address, lost in self._lost_by_legacy.items() if now < lost.until
+        }

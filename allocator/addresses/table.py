@@ -196,27 +196,39 @@ class AllocationTable:
                     return address
             return None
 
-        def may_share(address: Address) -> bool:
-            is_safe = self.avoided.find(address).risk <= MAX_REUSE_RISK
-            return is_safe and not self.find_obstacle(address, service)
-
         reservation = self._reservations.get(service)
         if reservation and (former := find_available(reservation.addresses, MAX_REUSE_RISK)):
             return former
         for risk in sorted({each.risk for each in ranges if each.risk < below}):
             for address_range in ranges:
-                # `best` beyond the range's end means that there is none.  A shareable address may be lower.
-                free = address_range.lowest_free() if address_range.risk is risk else None
-                best = address_range.end + 1 if free is None else free
-                if key.sharing:
-                    best = self._holders.find_lowest_shareable(
-                        address_range, best, service, ports, key, may_share
-                    )
-                if best <= address_range.end:
-                    return address_range.address(best)
+                if address := self._lowest_in_range(address_range, risk, service, ports, key):
+                    return address
             if last_resort := find_available(itertools.chain(self._reserved, self._releasing_services), risk):
                 return last_resort
         return find_available(_list_avoided(ranges, below), below)
+
+    def _lowest_in_range(
+        self,
+        address_range: AddressRange,
+        risk: Risk,
+        service: str,
+        ports: frozenset[ServicePort],
+        key: SharingKey,
+    ) -> Address | None:
+        """Return the lowest address that the Service can share, or that is free and has this risk."""
+
+        def may_share(address: Address) -> bool:
+            is_safe = self.avoided.find(address).risk <= MAX_REUSE_RISK
+            return is_safe and not self.find_obstacle(address, service)
+
+        beyond_end = address_range.end + 1
+        free = address_range.lowest_free() if address_range.risk is risk else None
+        lowest = beyond_end if free is None else free
+        if key.sharing:
+            lowest = self._holders.find_lowest_shareable(
+                address_range, lowest, service, ports, key, may_share
+            )
+        return None if lowest == beyond_end else address_range.address(lowest)
 
     def _is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey

@@ -107,7 +107,9 @@ class Trials:
     def set_suspended(self, service: str, *, is_suspended: bool) -> None:
         """Suspend or resume a trial.  A suspended one does not end, so no speaker announces its address."""
         if (trial := self._trials.get(service)) is not None:
-            trial.is_suspended, trial.ends_at = is_suspended, inf if is_suspended else trial.ends_at
+            trial.is_suspended = is_suspended
+            if is_suspended:
+                trial.ends_at = inf
 
     def give_up(self, service: str, why: str) -> None:
         """Let a Service keep the address of its DHCP lease, although it may be in use."""

@@ -6,7 +6,6 @@ MetalLB's controller is one, during a migration.  This controller pauses while a
 
 from __future__ import annotations
 
-import itertools
 from functools import partial
 from typing import Final
 
@@ -79,7 +78,7 @@ class RivalWatch:
 
         Hand-written roles may lack this permission, and the controller must still work.
         """
-        failures = itertools.count(1)
+        failures = 0
         while True:
             try:
                 await self._api.fetch(f"{PODS.path(self._namespace)}?limit=1", headers={})
@@ -88,6 +87,7 @@ class RivalWatch:
                 return False
             except ApiError as problem:
                 log.warning("pods_not_listed", error=str(problem))
-                await trio.sleep(backoff(next(failures)))
+                failures += 1
+                await trio.sleep(backoff(failures))
             else:
                 return True

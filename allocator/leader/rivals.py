@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Final
@@ -36,6 +36,10 @@ class _ContainerWire(msgspec.Struct, frozen=True):
     command: tuple[str, ...] | None = None
     args: tuple[str, ...] | None = None
     env: tuple[_VariableWire, ...] | None = None
+
+    @property
+    def command_line(self) -> tuple[str, ...]:
+        return (self.command or ()) + (self.args or ())
 
 
 class _SpecWire(msgspec.Struct, frozen=True):
@@ -65,13 +69,9 @@ class ControllerPod:
     def decode(cls, data: bytes) -> ControllerPod:
         """Decode the JSON of a Pod.  Raises DecodeError if it is invalid."""
         meta, spec, status = _DECODER.decode(data)
-        containers, labels = spec.containers or (), meta.labels or {}
-        flags = _read_flags(
-            [word for each in containers for word in (each.command or ()) + (each.args or ())]
-        )
-        has_our_label = "metallb" in (labels.get("app"), labels.get("app.kubernetes.io/name"))
-        variables = (variable.name for each in containers for variable in each.env or ())
-        is_load_balancer = has_our_label or any(name.startswith("METALLB_") for name in variables)
+        containers = spec.containers or ()
+        flags = _read_flags([word for container in containers for word in container.command_line])
+        is_load_balancer = _is_metallb_or_crier(meta.labels or {}, containers)
         has_ended = status.phase in ("Succeeded", "Failed")
         return cls(
             name=meta.name,
@@ -80,6 +80,13 @@ class ControllerPod:
             uses_lease=flags.get("leader-elect", "false").lower() not in ("false", "f", "0"),
             terminating=meta.deletion_timestamp is not None,
         )
+
+
+def _is_metallb_or_crier(labels: Mapping[str, str], containers: Iterable[_ContainerWire]) -> bool:
+    """Return whether a pod has MetalLB's label or one of its variables.  Crier uses the same ones."""
+    has_label = "metallb" in (labels.get("app"), labels.get("app.kubernetes.io/name"))
+    variables = (variable.name for container in containers for variable in container.env or ())
+    return has_label or any(name.startswith("METALLB_") for name in variables)
 
 
 def _read_flags(command: Sequence[str]) -> dict[str, str]:

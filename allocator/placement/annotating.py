@@ -77,9 +77,12 @@ class ChoiceMarks:
 
     def observe(self, service: Service) -> None:
         self._wrong.pop(service.key, None)
-        is_wrong = bool(service.annotations.get(NODE_ANNOTATION)) and _is_marked(service) == service.is_pinned
+        if not service.annotations.get(NODE_ANNOTATION):
+            return
         # The mark of a pinned Service is always removed, or a backup would lose the user's choice.
-        if is_wrong and (service.is_pinned or self._writes[service.key] < MAX_WRITES):
+        must_remove = service.is_pinned and _is_marked(service)
+        is_missing = not service.is_pinned and not _is_marked(service)
+        if must_remove or (is_missing and self._writes[service.key] < MAX_WRITES):
             self._wrong[service.key] = None
 
     def forget(self, service: str) -> None:

@@ -37,6 +37,12 @@ class NodeChoice(NamedTuple):
     """Why the requested node was not chosen; "" if it was, or if none was requested."""
 
 
+class _Preferred(NamedTuple):
+    nodes: frozenset[str]
+    usable: frozenset[str]
+    """Those of them that have a speaker and a working interface, and are not about to leave."""
+
+
 class NodeChooser:
     """Knows the nodes and the L2Advertisements, and chooses among the candidates of a VIP."""
 
@@ -110,8 +116,10 @@ class NodeChooser:
             return NodeChoice()
         if requested in decision.candidates:
             return NodeChoice(requested)
-        preferred, usable = self._find_preferred(selection, addresses)
-        options = [name for name in decision.candidates if name in (usable or preferred)]
+        preferred = self._find_preferred(selection, addresses)
+        # If none of the preferred nodes is usable at present, one of them still gets the VIP.
+        allowed = preferred.usable or preferred.nodes
+        options = [name for name in decision.candidates if name in allowed]
         # Of several nodes with the same number of VIPs, `min` returns the first one in MetalLB's order.
         node = pod_node if pod_node in options else min(options, key=vip_counts.__getitem__)
         if not requested:
@@ -122,7 +130,7 @@ class NodeChooser:
     def may_move_to(self, node: str, service: Service, addresses: tuple[str, ...], pool: str) -> bool:
         """Return whether the node is a usable candidate for the Service, and no other is more preferred."""
         selection = self._select_nodes(service, pool)
-        return selection is not None and node in self._find_preferred(selection, addresses)[1]
+        return selection is not None and node in self._find_preferred(selection, addresses).usable
 
     def is_usable(self, node: str) -> bool:
         """Return whether the node gets VIPs: it has a speaker, and is not about to leave."""
@@ -140,18 +148,18 @@ class NodeChooser:
         taints = self.nodes[name].taints if name in self.nodes else ()
         return any(each.effect in REPELLING and not each.key.startswith(_TOLERATED_TAINTS) for each in taints)
 
-    def _find_preferred(
-        self, selection: NodeSelection, addresses: tuple[str, ...]
-    ) -> tuple[frozenset[str], frozenset[str]]:
-        """Return the most preferred candidates for these VIPs, and the usable ones among them."""
-        # A *zone* identifies the node subnets that contain an address; `within` keeps the nodes that are in
-        # them.  The *tiers* are sets of equally preferred nodes, the best first.  `drained`: by `crier
-        # drain`.
-        zones = selection.subnets.locate(map(parse_address, addresses))
-        drained = selection.find_draining(addresses)
-        tiers = (tier.difference(drained) for tier in selection.within(zones).tiers)
-        preferred = next(filter(None, tiers), frozenset())
-        return preferred, preferred.intersection(self._usable) - selection.subnets.find_failed(zones)
+    def _find_preferred(self, selection: NodeSelection, addresses: tuple[str, ...]) -> _Preferred:
+        """Return the most preferred of the selected nodes that may announce these VIPs."""
+        # For 192.0.2.10, only the nodes with an interface in 192.0.2.0/24 count, if nodes have that subnet.
+        vip_subnets = selection.subnets.locate(map(parse_address, addresses))
+        in_subnet = selection.within(vip_subnets)
+        drained = selection.find_draining(addresses)  # `crier drain` has told them to give these VIPs up
+        # `preferredNodeSelectors` groups the nodes into tiers, the best first.
+        for tier in in_subnet.tiers:
+            if nodes := tier.difference(drained):
+                interface_down = selection.subnets.find_failed(vip_subnets)
+                return _Preferred(nodes, usable=nodes.intersection(self._usable) - interface_down)
+        return _Preferred(frozenset(), usable=frozenset())
 
     def _find_advertisements(self, service: Service, pool: str) -> tuple[L2Advertisement, ...]:
         if self.configuration is None or pool not in self.configuration.pools.pools:

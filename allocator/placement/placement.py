@@ -158,9 +158,8 @@ class Placement:
         One Service of each address is enough, because a review covers its whole group.
         """
         for address in addresses:
-            self._to_review.update(
-                islice((other for other in self.vips.holders([address]) if other != key), 1)
-            )
+            remaining = (sharer for sharer in self.vips.holders([address]) if sharer != key)
+            self._to_review.update(islice(remaining, 1))
 
     def _forget(self, key: str) -> None:
         self.vips.put(key, (), "")
@@ -289,13 +288,17 @@ class Placement:
         if not state.placed_on or any(each.is_pinned for each in members):
             return
         former = failed_moves.find_way_back(statuses, state.placed_on)
-        # A VIP does not return to a node that it avoids, so it cannot bounce between two that seem to fail.
-        if former in self.chooser.nodes and former != state.placed_on and state.avoided.get(former, 0) <= now:
+        if self._may_return_to(former, state, now):
             self._due_moves[group_key] = DueMove(former, is_undo=True)
         elif move is not None and self._may_move_all(members, move):
             self._due_moves[group_key] = move
         elif move is not None:
             self._refused_moves.add(group_key)
+
+    def _may_return_to(self, node: str, state: VipState, now: float) -> bool:
+        # A VIP does not return to a node that it avoids, so it cannot bounce between two that seem to fail.
+        is_avoided = now < state.avoided.get(node, 0)
+        return node in self.chooser.nodes and node != state.placed_on and not is_avoided
 
     def _read_vip_state(
         self, group: set[str], members: Collection[Service], statuses: Collection[ServiceL2Status]

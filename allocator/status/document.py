@@ -15,7 +15,8 @@ from allocator.config.validation import ConfigFinding
 from allocator.controller import Controller
 from allocator.events import ServiceEvent
 from crier.inspect.speaker_documents import HinderedServices, PoolUsage, ServiceAllocation
-from crier.kube.model.pool import Counters, Pool, PoolObject
+from crier.kube.model.addresses import Network
+from crier.kube.model.pool import Counters, Pool, PoolObject, is_buggy
 from crier.kube.resources import IP_ADDRESS_POOLS
 
 MAX_INT64: Final = 2**63 - 1
@@ -34,17 +35,19 @@ def capacity(pool: Pool) -> Usage:
     """
     totals = {4: 0, 6: 0}
     for network in pool.networks:
-        bits = network.max_prefixlen - network.prefixlen
-        count = MAX_INT64 if bits >= _HUGE_HOST_BITS else 1 << bits
+        host_bits = network.max_prefixlen - network.prefixlen
+        count = MAX_INT64 if host_bits >= _HUGE_HOST_BITS else network.num_addresses
         if pool.avoid_buggy_ips and network.version == 4:
-            if network.prefixlen <= 24:
-                # Each /24 loses its addresses .0 and .255.
-                count -= 2 << (24 - network.prefixlen)
-            else:
-                ends = {int(network.network_address), int(network.broadcast_address)}
-                count -= sum(1 for end in ends if end & 0xFF in (0x00, 0xFF))
+            count -= _count_buggy(network)
         totals[network.version] = min(MAX_INT64, totals[network.version] + count)
     return Usage(max(totals[4], pool.max_leases) if pool.uses_dhcp else totals[4], totals[6])
+
+
+def _count_buggy(network: Network) -> int:
+    """Return how many addresses of an IPv4 network end in .0 or .255."""
+    if network.prefixlen <= 24:
+        return 2 * (network.num_addresses // 256)
+    return sum(map(is_buggy, {network.network_address, network.broadcast_address}))
 
 
 def counters(pool: Pool, table: AllocationTable) -> Counters:
@@ -63,14 +66,14 @@ def pool_findings(
     objects = {pool.name: pool for pool in pools}
     findings: list[ConfigFinding] = []
     for problem in problems:
-        name, _, text = problem.partition(": ")
+        name, _, text = problem.partition(": ")  # each problem begins with the name of its pool
         names = {name, *OTHER_POOL.findall(text)}
         faulty = [objects[each] for each in sorted(names) if each in objects]
-        # Each problem begins with its pool's name.  A pool that could not be decoded has no object and no
-        # UID.
         findings += [
             ConfigFinding(IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, text) for pool in faulty
-        ] or [ConfigFinding(IP_ADDRESS_POOLS, namespace, name, "", text)]
+        ]
+        if not faulty:  # a pool that could not be decoded has no object, and so no UID
+            findings.append(ConfigFinding(IP_ADDRESS_POOLS, namespace, name, "", text))
     return findings
 
 

@@ -214,14 +214,11 @@ class ConfigStatusWriter:
         # `judge` derives the fields `result` (Valid or Invalid) and `errorSummary` from the conditions.
         result, summary = judge([condition])
         has_current_condition = condition in existing
-        has_current_result = state is not None and (state.result, state.error_summary) == (
-            result.value,
-            summary,
-        )
+        written_result = (state.result, state.error_summary) if state is not None else None
+        has_current_result = written_result == (result.value, summary)
         has_legacy_condition = any(old.type == LEGACY_CONDITION for old in existing)
-        if (has_current_condition and has_current_result and not has_legacy_condition) or self._is_paused(
-            key, (condition, summary)
-        ):
+        is_up_to_date = has_current_condition and has_current_result and not has_legacy_condition
+        if is_up_to_date or self._is_paused(key, (condition, summary)):
             return
         apply = partial(
             self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"

@@ -82,7 +82,8 @@ class OverwriteDetector:
         if is_new:
             last.is_undone = True
             last.undone = last.undone + 1 if now - last.written_at < UNDO_WINDOW else 0
-            self.undone += last.undone > 0
+            if last.undone:
+                self.undone += 1
             # The second undone write: try a shared status before the first pause.
             if last.undone == MAX_UNDONE - 1:
                 self._shared.add(name)

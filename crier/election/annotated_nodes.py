@@ -12,10 +12,17 @@ VIP would move, and all of its connections would be reset.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from crier.election.shared_addresses import SharedAddresses
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
+
+
+class _Annotation(NamedTuple):
+    created: str = ""
+    """The time at which the Service was created.  The texts sort by age."""
+    node: str = ""
 
 
 class AnnotatedNodes:
@@ -24,25 +31,25 @@ class AnnotatedNodes:
     def __init__(self) -> None:
         self._shared = SharedAddresses()
         """Knows which Services share addresses."""
-        self._annotations: dict[str, tuple[str, str]] = {}
-        """For each Service with an address, the time of its creation and its annotation."""
+        self._annotations: dict[str, _Annotation] = {}
+        """The own annotation of each Service that has an address."""
         self._nodes: dict[str, str] = {}
         """The annotation that counts for each of these Services."""
 
     def update(self, changed: Iterable[str], services: Mapping[str, Service]) -> set[str]:
         """Read the changed Services again.  Return all Services for which `find` returns another node now."""
         affected: set[str] = set()
-        touched: set[str] = set()
+        changed_addresses: set[str] = set()
         for key in changed:
-            before, (addresses, annotation) = self._shared.addresses(key), _read(services.get(key))
-            last = self._annotations.get(key, ("", ""))
-            # `last` and `annotation` are pairs of the creation time and the node.  With the same addresses
-            # and creation time, it is still the same Service.
-            if (before, last[0]) == (addresses, annotation[0]) and not annotation[1]:
-                annotation = last  # a client has removed it
-            if (before, last) == (addresses, annotation):
-                continue
-            touched.update(before, addresses)
+            addresses, annotation = _read(services.get(key))
+            old_addresses, old_annotation = (
+                self._shared.addresses(key),
+                self._annotations.get(key, _Annotation()),
+            )
+            is_same_service = addresses == old_addresses and annotation.created == old_annotation.created
+            if is_same_service and annotation.node in ("", old_annotation.node):
+                continue  # if a client has removed the annotation, the old one still counts
+            changed_addresses.update(old_addresses, addresses)
             self._shared.put(key, addresses)
             if addresses:
                 self._annotations[key] = annotation
@@ -51,9 +58,10 @@ class AnnotatedNodes:
                 del self._nodes[key]
                 affected.add(key)
         # In each group of Services that share addresses, the oldest Service with an annotation decides.
-        for group in self._shared.groups(touched):
-            oldest_first = sorted((self._annotations[key][0], key) for key in group)
-            node = next(filter(None, (self._annotations[key][1] for _, key in oldest_first)), "")
+        for group in self._shared.groups(changed_addresses):
+            annotated = [key for key in group if self._annotations[key].node]
+            oldest = min(annotated, key=lambda key: (self._annotations[key].created, key), default="")
+            node = self._annotations[oldest].node if oldest else ""
             affected.update(key for key in group if self._nodes.get(key, "") != node)
             self._nodes.update(dict.fromkeys(group, node))
         return affected
@@ -63,12 +71,9 @@ class AnnotatedNodes:
         return self._nodes.get(service, "")
 
 
-def _read(service: Service | None) -> tuple[tuple[str, ...], tuple[str, str]]:
-    """Return a Service's addresses, and the time of its creation with its annotation.
-
-    All are empty if it has no address.
-    """
+def _read(service: Service | None) -> tuple[tuple[str, ...], _Annotation]:
+    """Return a Service's addresses and its annotation.  Both are empty if it has no address."""
     if service is None or not service.is_load_balancer or not any(service.ingress_ips):
-        return (), ("", "")
+        return (), _Annotation()
     addresses = tuple(dict.fromkeys(filter(None, service.ingress_ips)))
-    return addresses, (service.created, service.annotations.get(NODE_ANNOTATION, ""))
+    return addresses, _Annotation(service.created, service.annotations.get(NODE_ANNOTATION, ""))

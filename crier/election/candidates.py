@@ -261,14 +261,14 @@ def elect(
     )
     return ServiceDecision(
         service.key,
-        texts,
-        candidates,
-        tiers,
-        selection.interfaces if candidates else None,
-        selection.network_id if candidates else 0,
-        tuple(text for text, zone in zip(texts, zones, strict=True) if zone > 0),
-        None if candidates else L2Objection.NO_CANDIDATE,
-        {
+        addresses=texts,
+        candidates=candidates,
+        tiers=tiers,
+        interfaces=selection.interfaces if candidates else None,
+        network_id=selection.network_id if candidates else 0,
+        in_subnet=tuple(text for text, zone in zip(texts, zones, strict=True) if zone > 0),
+        objection=None if candidates else L2Objection.NO_CANDIDATE,
+        excluded={
             **selection.excluded,
             **dict.fromkeys(nodes.difference(candidates), NodeExclusion.NO_LOCAL_ENDPOINT),
             **dict.fromkeys(draining, NodeExclusion.DRAINED),
@@ -339,7 +339,10 @@ def _find_subnets(
     reports: dict[str, list[NodeSubnet]] = {}
     for name, connected in subnets.items():
         node = nodes.get(name)
-        if node is None or (node.excluded and not node.drained and not options.ignore_exclude_lb):
+        if node is None:
+            continue
+        # `crier drain` sets the exclusion label, too.  But such a node returns, so its subnets still count.
+        if node.excluded and not node.drained and not options.ignore_exclude_lb:
             continue
         reports[name] = _select_subnets(ads, node, connected)
     # A node's internal IP also shows that it is in a subnet, even if it reports only other subnets.

@@ -103,22 +103,32 @@ def find_move(owner: str, group: Sequence[GroupMember], nodes: Mapping[str, Node
     """
     if owner not in nodes:
         return None
-    ready_of_each = [find_ready_nodes(member.slices) for member in group]
-    ready_nodes = frozenset[str]().union(*ready_of_each)
-    # The target needs a ready pod of each Service with the policy Local that any node announces.
-    local_needs = [
-        ready
-        for member, ready in zip(group, ready_of_each, strict=True)
-        if member.preferred is not None and find_only_nodes(member.service, member.slices) is not None
-    ]
-    if local_needs:
-        ready_nodes = ready_nodes.intersection(*local_needs)
-    reason = find_reason(nodes[owner], ready_nodes, is_local=bool(local_needs))
+    ready_nodes = frozenset(node for member in group for node in find_ready_nodes(member.slices))
+    # With the policy Local, a node counts only if it has a ready pod of each such Service.
+    local_members = list(filter(_needs_local_pod, group))
+    for member in local_members:
+        ready_nodes &= find_ready_nodes(member.slices)
+    reason = find_reason(nodes[owner], ready_nodes, is_local=bool(local_members))
     if reason is None:
         return None
-    needs_ready_pod = bool(local_needs) or reason is MoveReason.PODS
-    limits = [member.preferred for member in group if member.preferred is not None]
-    allowed = (ready_nodes if needs_ready_pod else frozenset(nodes)).intersection(nodes, *limits)
-    avoided = {node for member in group for node in member.service.list_avoided_nodes(now)}
-    targets = frozenset(name for name in allowed - avoided - {owner} if not nodes[name].leaving)
+    targets = _find_allowed_nodes(group, nodes, now) - {owner}
+    if local_members or reason is MoveReason.PODS:
+        targets &= ready_nodes
     return Move(reason, targets, ready_nodes)
+
+
+def _needs_local_pod(member: GroupMember) -> bool:
+    is_announced = member.preferred is not None
+    return is_announced and find_only_nodes(member.service, member.slices) is not None
+
+
+def _find_allowed_nodes(
+    group: Sequence[GroupMember], nodes: Mapping[str, Node], now: float
+) -> frozenset[str]:
+    """Return the nodes that are not about to leave, that all Services prefer, and that none avoids."""
+    allowed = frozenset(nodes)
+    for member in group:
+        if member.preferred is not None:
+            allowed = allowed.intersection(member.preferred)
+        allowed = allowed.difference(member.service.list_avoided_nodes(now))
+    return frozenset(name for name in allowed if not nodes[name].leaving)

@@ -112,11 +112,18 @@ def locate_pool(
         return NotAnnounceable.NOT_IN_POOL
     if not node_addresses:  # saves hashing each address
         return ips, pool
+    return _omit_node_addresses(ips, pool, configuration.pools, node_addresses)
+
+
+def _omit_node_addresses(
+    ips: tuple[Address, ...], pool: Pool, pools: PoolIndex, node_addresses: Mapping[Address, AddressUser]
+) -> tuple[tuple[Address, ...], Pool] | Obstacle:
+    """Return the addresses that no node or other host has itself, or why the Service is not announced."""
     serving_nodes: dict[Address, str] = {}
     for ip in ips:
         if (user := node_addresses.get(ip)) is None:
             continue
-        if not (node := find_serving_node(ip, user, configuration.pools)):
+        if not (node := find_serving_node(ip, user, pools)):
             return UsedByNode(ip, user)
         serving_nodes[ip] = node
     to_announce = tuple(ip for ip in ips if ip not in serving_nodes)

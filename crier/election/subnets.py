@@ -80,27 +80,30 @@ class SubnetNodes:
         zone_indexes: dict[tuple[Network, ...], int] = {(): 0}
         bounds: dict[int, tuple[list[int], list[int]]] = {}
         for version in (4, 6):
-            subnets = sorted(
-                (subnet for subnet in self.nodes if subnet.version == version),
-                key=lambda subnet: (-len(self.nodes[subnet]), -subnet.prefixlen, subnet.network_address),
-            )
-            ranges = [
-                (subnet, int(subnet.network_address), int(subnet.broadcast_address)) for subnet in subnets
-            ]
-            starts = sorted({first for _, first, _ in ranges} | {last + 1 for _, _, last in ranges})
-            zones = [0]
-            for start in starts:
-                containing = tuple(subnet for subnet, first, last in ranges if first <= start <= last)
-                zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
-            bounds[version] = starts, zones
-        members = ((zone, self.inside(subnets)) for subnets, zone in zone_indexes.items() if zone)
+            bounds[version] = self._cut_into_zones(version, zone_indexes)
+        sole_reporters = {}
+        for subnets, zone in zone_indexes.items():
+            if len(nodes := self.inside(subnets)) == 1:
+                (sole_reporters[zone],) = nodes
         object.__setattr__(self, "zones", list(zone_indexes))
         object.__setattr__(self, "_bounds", bounds)
-        object.__setattr__(
-            self,
-            "_weak_zone_reporters",
-            {zone: next(iter(nodes)) for zone, nodes in members if len(nodes) == 1},
+        object.__setattr__(self, "_weak_zone_reporters", sole_reporters)
+
+    def _cut_into_zones(
+        self, version: int, zone_indexes: dict[tuple[Network, ...], int]
+    ) -> tuple[list[int], list[int]]:
+        """Return the `_bounds` of one IP version.  Add the new zones to `zone_indexes`."""
+        subnets = sorted(
+            (subnet for subnet in self.nodes if subnet.version == version),
+            key=lambda subnet: (-len(self.nodes[subnet]), -subnet.prefixlen, subnet.network_address),
         )
+        ranges = [(subnet, int(subnet.network_address), int(subnet.broadcast_address)) for subnet in subnets]
+        starts = sorted({first for _, first, _ in ranges} | {last + 1 for _, _, last in ranges})
+        zones = [0]
+        for start in starts:
+            containing = tuple(subnet for subnet, first, last in ranges if first <= start <= last)
+            zones.append(zone_indexes.setdefault(containing, len(zone_indexes)))
+        return starts, zones
 
     def locate(self, addresses: Iterable[Address], placed_on: str = "") -> Zones:
         """Return the zone of each address.
@@ -108,17 +111,17 @@ class SubnetNodes:
         `placed_on` is the node that has the Service now, or "".  A weak zone that another node reports must
         not take the Service from it, so the address then counts as being in no zone.
         """
-        found: list[int] = []
+        located: list[int] = []
         for address in addresses:
             starts, zones = self._bounds[address.version]
             zone = zones[bisect_right(starts, int(address))]
-            # The first condition holds if the zone is weak, and its only reporter is not `placed_on`.
-            if self._weak_zone_reporters.get(zone, placed_on) != placed_on and self._may_keep_vips(
-                zone, placed_on
-            ):
+            sole_reporter = self._weak_zone_reporters.get(zone)
+            if sole_reporter not in (None, placed_on) and self._may_keep_vips(zone, placed_on):
                 zone = 0
-            found.append(zone or (NO_ZONE6 if address.version == 6 and self.selected else 0))
-        return tuple(found)
+            if zone == 0 and address.version == 6 and self.selected:
+                zone = NO_ZONE6
+            located.append(zone)
+        return tuple(located)
 
     def _may_keep_vips(self, zone: int, node: str) -> bool:
         """Return False if the node may not announce VIPs, or has lost its own interface in this zone."""
@@ -138,8 +141,10 @@ class SubnetNodes:
         """Return whether `locate` and `is_certain` have the same results for both."""
         if (self.zones, self._weak_zone_reporters) != (other.zones, other._weak_zone_reporters):
             return False
-        evidence = (self.selected, self.failed), (other.selected, other.failed)
-        return self._bounds == other._bounds and (not self._weak_zone_reporters or evidence[0] == evidence[1])
+        if self._bounds != other._bounds:
+            return False
+        # `locate` reads these two fields only for weak zones.
+        return not self._weak_zone_reporters or (self.selected, self.failed) == (other.selected, other.failed)
 
     def inside(self, subnets: Iterable[Network]) -> frozenset[str]:
         """Return the nodes that have an interface in one of these subnets."""
@@ -152,12 +157,16 @@ class SubnetNodes:
 
     def find_failed(self, zones: Iterable[int]) -> frozenset[str]:
         """Return the nodes that have no working interface for one of a Service's addresses now."""
-        found: set[str] = set()
-        for subnets in (self.zones[zone] for zone in zones if zone > 0):
-            failed = [(subnet, self.failed.get(subnet, frozenset())) for subnet in subnets]
-            works = frozenset().union(*(self.nodes[subnet] - names for subnet, names in failed))
-            found |= frozenset().union(*(names for _, names in failed)) - works
-        return frozenset(found)
+        without_interface: set[str] = set()
+        for zone in zones:
+            failed: set[str] = set()
+            working: set[str] = set()  # a node may have lost one subnet of the zone, and still have another
+            for subnet in self.zones[max(zone, 0)]:
+                failed_here = self.failed.get(subnet, frozenset())
+                working |= self.nodes[subnet] - failed_here
+                failed |= failed_here
+            without_interface |= failed - working
+        return frozenset(without_interface)
 
     def find_lan(self, zones: Iterable[int]) -> tuple[Network, ...]:
         """Return the subnets on the LAN of a Service's addresses, the best ones first."""

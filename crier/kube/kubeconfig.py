@@ -9,7 +9,8 @@ from __future__ import annotations
 import ipaddress
 import os
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -79,10 +80,7 @@ def from_kubeconfig(path: str | Path | None = None, context: str | None = None) 
         context: name of the context in the file. If None, its current context.
     """
     configuration = _new_configuration()
-    # `load` runs inside `_try`, which converts its errors, and leaves its result in this list.
-    found: list[ClientAccess] = []
-
-    def load() -> None:
+    with _as_no_cluster():
         files = Files(find_files(path))
         if not context and not files.merged["current-context"]:
             raise NoCluster("no current-context is set; `kubectl config use-context` sets one")
@@ -100,18 +98,16 @@ def from_kubeconfig(path: str | Path | None = None, context: str | None = None) 
             configuration.proxy = None  # kubectl never uses the proxy of the environment for such an address
         # The official client would read this file only once, so `TokenFile` reads it instead.
         token = user.get("tokenFile")
-        found.append(
-            ClientAccess(configuration, _impersonate(user), TokenFile(directory / token) if token else None)
+        return ClientAccess(
+            configuration, _impersonate(user), TokenFile(directory / token) if token else None
         )
-
-    _try(load)
-    return found[0]
 
 
 def from_service_account() -> ClientAccess:
     """Read the pod's service account with the official client. Raises NoCluster if there is none."""
     configuration = _new_configuration()
-    _try(lambda: load_incluster_config(client_configuration=configuration))  # type: ignore[no-untyped-call]
+    with _as_no_cluster():
+        load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]
     return ClientAccess(configuration)
 
 
@@ -121,10 +117,11 @@ def _new_configuration() -> Configuration:
     return configuration
 
 
-def _try(load: Callable[[], object]) -> None:
-    """Call `load`, and turn each error of a missing or invalid configuration into NoCluster."""
+@contextmanager
+def _as_no_cluster() -> Iterator[None]:
+    """Turn each error of a missing or invalid configuration into NoCluster."""
     try:
-        load()
+        yield
     except (ConfigException, yaml.YAMLError, OSError, ValueError, KeyError, TypeError) as problem:
         raise NoCluster(str(problem)) from problem
 

@@ -70,13 +70,13 @@ async def serve(
         )
         while True:
             await trio.sleep(RELOAD_INTERVAL)
-            if (now := tls.stamp()) not in (stamp, None):
+            if (new_stamp := tls.stamp()) not in (stamp, None):
                 try:
                     await tls.load(context)
                 except BadTls as problem:  # the old certificate stays in use
                     log.warning("certificate_not_loaded", error=problem)
                 else:
-                    stamp = now
+                    stamp = new_stamp
 
 
 async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings, name: str, api: Api) -> None:
@@ -92,8 +92,9 @@ async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings,
         if settings.plain_metrics_port:
             plain = {"/metrics": routes["/metrics"]}
             nursery.start_soon(http.serve_when_free, plain, "", settings.plain_metrics_port)
-        # The port never changes: this loop runs forever, or with port 0 not at all.
-        while port:
+        if not port:
+            return  # the nursery still waits for the plain server
+        while True:
             try:
                 await serve(routes, port, tls, api)
             except* (OSError, BadTls) as problems:
@@ -143,9 +144,10 @@ class Reviewer:
         if scheme.lower() != "bearer" or not token.strip():
             return Response.text("a bearer token is needed\n", 401, CHALLENGE)
         key = hashlib.sha256(f"{request.path} {token.strip()}".encode()).digest()
-        cached = self._decisions.get(key)
-        if cached is not None and cached[1] > trio.current_time():
-            return cached[0]
+        if key in self._decisions:
+            cached_refusal, expires_at = self._decisions[key]
+            if trio.current_time() < expires_at:
+                return cached_refusal
         # Count the token as refused until the API responds.  Otherwise concurrent requests would bypass the
         # limit.
         if not self._refusals.take(request.client, trio.current_time()):

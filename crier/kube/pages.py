@@ -91,8 +91,8 @@ class Pager:
                     self.path,
                     query=query,
                     timeout=self._timeout,
-                    # A single object cannot be split, so it gets 0, which means the transport's larger limit.
-                    max_size=MAX_PAGE * (self._count > 1),
+                    # A single object cannot be split, so it gets 0: the transport's larger limit.
+                    max_size=MAX_PAGE if self._count > 1 else 0,
                 )
             except TooLarge:
                 if self._count == 1:

@@ -49,8 +49,10 @@ def find_access(file: str = "") -> Access:
     """
     given = file or os.environ.get("KUBECONFIG")  # kubectl ignores an empty variable, too
     in_cluster = not given and bool(os.environ.get(SERVICE_HOST))
-    named = f"--kubeconfig {given}" if file else f"KUBECONFIG={given}"
-    tried = named if given else "the pod's service account" if in_cluster else "kubeconfig"
+    if given:
+        tried = f"--kubeconfig {given}" if file else f"KUBECONFIG={given}"
+    else:
+        tried = "the pod's service account" if in_cluster else "kubeconfig"
     try:
         if in_cluster and not is_proxied(os.environ):
             return PodAccess()

@@ -12,6 +12,7 @@ a token or a private key. For a `bytes` value it shows only the length.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 import sys
@@ -168,7 +169,7 @@ def to_json(value: object, depth: int = 0) -> object:
         case int():
             return value if value.bit_length() <= 63 else _text(hex(value))
         case float():
-            return round(value, 6) if value - value == 0 else str(value)  # JSON has no infinity
+            return round(value, 6) if math.isfinite(value) else str(value)  # JSON has no infinity
         case str():
             return _text(value)
         case bytes() | bytearray() | memoryview():

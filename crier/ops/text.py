@@ -40,8 +40,11 @@ def format_ranges(numbers: Iterable[int], most: int = 10) -> str:
     # Consecutive numbers have the same distance to their index.
     for _, pairs in groupby(enumerate(sorted(set(numbers))), lambda pair: pair[1] - pair[0]):
         run = [str(number) for _, number in pairs]
-        parts += [run] if len(run) > 2 else [[each] for each in run]
-    shown = ", ".join(f"{part[0]}-{part[-1]}" if part[1:] else part[0] for part in parts[:most])
+        if len(run) > 2:
+            parts.append(run)
+        else:  # "80, 81" is easier to read than "80-81"
+            parts += [[number] for number in run]
+    shown = ", ".join(f"{part[0]}-{part[-1]}" if len(part) > 1 else part[0] for part in parts[:most])
     more = sum(map(len, parts[most:]))
     return f"{shown} and {more} more" if more else shown
 

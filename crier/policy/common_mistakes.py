@@ -2,7 +2,7 @@
 
 The controller reports the results as Events, and `crier doctor` and `crier check` print them.
 
-In the module `known_annotations`, `DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of
+`DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of
 all kinds, and `CRIER_EQUIVALENTS` maps the annotations of other load balancers to Crier's.  `find_field`
 returns the field of the spec that replaces a cloud provider's annotation.
 """
@@ -15,8 +15,30 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_interface
 from typing import Final
 
-from crier.kube.model import annotations as known_annotations
 from crier.kube.model.addresses import Address, Network, parse_address, valid_addresses
+from crier.kube.model.annotations import (
+    ALLOW_SHARED_IP,
+    BALANCE_ANNOTATION,
+    BY_LOWER_CASE,
+    CRIER_EQUIVALENTS,
+    DECLARED,
+    EGRESS_ANNOTATION,
+    EGRESS_EXCEPT_ANNOTATION,
+    EGRESS_TO_ANNOTATION,
+    NODE_ANNOTATION,
+    OLD_PREFIX,
+    ON_ANY_KIND,
+    PREFIX,
+    SET_BY_USERS,
+    SHARE_LOCAL_ANNOTATION,
+    Annotations,
+    Name,
+    find_field,
+    is_for_other_load_balancer,
+    is_misspelled,
+    read_choice,
+)
+from crier.kube.model.annotations import read as read_annotation
 from crier.kube.model.egress import NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -64,9 +86,7 @@ def useless_annotations(service: Service) -> tuple[str, ...]:
         "externalTrafficPolicy": service.is_local,
     }
     annotations = service.annotations
-    unexcused = {
-        key: annotations[key] for key in annotations if not is_set.get(known_annotations.find_field(key))
-    }
+    unexcused = {key: annotations[key] for key in annotations if not is_set.get(find_field(key))}
     return (*unknown_annotations(unexcused), *_explain_egress_networks(service))
 
 
@@ -76,14 +96,13 @@ def _explain_egress_networks(service: Service) -> Iterator[str]:
         request = read_egress(service)
     except EgressMistake:
         return  # that has a message of its own
-    families = {f"IPv{each.version}" for each in valid_addresses(service.ingress_ips)} or {
-        *service.ip_families
-    }
+    of_addresses = {f"IPv{address.version}" for address in valid_addresses(service.ingress_ips)}
+    families = of_addresses or set(service.ip_families)
     if request is None or not families:
         return
     for key, networks, effect in (
-        (known_annotations.EGRESS_TO_ANNOTATION, request.destinations, f", so {NO_EFFECT}"),
-        (known_annotations.EGRESS_EXCEPT_ANNOTATION, request.exceptions, ""),
+        (EGRESS_TO_ANNOTATION, request.destinations, f", so {NO_EFFECT}"),
+        (EGRESS_EXCEPT_ANNOTATION, request.exceptions, ""),
     ):
         if networks and families.isdisjoint(f"IPv{each.version}" for each in networks):
             reason = (
@@ -91,7 +110,7 @@ def _explain_egress_networks(service: Service) -> Iterator[str]:
             )
             yield f'annotation "{key}" has no effect: {reason}{effect}'
     if request.destinations and all(_is_covered(each, request.exceptions) for each in request.destinations):
-        key, other = known_annotations.EGRESS_TO_ANNOTATION, known_annotations.EGRESS_EXCEPT_ANNOTATION
+        key, other = EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION
         yield f'annotation "{key}" has no effect: "{other}" covers all its networks, so {NO_EFFECT}'
 
 
@@ -111,28 +130,26 @@ def useless_on_node_address(
     if not own:
         return
     reason = f"{own[0]} is the own address of node {entries[own[0]].node}"
-    if annotations.get(known_annotations.EGRESS_ANNOTATION, "").strip().lower() == "true":
-        key = known_annotations.EGRESS_ANNOTATION
+    if annotations.get(EGRESS_ANNOTATION, "").strip().lower() == "true":
+        key = EGRESS_ANNOTATION
         yield f'annotation "{key}" has no effect for this address: {reason}, and gets no SNAT'
     if len(own) < len(addresses):
         return  # the remaining annotations apply to the address of the other IP family
     if service.is_pinned:
-        yield f'annotation "{known_annotations.NODE_ANNOTATION}" has no effect: {reason}, and cannot move'
-    if known_annotations.read_choice(annotations, known_annotations.BALANCE_ANNOTATION) == "true":
-        key = known_annotations.BALANCE_ANNOTATION
+        yield f'annotation "{NODE_ANNOTATION}" has no effect: {reason}, and cannot move'
+    if read_choice(annotations, BALANCE_ANNOTATION) == "true":
+        key = BALANCE_ANNOTATION
         yield f'annotation "{key}" has no effect: {reason}, which serves it alone'
 
 
-def unknown_annotations(annotations: known_annotations.Annotations) -> tuple[str, ...]:
+def unknown_annotations(annotations: Annotations) -> tuple[str, ...]:
     """Return a warning for each annotation that is meant for a load balancer, but has no effect.
 
     `is_misspelled` finds both kinds of them: wrong spellings of Crier's or MetalLB's annotations, and the
     correct annotations of other load balancers and of clouds.
     """
     unknown = [
-        key
-        for key in annotations
-        if known_annotations.is_misspelled(key) and not _has_crier_equivalent(key, annotations)
+        key for key in annotations if is_misspelled(key) and not _has_crier_equivalent(key, annotations)
     ]
     explanations = [_explain_unknown(key) for key in heapq.nsmallest(MAX_UNKNOWN, unknown)]
     if len(unknown) > MAX_UNKNOWN:
@@ -140,41 +157,29 @@ def unknown_annotations(annotations: known_annotations.Annotations) -> tuple[str
     return (*explanations, *_explain_values(annotations))
 
 
-def _has_crier_equivalent(key: str, annotations: known_annotations.Annotations) -> bool:
+def _has_crier_equivalent(key: str, annotations: Annotations) -> bool:
     """Return whether `key` is another load balancer's annotation, and Crier's equivalent is set, too.
 
     Charts that support several load balancers set both, so that is no mistake.
     """
-    return key in known_annotations.CRIER_EQUIVALENTS and bool(
-        known_annotations.read(annotations, known_annotations.CRIER_EQUIVALENTS[key])
-    )
+    return key in CRIER_EQUIVALENTS and bool(read_annotation(annotations, CRIER_EQUIVALENTS[key]))
 
 
 def _explain_unknown(key: str) -> str:
-    if equivalent := known_annotations.CRIER_EQUIVALENTS.get(key):
-        return (
-            f'annotation "{key}" is for another load balancer: write "{known_annotations.PREFIX}{equivalent}"'
-        )
-    if field := known_annotations.find_field(key):
+    if equivalent := CRIER_EQUIVALENTS.get(key):
+        return f'annotation "{key}" is for another load balancer: write "{PREFIX}{equivalent}"'
+    if field := find_field(key):
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
-    if key in known_annotations.ON_ANY_KIND:
-        kind = known_annotations.ON_ANY_KIND[key].kind
+    if key in ON_ANY_KIND:
+        kind = ON_ANY_KIND[key].kind
         return f'annotation "{key}" has no effect on a Service: move it to the {kind}'
     name = re.split("[/.]", key)[-1].lower()
-    if known_annotations.is_for_other_load_balancer(key):
-        hint = (
-            f'; Crier has "{known_annotations.BY_LOWER_CASE[name]}"'
-            if name in known_annotations.BY_LOWER_CASE
-            else ""
-        )
+    if is_for_other_load_balancer(key):
+        hint = f'; Crier has "{BY_LOWER_CASE[name]}"' if name in BY_LOWER_CASE else ""
         return f'annotation "{key}" is for another load balancer and has no effect{hint}'
     meant = find_meant(key)
-    place = (
-        ""
-        if not meant or meant in known_annotations.DECLARED
-        else f" on the {known_annotations.ON_ANY_KIND[meant].kind}"
-    )
+    place = "" if not meant or meant in DECLARED else f" on the {ON_ANY_KIND[meant].kind}"
     hint = f': did you mean "{meant}"{place}?' if meant else ""
     return f'annotation "{key}" is unknown and has no effect{hint}'
 
@@ -184,33 +189,29 @@ def find_meant(key: str, similarity: float = 0.6) -> str:
     name = re.split("[/.]", key)[-1].lower()
     import difflib  # only a mistake needs its memory
 
-    similar = difflib.get_close_matches(name, known_annotations.BY_LOWER_CASE, n=1, cutoff=similarity)
-    return known_annotations.BY_LOWER_CASE[similar[0]] if similar else ""
+    similar = difflib.get_close_matches(name, BY_LOWER_CASE, n=1, cutoff=similarity)
+    return BY_LOWER_CASE[similar[0]] if similar else ""
 
 
-def _explain_values(annotations: known_annotations.Annotations) -> Iterator[str]:
+def _explain_values(annotations: Annotations) -> Iterator[str]:
     """Yield a warning for each known annotation whose value is silently ignored."""
-    for prefix in (known_annotations.PREFIX, known_annotations.OLD_PREFIX):
-        key = known_annotations.Name(prefix + known_annotations.ALLOW_SHARED_IP)
+    for prefix in (PREFIX, OLD_PREFIX):
+        key = Name(prefix + ALLOW_SHARED_IP)
         if variable := find_variable(annotations.get(key, "")):
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
-    for key in sorted(known_annotations.DECLARED.keys() & annotations.keys()):
-        if (choices := known_annotations.DECLARED[key].choices) and not known_annotations.read_choice(
-            annotations, key
-        ):
+    for key in sorted(DECLARED.keys() & annotations.keys()):
+        if (choices := DECLARED[key].choices) and not read_choice(annotations, key):
             yield f'annotation "{key}" has no effect with this value: write "{choices[0]}"'
     # `crier.dev/share-local` lets Services share an address although their traffic policies or selectors
     # differ.  It only relaxes the rules for a sharing key, so it needs one.
-    if known_annotations.SHARE_LOCAL_ANNOTATION in annotations and not known_annotations.read(
-        annotations, known_annotations.ALLOW_SHARED_IP
-    ):
-        needed = known_annotations.PREFIX + known_annotations.ALLOW_SHARED_IP
-        yield f'annotation "{known_annotations.SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
+    if SHARE_LOCAL_ANNOTATION in annotations and not read_annotation(annotations, ALLOW_SHARED_IP):
+        needed = PREFIX + ALLOW_SHARED_IP
+        yield f'annotation "{SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
 
 
 def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:
     """Return the labels of a Service that are meant as annotations, unless a pool selects by them."""
-    found = (known_annotations.SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
+    found = (SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
     if not found:
         return []
     selectors = (each for pool in pools if pool.allocation for each in pool.allocation.service_selectors)

@@ -39,15 +39,16 @@ def _read_reports(leases: Iterable[NodeFacts]) -> tuple[dict[Address, OtherHost]
     reporters: dict[Address, set[str]] = {}
     for text, nodes in by_text.items():
         for address, host in parse_annotation(text):
-            known = hosts.get(address, host)
-            is_gateway = Role.GATEWAY in (known.role, host.role)  # a router may forward the API's port
-            hosts[address] = (
-                OtherHost(Role.GATEWAY)
-                if is_gateway
-                else OtherHost(host.role, ports=known.ports | host.ports)
-            )
+            hosts[address] = _merge(hosts.get(address, host), host)
             reporters.setdefault(address, set()).update(nodes)
     return hosts, reporters
+
+
+def _merge(earlier: OtherHost, host: OtherHost) -> OtherHost:
+    """Combine two reports about one address.  A gateway stays one, even if it forwards the API's port."""
+    if Role.GATEWAY in (earlier.role, host.role):
+        return OtherHost(Role.GATEWAY)
+    return OtherHost(host.role, ports=earlier.ports | host.ports)
 
 
 def _find_peers(peers: Iterable[BgpPeerObject]) -> dict[Address, OtherHost]:
@@ -65,7 +66,8 @@ def find_other_hosts(
 
     One speaker's report is enough for that.
     """
-    return _read_reports(leases)[0] | _find_peers(peers)
+    hosts, _reporters = _read_reports(leases)
+    return hosts | _find_peers(peers)
 
 
 def find_api_ports(leases: Iterable[NodeFacts], address: Address) -> set[int]:
@@ -102,11 +104,11 @@ def without_own_api_servers(
     if not servers:
         return users
     ports = frozenset[int]().union(*(server.ports for server in servers.values()))
-    behind_services = {
-        address
-        for service in services
-        if not ports.isdisjoint(service.tcp_ports)
-        for address in valid_addresses(service.ingress_ips)
-        if address in servers and servers[address].is_behind(service.tcp_ports)
-    }
-    return {address: user for address, user in users.items() if address not in behind_services}
+    remaining = dict(users)
+    for service in services:
+        if ports.isdisjoint(service.tcp_ports):  # saves parsing the addresses of nearly all Services
+            continue
+        for address in valid_addresses(service.ingress_ips):
+            if address in servers and servers[address].is_behind(service.tcp_ports):
+                remaining.pop(address, None)
+    return remaining

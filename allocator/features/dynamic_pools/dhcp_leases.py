@@ -101,17 +101,25 @@ class DhcpLeases:
         if result is None or result.grant is None:
             return lease
         if lease.grant is None or lease.grant.address != result.grant.address:
-            if _find_obstacle(result.grant, lease.pool, allocator.table):
-                return self._revise(lease, now, declined=result.grant)
-            if self._is_granted_to_a_lease(result.grant.address):
-                # Another lease still has the address.  Wait until that one has got a NAK and moved.
-                return lease
-        elif lease.declined is not None and lease.declined.address == lease.grant.address:
+            return self._use_new_address(lease, result.grant, allocator.table, now)
+        # The server has granted the address that the Services have already.
+        if lease.declined is not None and lease.declined.address == lease.grant.address:
+            # The speaker has declined just that address, so declining it again would not help.
             allocator.keep_leased_address(lease.grant.address, "the DHCP server has granted it again")
         elif result.grant == lease.grant and (result.problem or lease.declined is None):
-            return lease
-        # The grant is new, or the server has renewed the old address after an unusable one.
+            return lease  # nothing is new
+        # Store a new server or lease time, or that the server no longer grants an unusable address.
         return self._revise(lease, now, grant=result.grant, declined=None)
+
+    def _use_new_address(
+        self, lease: WantedLease, grant: Grant, table: AllocationTable, now: float
+    ) -> WantedLease:
+        """Return the lease after the server has granted its first address, or another than before."""
+        if _find_obstacle(grant, lease.pool, table):
+            return self._revise(lease, now, declined=grant)
+        if self._is_granted_to_a_lease(grant.address):
+            return lease  # wait until the other lease has got a NAK, and has moved to a new address
+        return self._revise(lease, now, grant=grant, declined=None)
 
     def _decline_if_in_use(self, lease: WantedLease, allocator: Allocator, now: float) -> WantedLease:
         """Return the lease with its address declined, if that has failed its trial, within the limit."""
@@ -184,7 +192,7 @@ class DhcpLeases:
                 self.problems |= dict.fromkeys(services, f"the pool has reached its limit of {limit}")
             else:
                 lease = WantedLease(
-                    *key, service, _make_mac(cluster_id, key.client), _make_host_name(service)
+                    key.pool, key.client, service, _make_mac(cluster_id, key.client), _make_host_name(service)
                 )
                 self.leases[key] = self._revise(lease, now)
                 self.next_at = min(self.next_at, now + REPORT_TIMEOUT)

@@ -49,8 +49,7 @@ def table(caption: str, heads: Sequence[str], rows: Sequence[Row], nothing: str,
     """
     if not rows:
         return f'<p class="none">{escape(nothing)}</p>'
-    # A string times a boolean is the string, or "".
-    names = [(escape(head.lstrip("#")), ' class="number"' * head.startswith("#")) for head in heads]
+    names = [(escape(head.lstrip("#")), ' class="number"' if head.startswith("#") else "") for head in heads]
     first = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in names)
     starts = [f'<td data-head="{name}"{style}>' for name, style in names]
     lines = ("".join(f"{start}{cell}</td>" for start, cell in zip(starts, row, strict=True)) for row in rows)

@@ -119,15 +119,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
 
     Events have whole seconds.  So an announcement or an outage can begin and end at the same time.
     """
-    rows: dict[str, list[Announcement]] = {}
-    # The overview has the newest move first.  Each move ends the previous announcement.
-    for move in reversed(overview.moves):
-        at = _parse(move.at)
-        if move.protocol == "layer2" and now - HOUR <= at <= now:
-            row = rows.setdefault(move.service, [])
-            if row:
-                row[-1] = replace(row[-1], end=at)
-            row.append(Announcement(move.node, at, now))
+    rows = _read_moves(overview, now)
     owners = {service: vip.owner for vip in overview.vips if vip.owner for service in vip.services}
     for outage in overview.outages:
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
@@ -140,19 +132,32 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
     return dict(sorted(rows.items())[:MAX_SERVICES])
 
 
+def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]:
+    """Return the announcements of each Service that has moved.  Each move ends the previous one."""
+    rows: dict[str, list[Announcement]] = {}
+    for move in reversed(overview.moves):  # the overview has the newest move first
+        at = _parse(move.at)
+        if move.protocol == "layer2" and now - HOUR <= at <= now:
+            row = rows.setdefault(move.service, [])
+            if row:
+                row[-1] = replace(row[-1], end=at)
+            row.append(Announcement(move.node, at, now))
+    return rows
+
+
 def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announcement]:
-    """Yield the announcements with a gap for the outage."""
-    is_new = True
-    for each in row:
-        if is_new and outage.begin < each.end:
-            if each.begin < outage.begin:
-                yield replace(each, end=outage.begin)
+    """Yield the announcements in the order of time, with the outage in place of what it overlaps."""
+    has_yielded_outage = False
+    for announcement in row:
+        if not has_yielded_outage and outage.begin < announcement.end:
+            if announcement.begin < outage.begin:
+                yield replace(announcement, end=outage.begin)
             yield outage
-            is_new = False
-        if each.end <= outage.begin:
-            yield each
-        elif each.end > outage.end:
-            yield replace(each, begin=max(each.begin, outage.end))
+            has_yielded_outage = True
+        if announcement.end <= outage.begin:
+            yield announcement
+        elif announcement.end > outage.end:
+            yield replace(announcement, begin=max(announcement.begin, outage.end))
 
 
 def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> str:

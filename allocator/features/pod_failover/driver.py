@@ -272,7 +272,9 @@ class PodFailover:
         if failed_at is None:
             return  # the evidence has changed during the requests
         pods = load_balanced_first(pods, leadership.services.values())
-        changed, refused = await self._change_readiness(node, pods, failed_at)
+        changed, refused = await self._change_readiness(
+            node, pods, lambda pod: pod.was_ready_at(failed_at), ready=False
+        )
         self.handled[node] = changed
         if changed or refused:
             text = f"most speakers report that the node is down: took {changed} pods out of all Services"
@@ -289,34 +291,36 @@ class PodFailover:
 
     async def _restore(self, node: str, pods: list[ReadyCondition]) -> None:
         """Make the pods ready that a controller has made unready.  Raises ApiError."""
-        changed, refused = await self._change_readiness(node, pods, None)
+        changed, refused = await self._change_readiness(node, pods, lambda pod: pod.is_ours, ready=True)
         if changed or refused:
             text = f"speakers reach the node again: put {changed} pods back into their Services"
             self._record(node, "Normal", "NodeReturned", text + _describe_refusals(refused))
         log.info("pods_restored", node=node, pods=changed, refused=refused)
 
     async def _change_readiness(
-        self, node: str, pods: Iterable[ReadyCondition], failed_at: float | None
+        self,
+        node: str,
+        pods: Iterable[ReadyCondition],
+        should_change: Callable[[ReadyCondition], bool],
+        *,
+        ready: bool,
     ) -> tuple[int, dict[str, str]]:
-        """Change the readiness of these pods, then of all others on the node.
-
-        Args:
-            failed_at: make the pods unready that were ready at this Unix time.  None: make those ready again.
+        """Change the readiness of the pods that `should_change` selects: first of these, then of all on the
+        node.
 
         Returns the number of changed pods, and those that the API refused to change, with the reason.
         """
         total = 0
         written = Written()
         for _ in range(MAX_ROUNDS):
-            to_change = [
-                pod for pod in pods if (pod.is_ours if failed_at is None else pod.was_ready_at(failed_at))
-            ]
+            to_change = list(filter(should_change, pods))
             if not to_change:
                 return total, {}
-            written = await self._write(to_change, ready=failed_at is None)
+            written = await self._write(to_change, ready=ready)
             total += written.changed
-            # Without progress, another round helps only for pods that have changed since they were read.
-            if not (written.changed or written.invalid) and (written.refused or written.problem):
+            # `invalid` has the pods that have changed since they were read.  They may work in the next round.
+            may_progress = written.changed or written.invalid
+            if not may_progress and (written.refused or written.problem):
                 break
             pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))
         if written.problem is not None:

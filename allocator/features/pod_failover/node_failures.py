@@ -72,18 +72,11 @@ def count_majority(speakers: int) -> int:
 
 def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     """Return the actions that follow from the evidence.  `now`: the Unix time."""
-    chosen = {name: down for name, down in evidence.reports.items() if name in evidence.chosen}
-    # By chance, most chosen reporters of a node can be on the smaller side of a partition.  Such speakers
-    # report many nodes at once, so their reports do not count.
-    plausible = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // NODES_PER_FAILURE}
-    majority = count_majority(evidence.speakers)
-    # The nodes that have just failed, by a majority of all speakers, or by enough chosen reporters.
-    failure_times = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
-    failure_times |= _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
+    failure_times = _find_new_failures(evidence, now)
     reported = find_reported(evidence)
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
     # Nothing is to do for a node that Kubernetes has given up itself, or that is handled already.
-    down = sorted(failure_times.keys() & ready - evidence.handled)
+    down = sorted((failure_times.keys() & ready) - evidence.handled)
     returned = tuple(sorted(name for name in evidence.handled if name not in reported))
     if not down:
         return Decision(make_ready=returned)
@@ -107,12 +100,24 @@ def find_reported(evidence: Evidence) -> set[str]:
     """Return the nodes that enough speakers report as down, however old the reports are."""
     chosen = {name: down for name, down in evidence.reports.items() if name in evidence.chosen}
     majority = count_majority(evidence.speakers)
-    return {
-        name
-        for reports, needed in ((evidence.reports, majority), (chosen, CHOSEN_REPORTS))
-        for name, times in _group_by_node(reports, evidence.nodes).items()
-        if len(times) >= needed
+    by_all = _group_by_node(evidence.reports, evidence.nodes)
+    by_chosen = _group_by_node(chosen, evidence.nodes)
+    reported = {node for node, times in by_all.items() if len(times) >= majority}
+    return reported | {node for node, times in by_chosen.items() if len(times) >= CHOSEN_REPORTS}
+
+
+def _find_new_failures(evidence: Evidence, now: float) -> dict[str, float]:
+    """Return the nodes that enough speakers have just reported, each with the time of the newest report."""
+    # By chance, most chosen reporters of a node can be on the smaller side of a partition.  Such speakers
+    # report many nodes at once, so their reports do not count.
+    plausible = {
+        speaker: down
+        for speaker, down in evidence.reports.items()
+        if speaker in evidence.chosen and len(down) <= REPORTERS // NODES_PER_FAILURE
     }
+    majority = count_majority(evidence.speakers)
+    by_all = _find_recent(_group_by_node(evidence.reports, evidence.nodes), majority, now)
+    return by_all | _find_recent(_group_by_node(plausible, evidence.nodes), CHOSEN_REPORTS, now)
 
 
 def _group_by_node(

@@ -73,15 +73,20 @@ class PolicyCheck:
                 has_started = True
                 task_status.started()
             # In the grace period after the start, a missing policy is not reported yet.
-            if why != self.problem and (has_started or why == TOO_OLD or trio.current_time() > deadline):
-                self.problem = why
-                self._changed()
-                if why == TOO_OLD:
-                    log.info("pod_failover_inactive", why=why)
-                elif why:
-                    log.error("pod_failover_stopped", why=why)
+            if has_started or why == TOO_OLD or trio.current_time() > deadline:
+                self._set_problem(why)
             pause = RECHECK_INTERVAL if why in ("", TOO_OLD) else POLICY_INTERVAL
             await trio.sleep(max(pause, backoff(failures)))
+
+    def _set_problem(self, why: str) -> None:
+        if why == self.problem:
+            return
+        self.problem = why
+        self._changed()
+        if why == TOO_OLD:
+            log.info("pod_failover_inactive", why=why)
+        elif why:
+            log.error("pod_failover_stopped", why=why)
 
     async def _find_problem(self) -> str:
         """Return why the policies do not limit the permission to change pods; "" if they do.

@@ -60,10 +60,9 @@ def renew(
     Valid certificates and keys in `data` are kept.  `names` are the DNS names of the server.
     """
     authority = _read_authority(data, now)
-    kept = authority is not None and _is_valid_certificate(data, authority, names, now)
     if authority is None:
         authority = _new_authority(_certificates(data.get(CA, b"")), now)
-    if kept:
+    elif _is_valid_certificate(data, authority, names, now):
         return dict(data), False
     certificate, key = _issue(authority, names, now)
     return {

@@ -224,20 +224,21 @@ def _contradicts(
 
     Advertisements with service selectors are not compared here, but when a Service is announced.
     """
+    if ad.service_selectors:
+        return False
     versions = frozenset(pool.versions)
-    for other in others if not ad.service_selectors else ():
-        if (
-            not other.service_selectors
-            and conflicting(ad, other, versions)
-            and any(ad.selects_node(labels) and other.selects_node(labels) for labels in nodes.values())
-        ):
-            if ad.local_pref != other.local_pref:
-                name, title, mine, theirs = "localPref", "local preference", ad.local_pref, other.local_pref
-            else:
-                name, title, mine, theirs = "asPathPrepend", "as path prepend", ad.prepend, other.prepend
-            problems.append(
-                f"{ad.name}: spec.{name}: invalid {title} {mine}: {other.name} has {theirs} for pool "
-                f"{pool.name!r}, with the same aggregation length, peers and nodes"
-            )
-            return True
+    for older in others:
+        if older.service_selectors or not conflicting(ad, older, versions):
+            continue
+        if not any(ad.selects_node(labels) and older.selects_node(labels) for labels in nodes.values()):
+            continue
+        if ad.local_pref != older.local_pref:
+            name, title, mine, theirs = "localPref", "local preference", ad.local_pref, older.local_pref
+        else:
+            name, title, mine, theirs = "asPathPrepend", "as path prepend", ad.prepend, older.prepend
+        problems.append(
+            f"{ad.name}: spec.{name}: invalid {title} {mine}: {older.name} has {theirs} for pool "
+            f"{pool.name!r}, with the same aggregation length, peers and nodes"
+        )
+        return True
     return False

@@ -174,6 +174,14 @@ def _without_line_break(password: bytes) -> bytes:
     return password.rstrip(b"\r\n")
 
 
+def _read_password(secret: Secret | None) -> bytes | None:
+    """Return the password in a Secret; None if the Secret is missing or has no valid password."""
+    if secret is None or secret.problem or secret.type != BASIC_AUTH or "password" not in secret.data:
+        return None
+    password = _without_line_break(secret.data["password"])
+    return password if len(password) <= MAX_PASSWORD else None
+
+
 class _Parser:
     """Checks one BGPPeer, and appends its errors to `problems`."""
 
@@ -183,7 +191,7 @@ class _Parser:
     def parse(self, profiles: Mapping[str, BfdProfile], secrets: Mapping[str, Secret] | None) -> BgpPeer:
         spec = self._spec
         waiting: list[str] = []
-        my_asn, peer_asn = self._asns()
+        my_asn, peer_asn = self._my_asn(), self._peer_asn()
         if spec.ebgp_multi_hop and peer_asn in (my_asn, "internal"):
             self._add_problem("ebgpMultiHop", "invalid ebgp-multihop parameter set for an ibgp peer")
         port = 179 if spec.peer_port is None else spec.peer_port
@@ -238,13 +246,17 @@ class _Parser:
     def _add_problem(self, name: str, why: str) -> None:
         self._problems.append(self._format_problem(name, why))
 
-    def _asns(self) -> tuple[int, PeerAsn]:
-        spec = self._spec
-        my_asn, peer_asn = spec.my_asn or 0, spec.peer_asn or 0
+    def _my_asn(self) -> int:
+        my_asn = self._spec.my_asn or 0
         if not my_asn:
             self._add_problem("myASN", "missing local ASN")
         elif not 1 <= my_asn <= MAX_ASN:
             self._add_problem("myASN", f"{my_asn} is not in 1..{MAX_ASN}")
+        return my_asn
+
+    def _peer_asn(self) -> PeerAsn:
+        spec = self._spec
+        peer_asn = spec.peer_asn or 0
         if peer_asn and spec.dynamic_asn:
             self._add_problem("peerASN", "both peer ASN and dynamicASN specified")
         elif not peer_asn and not spec.dynamic_asn:
@@ -253,16 +265,16 @@ class _Parser:
             self._add_problem("peerASN", f"{peer_asn} is not in 1..{MAX_ASN}")
         match spec.dynamic_asn:
             case "internal":
-                return my_asn, "internal"
+                return "internal"
             case "external":
-                return my_asn, "external"
+                return "external"
             case None | "":
-                return my_asn, peer_asn
+                return peer_asn
             case other:
                 self._add_problem(
                     "dynamicASN", f"invalid dynamicASN {quote(other)}: must be internal or external"
                 )
-                return my_asn, peer_asn
+                return peer_asn
 
     def _local_asn(self) -> int | None:
         asn = self._spec.local_asn
@@ -362,12 +374,10 @@ class _Parser:
         if not reference or secrets is None:
             return None
         secret = secrets.get(f"{self._source.namespace}/{reference}")
-        if secret is not None and not secret.problem and secret.type == BASIC_AUTH:
-            found = secret.data.get("password")
-            if found is not None and len(found := _without_line_break(found)) <= MAX_PASSWORD:
-                return found or None  # an empty one means no password, as in MetalLB
-        waiting.append(self._describe_secret_problem(reference, secret))
-        return None
+        stored = _read_password(secret)
+        if stored is None:
+            waiting.append(self._describe_secret_problem(reference, secret))
+        return stored or None  # an empty one means no password, as in MetalLB
 
     def _describe_secret_problem(self, reference: str, secret: Secret | None) -> str:
         """Return the reason why the Secret with the password cannot be used.

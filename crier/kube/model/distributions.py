@@ -102,11 +102,11 @@ def recognize(versions: str, keys: Iterable[str]) -> Distribution:
         keys: the keys of the Node's labels and annotations.
     """
     prefixes = {key[: key.find("/") + 1] for key in keys}
-    for each in DISTRIBUTIONS:
-        if (each.version_mark and each.version_mark in versions) or (
-            each.key_prefix and each.key_prefix in prefixes
-        ):
-            return each
+    for distribution in DISTRIBUTIONS:
+        if distribution.version_mark and distribution.version_mark in versions:
+            return distribution
+        if distribution.key_prefix and distribution.key_prefix in prefixes:
+            return distribution
     return KUBEADM
 
 

@@ -55,9 +55,10 @@ def parse_claims(text: str) -> dict[Address, Claim]:
     """Return the claims in an annotation.  Ignore invalid entries."""
     claims = {}
     for entry in text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]:
-        if found := _ENTRY.fullmatch(entry):
+        if match := _ENTRY.fullmatch(entry):
+            address, serial, held, requested = match.groups()
             with suppress(ValueError):
-                claims[parse_address(found[1])] = Claim(int(found[2]), int(found[3], 16), int(found[4], 16))
+                claims[parse_address(address)] = Claim(int(serial), int(held, 16), int(requested, 16))
     return claims
 
 

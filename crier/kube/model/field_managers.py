@@ -55,8 +55,10 @@ def is_pinned(annotations: Mapping[str, str], managed_fields: msgspec.Raw) -> bo
         entries = _DECODER.decode(managed_fields)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         entries = []
-    writers = {entry.manager for entry in entries if entry.fields.metadata.annotations.node}
+    wrote_node = {entry.manager for entry in entries if entry.fields.metadata.annotations.node}
     if annotations.get(CHOSEN_NODE_ANNOTATION) != node:
-        return writers != {OWN_MANAGER}
-    copiers = {entry.manager for entry in entries if entry.fields.metadata.annotations.chosen_node}
-    return bool(writers - copiers - {OWN_MANAGER})
+        # A user has changed the node, or a release of Crier without the second annotation has written it.
+        return wrote_node != {OWN_MANAGER}
+    wrote_chosen_node = {entry.manager for entry in entries if entry.fields.metadata.annotations.chosen_node}
+    wrote_only_node = wrote_node - wrote_chosen_node
+    return bool(wrote_only_node - {OWN_MANAGER})

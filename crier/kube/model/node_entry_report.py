@@ -62,8 +62,8 @@ class SpeakerReport(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> SpeakerReport | None:
         """Return the report in an annotation; None if the annotation is empty or invalid."""
-        # Each word is `KEY=VALUE` or a bare key.  `[::2]` drops the `=`.
-        values = dict(word.partition("=")[::2] for word in text[:MAX_REPORT_LENGTH].split(","))
+        words = (word.partition("=") for word in text[:MAX_REPORT_LENGTH].split(","))
+        values = {key: value for key, _, value in words}  # a bare key has the value ""
         port = values.get("gossip", "")
         if not _PORT.fullmatch(port):
             return None
@@ -74,10 +74,10 @@ class SpeakerReport(NamedTuple):
         )
         cilium = values.get("dropping-cilium", "")
         return cls(
-            int(port),
-            "ipvs" in values,
-            tuple(valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
-            listening if "tcp" in values else None,
-            "omits-ports" in values,
-            cilium if _VERSION.fullmatch(cilium) else "",
+            gossip_port=int(port),
+            has_ipvs="ipvs" in values,
+            default_gateways=tuple(valid_addresses(values.get("gateways", "").split()[:MAX_GATEWAYS])),
+            listening_ports=listening if "tcp" in values else None,
+            omits_ports="omits-ports" in values,
+            dropping_cilium=cilium if _VERSION.fullmatch(cilium) else "",
         )

@@ -308,16 +308,18 @@ def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[s
             problems.append(f"{source.name}: metadata.name: duplicate definition of pool {source.name!r}")
             continue
         pool = _parse_pool(source, problems)
-        # Pools must not overlap.  `claimed` has the addresses of the older pools, and its `add` returns the
-        # parts of a network that are still free, and reports each overlap in `problems`.
-        networks, suffixes = (
-            tuple(part for network in listed for part in claimed.add(network, pool.name, problems))
-            for listed in (pool.networks, pool.suffixes)
-        )
-        pool = replace(pool, networks=networks, suffixes=suffixes)
+        networks = _claim(claimed, pool.name, pool.networks, problems)
+        pool = replace(pool, networks=networks, suffixes=_claim(claimed, pool.name, pool.suffixes, problems))
         if pool.networks or pool.is_dynamic:
             pools[pool.name] = pool
     return tuple(pools[name] for name in sorted(pools)), tuple(problems)
+
+
+def _claim(
+    claimed: ClaimedAddresses, pool: str, networks: Iterable[Network], problems: list[str]
+) -> tuple[Network, ...]:
+    """Return the parts of a pool's networks that no older pool has.  Each overlap is an error."""
+    return tuple(part for network in networks for part in claimed.add(network, pool, problems))
 
 
 def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
@@ -348,7 +350,10 @@ def _parse_pool(source: PoolObject, problems: list[str]) -> Pool:
     explicit_networks: list[Network] = []
     suffixes: list[Network] = []
     for networks in items:
-        (suffixes if is_suffix(networks[-1].broadcast_address) else explicit_networks).extend(networks)
+        if is_suffix(networks[-1].broadcast_address):
+            suffixes += networks
+        else:
+            explicit_networks += networks
     uses_dhcp = source.uses_dhcp
     if uses_dhcp and any(network.version == 4 for network in explicit_networks):
         problems.append(f"{name}: spec.addresses: {DHCP_ENTRY} (DHCP) must be the pool's only IPv4 entry")

@@ -26,7 +26,8 @@ class _RuleWire(msgspec.Struct, frozen=True, rename="camel"):
     @property
     def covers_metallb(self) -> bool:
         groups = self.api_groups or ()
-        return _GROUP in groups or ("*" in groups and not {"*", "*/*"}.isdisjoint(self.resources or ()))
+        has_all_resources = any(resource in ("*", "*/*") for resource in self.resources or ())
+        return _GROUP in groups or ("*" in groups and has_all_resources)
 
 
 class _ServiceWire(msgspec.Struct, frozen=True):
@@ -45,6 +46,10 @@ class _WebhookWire(msgspec.Struct, frozen=True, rename="camel"):
     namespace_selector: dict[str, object] | None = None
     object_selector: dict[str, object] | None = None
     match_conditions: tuple[object, ...] | None = None
+
+    @property
+    def covers_metallb(self) -> bool:
+        return any(rule.covers_metallb for rule in self.rules or ())
 
     @property
     def is_blocking(self) -> bool:
@@ -87,15 +92,26 @@ def decode_webhooks(kind: str, data: bytes) -> list[Webhook]:
     """
     decoded = wire.decode(_DECODER, data)
     name, webhooks = wire.named(decoded.metadata, namespaced=False).name, decoded.webhooks or ()
-    groups = {group for each in webhooks for rule in each.rules or () for group in rule.api_groups or ()}
-    is_dedicated = groups == {_GROUP} and len({each.client_config.service for each in webhooks}) == 1
-    is_blocking: dict[str, bool] = {}
-    for each in webhooks:
-        service = each.client_config.service
-        if service is not None and any(rule.covers_metallb for rule in each.rules or ()):
-            key = wire.object_key(service.namespace, service.name)
-            is_blocking[key] = is_blocking.get(key, False) or each.is_blocking
+    by_service: dict[str, list[_WebhookWire]] = {}
+    for webhook in webhooks:
+        service = webhook.client_config.service
+        if service is not None and webhook.covers_metallb:
+            by_service.setdefault(wire.object_key(service.namespace, service.name), []).append(webhook)
     return [
-        Webhook(kind=kind, name=name, service=key, is_blocking=blocks, is_dedicated=is_dedicated)
-        for key, blocks in is_blocking.items()
+        Webhook(
+            kind=kind,
+            name=name,
+            service=key,
+            is_blocking=any(webhook.is_blocking for webhook in of_service),
+            is_dedicated=_is_dedicated(webhooks),
+        )
+        for key, of_service in by_service.items()
     ]
+
+
+def _is_dedicated(webhooks: tuple[_WebhookWire, ...]) -> bool:
+    """Return whether all webhooks call the same Service, and name no other API group than MetalLB's."""
+    rules = [rule for webhook in webhooks for rule in webhook.rules or ()]
+    groups = {group for rule in rules for group in rule.api_groups or ()}
+    services = {webhook.client_config.service for webhook in webhooks}
+    return groups == {_GROUP} and len(services) == 1

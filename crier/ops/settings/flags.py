@@ -353,7 +353,10 @@ def _parser(program: str, description: str, flags: Iterable[Flag]) -> _Parser:
     parser.add_argument("--version", "-version", action=_PrintVersion, nargs=0, help="print the version")
     for flag in flags:
         notes = [f"variable {flag.env}"] if flag.env else []
-        notes += ["required"] if flag.required else [f"default {flag.default}"] if flag.default else []
+        if flag.required:
+            notes.append("required")
+        elif flag.default:
+            notes.append(f"default {flag.default}")
         # A switch without a value means "true".
         options: dict[str, Any] = {"nargs": "?", "const": "true"} if flag.is_switch else {}
         parser.add_argument(
