@@ -1,7 +1,8 @@
 """The controller's main loop: watches the cluster, and after each change runs a *pass*.
 
-A pass lets the `Allocator` decide about addresses and `Placement` about nodes, and puts their decisions into
-the `WriteQueue`.  A Service is *busy* until its write has ended, and no pass decides about a busy Service.
+A pass lets the `Allocator` decide about the Services' addresses (VIPs), and `Placement` about the node that
+announces each.  It puts their decisions into the `WriteQueue`.  A Service is *busy* until its write has
+ended, and no pass decides about a busy Service.  `term.py` runs this loop while the process is the leader.
 
 A long pass runs in batches (`allocator/steps.py`), so other tasks run in the middle of it.  Therefore:
 
@@ -9,8 +10,14 @@ A long pass runs in batches (`allocator/steps.py`), so other tasks run in the mi
 - Only a pass changes the allocator.  Other tasks leave their input for the next pass.
 - The allocation table is incomplete during a pass.  Other tasks read it only with `table_lock`.
 
-A `Mirror` is the local copy of all objects of one kind.  A *trial* is the time in which a new address waits
-for the ARP probe of a speaker, Crier's pod on a node.
+Three further terms:
+
+- A new address is on *trial* until a speaker (Crier's pod on a node) has sent an ARP probe for it, and no
+  other host has replied.
+- An address that a Service has lost stays *reserved* for it for some minutes.  A Lease stores that.
+- If another load balancer keeps overwriting a Service's status, the writes to that Service *pause*.
+
+A `Mirror` is the local copy of all objects of one kind.
 """
 
 from __future__ import annotations
@@ -102,7 +109,7 @@ class _Changes(NamedTuple):
     received_at: Mapping[str, float]
     """For each edited Service, `monotonic()` when the watch delivered the edit."""
     moved: AbstractSet[str]
-    """The Services whose ServiceL2Status has changed."""
+    """The Services whose ServiceL2Status has changed, which names the node that announces them."""
     busy: AbstractSet[str]
     """The Services with an unfinished write when the pass began."""
 
@@ -164,9 +171,9 @@ class Controller:
         self._reservation_lease = FormerAddressesLease(api, namespace)
         """Stores for the next controller which lost addresses stay reserved for their Services."""
         self._reservations_changed = Wakeup()
+        # Each field that ends in `_seen` holds an input as it was last read, to detect a change.
         self._reservations_seen: object = None
         self._pools_seen: tuple[object, ...] | None = None
-        """Each field that ends in `_seen` holds an input as it was last read, to detect a change."""
         self._valid_pools = LastValid(read_pools)
         self._valid_advertisements = LastValid(read_l2_advertisements)
         self._namespaces_seen: dict[str, Namespace] | None = None
@@ -313,9 +320,9 @@ class Controller:
                 of_features = (event for feature in self._features for event in feature.list_warnings())
                 for event in (*self.allocator.reported.warnings, *of_features):
                     self._report(event)
-                # If another load balancer has kept overwriting a status, the controller has left that one's
-                # addresses in it.  It may have stopped by now, so try a status without them.  A pause that
-                # has already ended (0.0) puts these Services into the next pass.
+                # Some statuses list another load balancer's address beside ours, because it kept writing that
+                # back.  That load balancer may be gone by now, so try again without its address.  A pause
+                # that has already ended (0.0) puts these Services into the next pass.
                 self._paused_until |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
             self._wakeup.set()
 
@@ -407,9 +414,9 @@ class Controller:
 
     def _signal_changed_reservations(self) -> None:
         """Wake the task that stores the reserved addresses and the paused writes, if these have changed."""
-        former = self.allocator.table.reservation_changes, frozenset(self._paused_until.items())
-        if former != self._reservations_seen:
-            self._reservations_seen = former
+        current = self.allocator.table.reservation_changes, frozenset(self._paused_until.items())
+        if current != self._reservations_seen:
+            self._reservations_seen = current
             self._reservations_changed.set()
 
     def _read_nodes(self, now: float) -> None:
@@ -417,10 +424,11 @@ class Controller:
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
         node_leases = combine(self.node_leases.objects.values(), states)
-        # `hosts`: gateways, BGP peers and API servers.  `own`: the nodes' present and recent addresses.
-        hosts = find_other_hosts(node_leases, self.peers.objects.values())
-        own = self._node_addresses.update(nodes.values(), node_leases, now)
-        self.allocator.set_node_addresses({**hosts, **own})
+        # No Service may get the address of a gateway, a BGP peer or an API server, or one that a node has or
+        # has had until recently.
+        other_hosts = find_other_hosts(node_leases, self.peers.objects.values())
+        node_addresses = self._node_addresses.update(nodes.values(), node_leases, now)
+        self.allocator.set_node_addresses({**other_hosts, **node_addresses})
         subnets = chain.from_iterable(find_node_subnets(nodes, node_leases).values())
         # The addresses at which another host has replied to a speaker's ARP probe.
         taken = find_taken((lease.taken for lease in node_leases), now)
@@ -440,7 +448,10 @@ class Controller:
         return self._had_peers and not before
 
     def _expects_probe(self, service: Service, pool: str) -> bool:
-        """Return False if only BGP announces the Service.  Without BGP, an L2Advertisement may still come."""
+        """Return False if only BGP announces the Service, because speakers probe only in layer 2.
+
+        In a cluster without BGPPeers, return True even before the user has created the L2Advertisement.
+        """
         return not self._had_peers or self._placement.chooser.is_advertised(service, pool)
 
     def _review_trials(self, keys: set[str], now: float) -> None:
@@ -469,7 +480,7 @@ class Controller:
         key, overwrites = write.service, self.overwrites
         service = self._pass_services[key]
         # `is_shared`: another load balancer also writes this status, and the write must keep its addresses.
-        shared = replace(write, others=self._find_foreign_addresses(write, service))
+        shared = replace(write, foreign_entries=self._find_foreign_addresses(write, service))
         if overwrites.is_shared(key) and is_in_place(shared, service):
             return
         if pause := overwrites.check(key, write.content, now):
@@ -510,7 +521,7 @@ class Controller:
 
     def _read_advertisements(self) -> Sequence[L2Advertisement]:
         """Return the newest L2Advertisements, as far as they are valid and their labels have been read."""
-        objects = sorted(self.l2_advertisements.objects.values(), key=lambda found: found.name)
+        objects = sorted(self.l2_advertisements.objects.values(), key=lambda ad: ad.name)
         selected = (key for each in objects for key in label_keys(each.spec.service_selectors))
         if objects == self._advertisements_seen or not self._labels.need(selected):
             return self._advertisements
@@ -530,7 +541,8 @@ class Controller:
     def _on_written(self, write: StatusWrite, seconds: float, other_writer: str) -> bool:
         """Record a successful write.  Return whether other Services can get an address now.
 
-        `seconds`: time since the change that led to the write.  `other_writer`: see `Done`.
+        `seconds`: time since the change that led to the write.  `other_writer`: the client that had replaced
+        the addresses in the status by its own, or "".
         """
         self.writes += 1
         self.overwrites.record_write(write.service, write.content, self._now())

@@ -89,8 +89,7 @@ class PassFeature:
         changed: Collection[str],  # noqa: ARG002
         now: float,  # noqa: ARG002
     ) -> Iterable[ServiceEvent]:
-        """React to the allocator's decisions, and return new Events.  `changed`: edited or deleted
-        Services."""
+        """React to the allocator's decisions about the `changed` Services, and return new Events."""
         return ()
 
     @property

@@ -1,5 +1,7 @@
 """Allocates the addresses of LoadBalancer Services from the IPAddressPools.  Start at `reconcile.py`.
 
+Which addresses may be used at all is decided in `crier/policy/`.
+
     reconcile.py        `Allocator`: runs one pass over the changed Services, in three stages
     existing.py         stage 1: which Services keep their addresses
     allocate.py         stage 2: gives new addresses; `choose.py` picks them

@@ -4,10 +4,13 @@
 controller has picked is *untried* until a speaker's ARP probe shows that no other host has it (`trials.py`).
 If an untried address turns out to be unusable, the Service gets another one.
 
+For example, `web` gets 192.0.2.10, and a printer replies to the probe.  That raises the address's `Risk` of a
+conflict to `UNUSABLE`.  In the next pass, `replace_unusable` gives `web` 192.0.2.11, whose trial begins.
+
 A `ServiceReview` holds what the pass has found out about one Service; stage 1 has set its `decision`.  An
-address is *unusable* if its `Risk` of a conflict is `UNUSABLE` or higher, for example because a host has
-replied to the probe.  It is *pending release* if a Service has lost it, but still has it in its status.  The
-generators yield after each Service, so that the controller's other tasks can run.
+address is *pending release* if a Service has lost it, but still has it in its status.  A *leased* address is
+one that a DHCP server has granted.  The generators yield after each Service, so that the controller's other
+tasks can run.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ class NewAddresses:
             yield
 
     def _allocate(self, review: ServiceReview, request: AddressRequest) -> None:
-        """Give a Service without addresses new ones, or record in the review why it gets none."""
+        """Give a Service without addresses new ones, or note in the review why it gets none."""
         key = request.service
         with self._table.ignoring_pending_release(key):
             choice = choose(request, self._table)
@@ -127,14 +130,14 @@ class NewAddresses:
         # A small risk is worth a warning only for the first Service that uses the address.
         return risk > Risk.NONE and is_new and not self._table.holders(address)
 
-    def try_successor(self, review: ServiceReview) -> None:
+    def try_new_lease_address(self, review: ServiceReview) -> None:
         """Begin a trial if the DHCP lease of a Service has got another address."""
         key, request = review.service.key, review.resolved_request
         assignment, untried = self._table.get(key), self._trials.addresses(key)
         if assignment is None or request is None or request.addresses:
             return
-        known = {*review.status_addresses, *untried, *self._trials.announced(key)}
-        new = [each for each in assignment.addresses if each not in known and self._table.is_leased(each)]
+        old = {*review.status_addresses, *untried, *self._trials.announced(key)}
+        new = [ip for ip in assignment.addresses if ip not in old and self._table.is_leased(ip)]
         if new and self._expects_probe(review.service, assignment.pool):
             self._trials.begin(key, (*untried, *new))
 
@@ -159,6 +162,7 @@ class NewAddresses:
             if choice is None or self._table.awaits_release(choice.addresses, key):
                 self._keep_unusable(review, unusable, _NONE_FREE)
             else:
+                # A dual-stack Service may keep one address that has passed its trial already.
                 proven = set(assignment.addresses).difference(self._trials.addresses(key))
                 self._state.assign_new(request, choice.pool, choice.addresses)
                 self._state.update_pending_release(review)

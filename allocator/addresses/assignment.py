@@ -11,12 +11,13 @@ from crier.kube.model.service import ServicePort
 
 @dataclass(frozen=True, slots=True)
 class SharingKey:
-    """The properties that Services must have in common to share an address."""
+    """The properties that Services must have in common to share an address.  Their ports must differ, too."""
 
     sharing: str = ""
     """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
     backend: str = ""
-    """The pod selector if externalTrafficPolicy is Local, else "".  Only nodes with such pods get the VIP."""
+    """The pod selector if externalTrafficPolicy is Local, else "".  Only nodes with such pods may announce
+    the address, so Services with different pods cannot share it."""
     namespace: str = ""
     """The Service's namespace if the pool forbids sharing across namespaces, else ""."""
     any_backend: bool = False
@@ -30,7 +31,8 @@ class SharingKey:
     def matches(self, other: SharingKey) -> bool:
         """Return whether Services with these two keys may share an address.
 
-        Equal selectors always match, so the Services can get `crier.dev/share-local` one after the other.
+        Equal selectors match even if only one Service has `crier.dev/share-local`.  So a user can add that
+        annotation to one Service after the other, and none loses the address meanwhile.
         """
         backends_match = self.backend == other.backend or (self.any_backend and other.any_backend)
         return bool(self.sharing) and self.group == other.group and backends_match

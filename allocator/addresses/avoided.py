@@ -37,8 +37,9 @@ class Risk(IntEnum):
 
 
 UNUSABLE: Final = Risk.TAKEN
-"""From this risk on, a suspect address probably does not work.  Speakers may report that only after a Service
-has got the address.  So the Service gets another one, unless the address has already worked (`trials.py`).
+"""From this risk on, a suspect address probably does not work.  Speakers, Crier's pods on the nodes, probe an
+address only after a Service has got it.  So the Service then gets another one, unless the address has already
+worked (`trials.py`).
 """
 
 
@@ -124,8 +125,8 @@ class AvoidedAddresses:
         taken = self.taken.get(address)
         if taken is None or not taken.node:
             return ""
-        same_family = (each for other, each in self.taken.items() if other.version == address.version)
-        return taken.node if sum(each.node == taken.node for each in same_family) > 1 else ""
+        same_family = (reply for ip, reply in self.taken.items() if ip.version == address.version)
+        return taken.node if sum(reply.node == taken.node for reply in same_family) > 1 else ""
 
     def report_kept(self, service: str, address: Address, why: str) -> ServiceEvent:
         """Return the Event for a Service that gets a suspect address.  `why`: why it gets no other one."""

@@ -3,13 +3,20 @@
 The choice depends on the Service's request, the pools and the allocation table, and changes none of them.
 The allocator (`allocate.py`) and `crier check` use it.  The texts of refusals start with MetalLB's.
 
-Terms:
+`choose` takes the first of these that applies:
 
-- A *node entry* is a node's own address that a pool offers on purpose.
-- A *reservation* keeps the addresses that a Service has lost for that Service.  It is *exclusive* if their
-  pool was removed.
-- The *risk* of an address says how likely it is that another host has it.
-- A pool of *suffixes*, such as `::200-::250`, gets its IPv6 prefix from the LAN.
+1. The addresses that the Service lost when their pool was removed, if a pool has them again.  They are
+   *reserved* for it *exclusively* for some minutes.
+2. The addresses that the Service names, or a refusal.
+3. The best free address of the pool that it names, or a refusal.
+4. The best free address of any pool: first of those whose serviceAllocation matches, by priority.
+
+Each address has a *risk*, which says how likely it is that another host has it.  The best has the lowest.
+Three kinds of pool entries are special:
+
+    192.0.2.7/32    a *node entry*, if a node has this address; usable on the ports that the node does not
+    need ::200-::250     *suffixes* in the LAN's IPv6 prefix; no address until a node has reported the prefix
+    0.0.0.0/32      addresses from the LAN's DHCP server, so the Service must wait for a lease
 """
 
 from __future__ import annotations
@@ -32,11 +39,11 @@ from crier.kube.model.pool import Pool
 from crier.ops.remedies import Remedy, edit, edit_service
 from crier.ops.text import printable
 
+# Remedies that replace the usual one of a `RefusalReason`.
 SHARE_OR_ADD: Final = (
     "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
     "Local with equal selectors or crier.dev/share-local); otherwise add addresses to the pool"
 )
-"""This constant and the next five are remedies; see `Refusal.hint`."""
 
 ANOTHER_ADDRESS: Final = "request another address"
 ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
@@ -477,7 +484,7 @@ def _refuse_all_pools(
 def _choose_or_await_lease(
     pools: Sequence[Pool], request: AddressRequest, table: AllocationTable
 ) -> Choice | Refusal | None:
-    """Choose among the pools, but do not skip one from which the Service could get a DHCP lease."""
+    """Choose among the pools, in their order.  Wait for a pool's DHCP lease rather than use a later pool."""
     for count, pool in enumerate(pools, 1):
         if waiting := await_lease(pool, request, table):
             return _choose_among(pools[:count], request, table) or waiting

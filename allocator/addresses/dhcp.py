@@ -1,8 +1,9 @@
 """Finds the IPv4 address of a Service in a pool that gets its addresses by DHCP (entry `0.0.0.0/32`).
 
-Such a pool has no free addresses: each is the lease of one *client*.  A client is a Service, or all Services
-with the same sharing key (`metallb.io/allow-shared-ip`).  If the client has no lease yet, the Service is
-pending, and `allocator/features/dynamic_pools/` lets a speaker request one.
+Such a pool has no free addresses: each is the lease of one *client*.  A client is a
+Service, or all Services with the same sharing key (`metallb.io/allow-shared-ip`).  If the client has no lease
+yet, the Service is pending, and `allocator/features/dynamic_pools/` lets a speaker request one.  `choose.py`
+calls `find_lease`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ class LeaseKey(NamedTuple):
 def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> Address | LeaseKey | None:
     """Return the Service's address in the pool, or the lease that it must wait for.
 
-    Return None if other Services have the addresses of all its clients, and cannot share them.
+    Return None if each lease that the Service could use has an address that other Services have, and cannot
+    share with it.
     """
 
     def is_usable(address: Address) -> bool:
@@ -38,7 +40,7 @@ def find_lease(pool: Pool, request: AddressRequest, table: AllocationTable) -> A
             and not table.find_obstacle(address, request.service)
         )
 
-    # A Service with a sharing key first tries the addresses that other Services, their *holders*, have.
+    # A Service with a sharing key first tries to share an address that other Services have (`table.holders`).
     in_use = sorted(filter(table.holders, pool.leases.values())) if request.key.sharing else []
     if shareable := next(filter(is_usable, in_use), None):
         return shareable

@@ -94,6 +94,7 @@ class ExistingAddresses:
         if isinstance(request, AddressRequest):
             review.events += [events.unknown_annotation(key, text) for text in request.warnings]
         old = review.old_assignment
+        # The status counts only for a Service that is not in the table yet, as after a restart.
         present = old.addresses if old else self._follow_prefix(review, review.status_addresses)
         if self._state.former.keeps_without_pool(service, present, this_pass.faulty_pools, this_pass.now):
             return KeepWithoutPool()
@@ -151,7 +152,11 @@ class ExistingAddresses:
         return self._state.assign(request, pool.name, addresses)
 
     def _find_own(self, in_status: tuple[Address, ...], request: AddressRequest) -> tuple[Address, ...]:
-        """Return the addresses in a status without those that other load balancers have added."""
+        """Return the addresses in a status without those that other load balancers have added.
+
+        For example, a single-stack Service has 192.0.2.10 of a pool, and K3s's ServiceLB has added the nodes'
+        addresses.  A status that is possible as a whole stays as it is, even if it lies in no pool.
+        """
         in_pools = tuple(address for address in in_status if self._table.pools.containing(address))
         for addresses in (in_status, in_pools):
             if is_assignable(addresses) and request.accepts(family_of_all(addresses)):

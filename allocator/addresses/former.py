@@ -124,8 +124,8 @@ class FormerAddresses:
 
     def restore(self, service: Service, now: float) -> None:
         """Restore the reservation that the previous controller has written into the Service's annotation."""
-        text, known = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
-        if not text or (known is not None and known.exclusive):
+        text, reservation = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
+        if not text or (reservation is not None and reservation.exclusive):
             return
         try:
             addresses, until = parse_former(text)

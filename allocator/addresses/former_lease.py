@@ -1,8 +1,10 @@
 """Stores in a Lease which addresses are reserved for the Services that lost them, for the next controller.
 
-Most such reservations are in an annotation of their Service (`former.py`).  But a deleted Service has no
-annotation.  The Lease also has the addresses of a Service whose status another load balancer keeps
-overwriting.  The Lease is only storage: it has no holder.
+For example, the Service `web` is deleted and created again, and the controller restarts in between.  The new
+controller reads the Lease at its start, and gives `web` its old address.  The Lease also has the addresses of
+a Service whose status another load balancer keeps overwriting.  It is only storage, and has no holder.
+
+A Service that has lost its addresses together with their pool has them in an annotation (`former.py`).
 """
 
 from __future__ import annotations

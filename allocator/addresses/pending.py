@@ -73,9 +73,8 @@ class PendingServices:
         if refusal is None and not review.is_deferred:
             self.forget(key)
             return
-        # No refusal means deferred.  A Service with a reservation is always retried, whatever the refusal:
-        # the allocator first tries to give it those addresses back, and they may be the ones that become
-        # free.
+        # A Service without a refusal is deferred.  One with a reservation is retried whatever its refusal,
+        # because it would get its reserved addresses back first, and these may become free.
         self._should_retry[key] = refusal is None or refusal.reason in _RELEASE_MAY_HELP or has_reservation
         if refusal is not None and refusal.awaited_lease is not None:
             self.awaited_leases[key] = refusal.awaited_lease

@@ -10,9 +10,9 @@ A *pass* handles the Services that have changed, in three stages:
 An address that a Service loses goes to no other Service until the old Service's new status is written
 (`confirm_write`).  So two statuses never contain the same address, unless the Services can share it.
 
-A Service is *pending* while it lacks an address.  A *reservation* keeps lost addresses for their *former*
-Service.  A *trial* is the time in which a new address waits for its ARP probe.  A `ServiceReview` collects
-the results of one pass for one Service.
+A Service is *pending* while it lacks an address.  If it has lost addresses, a *reservation* keeps them for it
+for some minutes (`former.py`).  A new address is on *trial* until a speaker, Crier's pod on a node, has sent
+an ARP probe for it.  A `ServiceReview` collects the results of one pass for one Service.
 """
 
 from __future__ import annotations
@@ -75,7 +75,10 @@ class Allocator:
         namespace: str = "metallb-system",
         expects_probe: ExpectsProbe = lambda _service, _pool: True,
     ) -> None:
-        """Start without pools.  `namespace` is where the pools are, for the commands that Events suggest."""
+        """Start without pools.  `namespace` is where the pools are, for the commands that Events suggest.
+
+        `expects_probe` says whether a speaker will probe a Service's address.  If not, it gets no trial.
+        """
         self._state = AllocatorState()
         self.table = self._state.table
         self.trials = self._state.trials
@@ -170,6 +173,16 @@ class Allocator:
         for address in self.table.set_subnet_addresses(subnet_addresses) | self.table.set_taken(taken):
             self._to_recheck.update(self.table.holders(address))
 
+    def restore(self, reservations: Iterable[Reservation], now: float) -> None:
+        """Use the reservations of the previous controller.  Call this before the first pass."""
+        self._former.restore_stored(reservations, now)
+
+    def confirm_write(self, service: str) -> None:
+        """Record that a Service's status is written.  Other Services can now get the addresses it lost."""
+        self.table.set_pending_release(service, ())
+
+    # ------------------------------------ input from the feature that manages the DHCP leases of pools
+
     def set_lease_problems(self, problems: Mapping[str, str]) -> bool:
         """Replace the reasons why Services get no DHCP lease or no renewal.  Return whether a pass is due."""
         changed = {service for service, _ in problems.items() ^ self._lease_problems.items()}
@@ -182,14 +195,6 @@ class Allocator:
         for service in self.table.holders(address):
             self.trials.give_up(service, why)
             self._to_recheck.add(service)
-
-    def restore(self, reservations: Iterable[Reservation], now: float) -> None:
-        """Use the reservations of the previous controller.  Call this before the first pass."""
-        self._former.restore_stored(reservations, now)
-
-    def confirm_write(self, service: str) -> None:
-        """Record that a Service's status is written.  Other Services can now get the addresses it lost."""
-        self.table.set_pending_release(service, ())
 
     # ---------------------------------------------------------------------- a pass
 
@@ -272,7 +277,7 @@ class Allocator:
             yield
         yield from self._existing.decide_all(reviews, this_pass)
         for review in reviews:
-            self._new.try_successor(review)
+            self._new.try_new_lease_address(review)
             self._new.replace_unusable(review)
             yield
         return {review.service.key: review for review in reviews}

@@ -1,8 +1,9 @@
 """Finds the successor of a Service's address after the LAN has changed the addresses of its pool.
 
 A pool such as `::200-::250` lists only suffixes, the last 64 bits, and follows the LAN's IPv6 prefix.  A
-Service keeps its suffix in each new prefix, because firewall rules and DNS updaters refer to it.
-In a pool that uses DHCP, the successor is the new address of the same lease.
+Service keeps its suffix, because firewall rules and DNS updaters refer to it: when the ISP changes the
+prefix, 2001:db8:1::200 becomes 2001:db8:2::200.  In a pool that uses DHCP, the successor is the new address
+of the same lease.  The allocation table calls `renumber` whenever it gets new pools.
 """
 
 from __future__ import annotations

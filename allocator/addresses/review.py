@@ -1,7 +1,8 @@
 """Holds what one pass of the allocator (`reconcile.py`) finds out about one Service.
 
-Stage 1 (`existing.py`) creates the review and makes the decision.  Stage 2 (`allocate.py`) acts on the
-decision.  Stage 3 turns the review into a status write and Events.
+A pass handles the Services that have changed.  Stage 1 (`existing.py`) decides whether each keeps its
+addresses.  Stage 2 (`allocate.py`) gives it new ones if necessary.  Stage 3 turns the review into a status
+write and Events.
 """
 
 from __future__ import annotations

@@ -33,8 +33,11 @@ class _SharedAddresses:
     numbers: list[int] = field(default_factory=list)
     """The addresses as numbers, sorted."""
     conflict_below: dict[tuple[int, frozenset[ServicePort]], int] = field(default_factory=dict)
-    """A cache of where to start a search, by the start of an address range and a Service's ports.  On each
-    shared address of the range below the cached number, one of these ports is in use."""
+    """A cache of where to start a search, by the start of an address range and a Service's ports.
+
+    If 100 Services with port 443 have the range's first 100 addresses, the search for the next Service with
+    that port starts at the 101st, instead of finding the same 100 conflicts again.
+    """
 
 
 class HolderIndex:
@@ -105,14 +108,14 @@ class HolderIndex:
     ) -> str:
         """Return why the Service cannot share the address with its other holders, or "" if it can."""
         holders = self._holders.get(address, {})
-        other = next((holder for name, holder in holders.items() if name != service), None)
-        if other is None:
+        other_holder = next((holder for name, holder in holders.items() if name != service), None)
+        if other_holder is None:
             return ""
         scoped_key, own = self.scope_key(address, service, key), holders.get(service)
         # Compare the Service's key with each key of the holders.  If the only holder does not share, `_keys`
         # has no entry, so use that holder's key.  Skip a key that only the Service itself has, because the
         # new key replaces it.
-        for holder_key, count in self._keys.get(address, {other.key: 1}).items():
+        for holder_key, count in self._keys.get(address, {other_holder.key: 1}).items():
             is_only_own = own is not None and own.key == holder_key and count == 1
             if not is_only_own and not scoped_key.matches(holder_key):
                 return self._explain_key_mismatch(address, service, scoped_key, holder_key)

@@ -28,7 +28,8 @@ class AllocatorState:
         self.trials = Trials()
         """Knows the new addresses that have not passed their ARP probe yet."""
         self._allocations: dict[str, tuple[tuple[Address, ...], int]] = {}
-        """The last new addresses of each Service, and the sequence number of that allocation."""
+        """The last new addresses of each Service, and the sequence number of that allocation.  If two
+        Services can no longer share an address, the one that got it first keeps it."""
         self._sequence = itertools.count()
 
     def assign(self, request: AddressRequest, pool: str, addresses: tuple[Address, ...]) -> Assignment:
@@ -37,7 +38,7 @@ class AllocatorState:
         assignment = Assignment(key, pool, addresses, request.ports, request.key)
         self.table.assign(assignment)
         last_addresses, _ = self._allocations.get(key, ((), 0))
-        if not set(addresses) <= set(last_addresses):
+        if not set(addresses) <= set(last_addresses):  # assigning the same addresses again keeps the number
             self._allocations[key] = (addresses, next(self._sequence))
         reservation = self.table.reservation(key)
         if reservation is not None and set(reservation.addresses) <= set(addresses):

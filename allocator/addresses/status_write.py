@@ -37,7 +37,7 @@ class StatusWrite:
     """Values of the two annotations with the prefix `placement.crier.dev`; "" removes one."""
     untried: str = ""
     """Value of the annotation that lists the addresses whose ARP probe is still to come; "" removes it."""
-    others: frozenset[str] = frozenset()
+    foreign_entries: frozenset[str] = frozenset()
     """Entries of another load balancer that stay in the status: its addresses, and "" for any host name."""
     events: tuple[ServiceEvent, ...] = ()
     """Events to record after the write."""
@@ -64,10 +64,10 @@ def plan_status_write(
     """
     wanted = assignment.addresses if assignment is not None else ()
     pool = assignment.pool if assignment is not None else ""
-    recorded = addresses_in(service)
+    in_status = addresses_in(service)
     # Compare addresses, not texts: an address has several spellings, and the API adds fields.
     # A host name or an invalid text in the status makes the number of entries differ.
-    has_addresses = wanted == recorded and len(recorded) == len(service.ingress_ips)
+    has_addresses = wanted == in_status and len(in_status) == len(service.ingress_ips)
     has_pool = service.annotations.get(ALLOCATED_FROM, "") == pool
     # If a client has removed this annotation, the controller does not write it again.
     has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried

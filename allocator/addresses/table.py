@@ -463,7 +463,7 @@ class AllocationTable:
         return changed
 
     def _update_range(self, address: Address, in_use_change: int = 0) -> None:
-        """Mark the address as taken or free in the pool's range that contains it, if there is one.
+        """Mark the address as unavailable or free in the pool's range that contains it, if there is one.
 
         `in_use_change`: the number to add to the range's `in_use`.
         """

@@ -1,21 +1,22 @@
 """Tracks the *untried* addresses: the controller has chosen them, and no node has announced them yet.
 
-Before a speaker announces a new address, it sends an ARP probe (RFC 5227).  If another host replies, the
-Service gets another address.  That happens only during the *trial*, while the address is untried, so a forged
-reply cannot take away an address that clients use.  The annotation `UNTRIED_ANNOTATION` tells the speakers
-and the next controller which addresses are untried.
+Before a speaker (Crier's pod on a node) announces a new address, it sends an ARP probe (RFC 5227).  If
+another host replies, the Service gets another address.  That happens only during the *trial*, while the
+address is untried, so a forged reply cannot take away an address that clients use.  An annotation of the
+Service tells the speakers and the next controller which addresses are untried.
 
 A trial ends
 
 - soon after a node has announced the Service,
 - after `BGP_TRIAL_TIMEOUT` if the cluster has a BGPPeer, because BGP announces without a probe,
-- after `MAX_RETRIES` replacements, or if no other address is free.  Then `--conflict-policy` decides.
+- after `MAX_RETRIES` replacements, or if no other address is free.  Then the Service keeps the address, and
+  the speakers' `--conflict-policy` decides whether they announce it.
 
 The allocator cannot replace the address of a DHCP lease.  Its trial is *suspended* until the server has
 granted another address, or `allocator/features/dynamic_pools/dhcp_leases.py` gives up.
 
-The end of a trial costs a write.  So a Service that only BGP can announce gets no trial, and the trial of a
-Service that no node announces stays open.
+The end of a trial costs a write, which removes the annotation.  So a Service that only BGP can announce gets
+no trial, and the trial of a Service that no node announces stays open.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.service import Service
 
 ANNOUNCED_GRACE_PERIOD: Final = 3.0
-"""Seconds from the announcement of a Service to the end of its trial.  The probe for its other address may
-still be under way.  Speakers send no probe for an address that a node has."""
+"""Seconds from the announcement of a Service to the end of its trial.  A dual-stack Service counts as
+announced with its first address, and a report about its second one may still be under way."""
 BGP_TRIAL_TIMEOUT: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
 MAX_RETRIES: Final = 32

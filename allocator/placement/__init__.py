@@ -1,17 +1,37 @@
-"""Chooses the node for each layer 2 VIP, and writes it into the Service's annotation `crier.dev/node`.
+"""Chooses the node that announces each layer 2 VIP (a Service's address), and moves the VIP when necessary.
 
-The speakers of all releases let that node announce the VIP if it can.  Nothing here does I/O.
+Theory of operation
+-------------------
 
-    placement.py      `Placement`: what the controller calls; start here
-    node_choice.py    a new VIP gets the node of its pods, or else the node with the fewest VIPs
-    move_timing.py    when a VIP follows its pods, or leaves a cordoned node or a terminating pod
-    failed_moves.py   when such a move is undone
-    annotating.py     the writes of the annotations
-    displaced.py      after a failover, the annotation follows the VIP, so that the VIP stays
-    vip_index.py      the node of each Service, and the number of VIPs on each node
-    endpoint_index.py the nodes of each Service's pods
+The controller writes a node into the Service's annotation `crier.dev/node`.  The speakers, Crier's pods on
+the nodes, let that node announce the VIP as long as it can.  If it cannot, they fail over without asking the
+controller.  They report the announcing node in the Service's ServiceL2Status.  So there are two directions:
 
-Why the controller, and not the speakers?  Two speakers that count VIPs at the same time can both choose the
-same node, or each other's.  One writer cannot.  While the API server is away, speakers keep the last
-annotations.
+- The VIP follows the annotation, when the controller or a user writes another node.
+- The annotation follows the VIP, after a failover.  Otherwise the VIP would move back when the old node
+  returns, and reset its connections a second time.
+
+The controller moves a VIP that is in use only if its speaker reports that this resets no connection.
+Speakers cannot choose the nodes themselves: two that count VIPs at the same time could both choose the same
+node, or each other's.  While the API server is away, they keep the last annotations.  Nothing here does I/O.
+
+A worked case
+-------------
+
+node-1 has two VIPs, node-2 none, and node-3 one.  The Service `web` has no pod yet.
+
+1. `web` gets 192.0.2.10.  The same write names node-2, which has the fewest VIPs (`node_choice.py`).
+2. Its pod starts on node-3.  No client can have used the VIP yet, so the annotation becomes node-3 at once
+   (`move_timing.py`).
+3. node-3 loses power, and node-1 takes 192.0.2.10 over.  When node-1 has announced it for 3 s, the annotation
+   becomes node-1 (`displaced.py`).
+4. Kubernetes evicts the pod, and a new one becomes ready on node-2.  The speaker of node-1 tests node-2, and
+   reports that a handover is safe.  When the pod has been the only ready one for 5 s, the annotation becomes
+   node-2 (`move_timing.py`).
+5. A firewall on node-2 drops the replies.  Its speaker reports clients without a reply, and node-1 confirms
+   that they got replies before.  The annotation returns to node-1, and `web` avoids node-2 for 10 minutes
+   (`failed_moves.py`).
+
+The controller calls only `placement.py`.  `annotating.py` builds the writes.  `vip_index.py` knows the node
+of each Service, and `endpoint_index.py` the nodes of its pods.
 """

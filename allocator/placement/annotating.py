@@ -1,8 +1,13 @@
 """Builds the writes of the annotation `crier.dev/node`, and keeps the mark that says who has chosen the node.
 
-The *mark* is the annotation `placement.crier.dev/chosen-node`.  It repeats the node if Crier has chosen it,
-so that a Service which is restored from a backup is not taken for one that a user has pinned
-(`crier/kube/model/field_managers.py`).
+The annotation names the node that should announce the Service's address.  If a user has set it, the Service
+is *pinned*, and the controller does not move it.  Usually the Service's managedFields show who has set it.
+But after a restore from a backup, they name the backup tool for all annotations.  So Crier repeats its own
+choice in the *mark*, the annotation `placement.crier.dev/chosen-node`:
+
+    crier.dev/node    mark      chosen by
+    node-1            node-1    Crier
+    node-2            none      a user
 """
 
 from __future__ import annotations

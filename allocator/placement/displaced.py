@@ -1,12 +1,12 @@
 """Decides when a Service's annotation `crier.dev/node` follows a VIP that is on another node.
 
-Such a VIP is *displaced*: a failover or a drain has moved it, or the annotated node cannot announce it.  Once
-the annotation names the new node, the VIP stays there, and does not fail back.  The controller waits first,
-because the VIP may be about to return.
+A VIP is a Service's address, and the annotation names the node that should announce it.  `placement.py`
+compares that with the node that does.  If they differ, the VIP is *displaced*: a failover or a drain has
+moved it, or the annotated node cannot announce it.  Once the annotation names the new node, the VIP stays
+there, and does not fail back.  The controller waits first, because the VIP may be about to return.
 
-If a client removes the annotation, the VIP stays, because speakers remember it
-(`crier/election/annotated_nodes.py`), and the controller writes it again in the same way.  Terraform and
-`kubectl replace` remove all annotations that they do not know.
+Terraform and `kubectl replace` remove the annotation, because they do not know it.  The speakers (Crier's
+pods on the nodes) then keep the VIP where it is, so it counts as displaced, and the annotation returns.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from allocator.placement.node_choice import NodeChooser
 SETTLE_DELAY: Final = 3.0
 """Seconds for which a VIP must be on another node before the annotation follows."""
 CORDON_DELAY: Final = 0.25
-"""Replaces `SETTLE_DELAY` if the VIP has got to a cordoned node.  It can only leave the annotated one."""
+"""Replaces `SETTLE_DELAY` if the VIP has got to a cordoned node.  The controller moves a VIP off that node
+only once the annotation names it, and the node may soon be gone."""
 MOVE_TIMEOUT: Final = 30.0
 """Replaces `SETTLE_DELAY` if the annotation has just changed, because the speakers need time for the move."""
 MINORITY_DELAY: Final = 60.0
@@ -67,9 +68,9 @@ class DisplacedVips:
         `announcing`: the node that has the VIP.  `annotated`: the node in the annotation.  `is_requested`:
         the annotation has just changed, and the VIP has not moved yet.
         """
-        known = self._displacements.get(service)
-        if known is not None and (known.announcing_node, known.annotated_node) == (announcing, annotated):
-            return known.until <= now
+        last = self._displacements.get(service)
+        if last is not None and (last.announcing_node, last.annotated_node) == (announcing, annotated):
+            return last.until <= now
         if self._chooser.repels_speaker(annotated):
             delay = TAINT_DELAY
         elif is_requested:

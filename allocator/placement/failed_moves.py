@@ -1,8 +1,9 @@
 """Decides when a move is undone, and for how long the Service then avoids the node on which it has failed.
 
-Two speakers must agree, in the Service's ServiceL2Status (`speaker/features/handovers/probation.py`).  The
-new owner lists the clients that have had no reply since the move.  The former owner confirms that one of them
-got replies from it before.
+For example, the controller moves a Service's address (VIP) from node-1 to node-2, whose firewall drops the
+replies.  Two speakers (Crier's pods on the nodes) must agree on that, in the Service's ServiceL2Status.  That
+of node-2 lists the clients that have had no reply since the move (`unanswered`).  That of node-1 confirms
+that one of them got replies before (`answered_before_by`).  Then `placement.py` moves the VIP back.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ MAX_AVOIDANCE: Final = 86_400.0
 
 
 def find_way_back(statuses: Iterable[ServiceL2Status], placed_on: str) -> str:
-    """Return the node to which the VIPs must return because clients get no replies on `placed_on`; or ""."""
+    """Return the former node if clients get no replies on the present one, `placed_on`; else ""."""
     failed = (each for each in statuses if each.node == placed_on and each.unanswered)
     return next((each.answered_before_by for each in failed if each.answered_before_by), "")
 
@@ -33,7 +34,7 @@ def find_avoided(services: Iterable[Service]) -> dict[str, float]:
 
 
 def add_failure(service: Service, node: str, now: float) -> tuple[str, float]:
-    """Return the Service's list of avoided nodes after a failure on one, and the seconds for which it is."""
+    """Return the annotation of avoided nodes with `node` added, and the seconds for which that is avoided."""
     remembered = [each for each in service.avoided_nodes if now < each.until + MAX_AVOIDANCE]
     earlier = max((each.failures for each in remembered if each.name == node), default=0)
     duration = min(FIRST_AVOIDANCE * 2**earlier, MAX_AVOIDANCE)

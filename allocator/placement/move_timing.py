@@ -1,16 +1,19 @@
 """Decides when a layer 2 VIP that should leave its node does so.  `crier/election/moves.py` has the reasons.
 
-A move must reset no connection, so it needs one of two kinds of evidence:
+A VIP is a Service's address.  `placement.py` calls `review` after each change of the Service, its pods or its
+speaker's report.  A move must reset no connection, so it needs one of two kinds of evidence:
 
 - The VIP is *unused*: its address is new, or its Service has had no pod at all, and no node has announced it
   since.  Such a VIP goes to its pods at once, if possible before they are ready.
-- The speaker that has the VIP reports that a handover to some node is safe: that node has passed a test, and
-  connection persistence works between the two, or the VIP is idle (`speaker/features/handovers/`).
+- The speaker (Crier's pod) on the VIP's node reports that a handover to some node is safe.  It has tested
+  that node, and either the two nodes can keep open connections alive, or the VIP is *idle*: it has none.
 
 An *urgent* move, away from a cordoned node or a terminating pod, happens as soon as it is reported.  A VIP
-that only follows its pods must not bounce.  So its ready pods must stay on their node for a delay, which is
-longer if the Service has replicas: they are on one node only for a while during a rolling update, or while a
-readiness probe flaps.
+that only follows its pods must not bounce, so all ready pods must first have been on the target for a while:
+
+    5 s      the Service has one pod, which was rescheduled
+    30 s     it has replicas, which may be on one node only during a rolling update
+    10 min   the VIP has already moved among replicas, so their readiness may flap: the *hold-down*
 
 Services that share an address move together, so this module sees them as one, under the name of the first.
 """
@@ -82,6 +85,7 @@ class _History:
     since: float = 0.0
     """Unix time at which `pod_node` last changed."""
     min_delay: float = SINGLE_POD_DELAY
+    """The shortest of the three delays that may apply to the next move, given what has happened before."""
     unused_until: float = -inf
     """Unix time until which the VIP cannot have connections."""
     idle_at: str = ""
@@ -123,10 +127,10 @@ class MoveTiming:
         history = self._histories.setdefault(service, _History())
         _update_evidence(history, state, now)
         _update_pod_node(history, state.pods, now)
-        found = _find_next_move(history, state, now)
-        if found is None:
+        next_move = _find_next_move(history, state, now)
+        if next_move is None:
             return None
-        move, due_at = found
+        move, due_at = next_move
         due_at = max(due_at, state.avoided.get(move.node, -inf))
         if now >= due_at:
             is_reported = state.safe_target == move.node and now < move.valid_until
@@ -168,6 +172,7 @@ def _update_evidence(history: _History, state: VipState, now: float) -> None:
     if state.idle_at != history.idle_at:
         history.idle_at = state.idle_at
         history.safe_until = now + IDLE_REPORT_LIFETIME if state.idle_at else inf
+    # `unused_until` is -inf for a VIP that may have connections, and inf while it certainly has none.
     if state.is_announced:
         history.unused_until = -inf
     elif not pods.has_endpoints:
@@ -185,5 +190,5 @@ def _update_pod_node(history: _History, pods: PodNodes, now: float) -> None:
     if history.pod_node == "" and duration > MAX_SURGE_TIME:
         history.min_delay = max(history.min_delay, REPLICAS_DELAY)
     elif history.pod_node and duration >= HOLD_DOWN_DELAY:
-        history.min_delay = SINGLE_POD_DELAY
+        history.min_delay = SINGLE_POD_DELAY  # the pods have stayed on one node, which ends the hold-down
     history.pod_node, history.since = pods.ready_node, now

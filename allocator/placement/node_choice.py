@@ -1,8 +1,9 @@
 """Chooses the node for a new layer 2 VIP: the node of its pods, or else the node with the fewest VIPs.
 
-The choice is among the VIP's *candidates*, the nodes that may announce it (`crier/election/candidates.py`),
-and only among those that `preferredNodeSelectors` prefers most.  Endpoints exclude no node here, even with
-externalTrafficPolicy Local, because the first endpoint usually appears after the address.
+`placement.py` asks when a Service gets its address (VIP), and before it moves one.  The choice is among the
+VIP's *candidates*, the nodes that may announce it (`crier/election/candidates.py`), and only among those that
+`preferredNodeSelectors` prefers most.  Endpoints exclude no node here, even with externalTrafficPolicy Local,
+because the first endpoint usually appears after the address.  A speaker is Crier's pod on a node.
 """
 
 from __future__ import annotations
@@ -53,10 +54,10 @@ class NodeChooser:
         """The nodes whose speakers reach only a minority of all speakers, as while a cluster boots."""
         self._options = options
         self._usable: AbstractSet[str] = frozenset()
-        """The nodes that get VIPs, if possible: they have a speaker, and are not cordoned or being deleted.
+        """The nodes that have a speaker, and are not cordoned, unready or being deleted.
 
-        While a speaker reaches only a minority, other speakers may be about to start.  So nodes without a
-        speaker count, too.
+        While a cluster boots, nodes without a speaker count, too.  Otherwise the node whose speaker starts
+        first would get all VIPs.
         """
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._selections: dict[tuple[L2Advertisement, ...], NodeSelection] = {}
@@ -173,10 +174,11 @@ class NodeChooser:
             return None
         if ads not in self._selections:
             prefixes = self.configuration.pools.lan_prefixes if self.configuration else ()
-            # "" is the local node, which the controller does not have.
+            # The third argument is the caller's own node, and the controller has none.
             selection = select_nodes(ads, self.nodes, "", self._options, self._subnets, prefixes)
             if not selection.tiers:
-                # If all nodes are excluded, probably only the speakers run with --ignore-exclude-lb.
+                # All nodes have the label that excludes them.  Then the speakers probably run with
+                # --ignore-exclude-lb, and the flag was forgotten for the controller.
                 options = ServiceOptions(ignore_exclude_lb=True)
                 selection = select_nodes(ads, self.nodes, "", options, self._subnets, prefixes)
             self._selections[ads] = selection

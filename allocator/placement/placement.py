@@ -1,7 +1,8 @@
 """Decides which node the annotation `crier.dev/node` of each layer 2 Service names.  Does no I/O.
 
-Speakers announce a VIP from the annotated node if that node can.  They report the *announcing* node in the
-Service's ServiceL2Status.  The controller changes the annotation in four situations:
+The speakers, Crier's pods on the nodes, announce a Service's address (VIP) from the annotated node if that
+node can.  They report the *announcing* node in the Service's ServiceL2Status.  The controller changes the
+annotation in four situations:
 
 - A Service gets an address, or its first L2Advertisement (`node_choice.py`).
 - Another node has announced the VIP for a while, for example after a failover (`displaced.py`).
@@ -62,6 +63,7 @@ class Placement:
         self._displaced = DisplacedVips(self.chooser)
         self._timing = MoveTiming()
         self._marks = ChoiceMarks()
+        """Maintains a second annotation, which shows whether Crier or a user has chosen the node."""
         self._due_annotations: dict[str, str] = {}
         """The Services whose annotation must name the announcing node or a first node, with that node."""
         self._due_moves: dict[str, DueMove] = {}
@@ -189,8 +191,8 @@ class Placement:
     def _announcing_node(self, service: str) -> str:
         """Return the node that announces a Service; "" if that is not clear.
 
-        The new owner deletes the status of the old one, which may be dead.  So while there are two, the VIP
-        is about to move.
+        Each announcing node has a ServiceL2Status.  After a failover there are two for a moment, until the
+        new node has deleted that of the old one.
         """
         nodes = {status.node or status.node_label for status in self._statuses.groups.get(service, ())}
         return next(iter(nodes)) if len(nodes) == 1 else ""
@@ -222,7 +224,7 @@ class Placement:
 
     def _choose(self, service: Service, addresses: tuple[str, ...], pool: str, requested: str) -> NodeChoice:
         """Choose a node for new addresses.  A Service that shares an address gets the node of its group."""
-        sharers = (other for other in self.vips.holders(addresses) if other != service.key)
+        sharers = (sharer for sharer in self.vips.holders(addresses) if sharer != service.key)
         if node := next(filter(None, map(self.vips.node, sharers)), ""):
             return NodeChoice(node)
         pod_node = self.endpoints.find([service.key]).expected_node
@@ -260,9 +262,9 @@ class Placement:
             # Services that share the address must follow, too.  Without endpoints, they have no status.
             addresses = [address for address in self.vips.addresses(key) if (address, node) not in followed]
             followed.update((address, node) for address in addresses)
-            for other in self.vips.holders(addresses):
-                if not self._announcing_node(other):
-                    self._due_annotations[other] = node
+            for sharer in self.vips.holders(addresses):
+                if not self._announcing_node(sharer):
+                    self._due_annotations[sharer] = node
             yield
 
     def _place_late(self, service: Service) -> None:
@@ -276,8 +278,8 @@ class Placement:
     def _review_group(self, group: set[str], services: Mapping[str, Service], now: float) -> None:
         """Decide whether a group must move: back after a failed move, or on for a `MoveReason`."""
         group_key = min(group)
-        for other in group - {group_key}:
-            self._forget_move(other)
+        for key in group - {group_key}:  # only the group's first Service has the state of the move
+            self._forget_move(key)
         self._due_moves.pop(group_key, None)
         self._refused_moves.discard(group_key)
         members = [services[key] for key in group if key in services]
@@ -304,8 +306,8 @@ class Placement:
         self, group: set[str], members: Collection[Service], statuses: Collection[ServiceL2Status]
     ) -> VipState:
         placed_on, pods = self.vips.node(min(group)), self.endpoints.find(group)
-        # `pods.ready` names at most two nodes, so the reason may be one that the speaker does not see.  Then
-        # it reports no target.
+        # `pods.ready` names at most two nodes.  With pods on three, `placed_on` may seem to have none, and
+        # the reason is wrong.  That is harmless: the speaker knows all pods, and then reports no safe target.
         node = self.chooser.nodes.get(placed_on) or Node(name=placed_on)
         reason = find_reason(node, pods.ready, is_local=any(each.is_local for each in members))
         # The speaker that has the VIP reports in each ServiceL2Status to which node it can hand over without

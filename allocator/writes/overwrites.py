@@ -1,9 +1,12 @@
 """Detects another client that undoes the controller's writes, and decides how long to wait.  Does no I/O.
 
-Other load balancers replace the addresses in a Service's status by their own.  Some of them accept a status
-with the addresses of both.  So after the second undone write, the status is *shared*: the controller's writes
-keep the other load balancer's entries.  If that is undone as well, the controller pauses, each time for
-longer.
+The controller calls `check` before each write, and `record_write` after it.  For example, Crier writes
+192.0.2.10 into a Service's status, and a second load balancer at once replaces it by its own 198.51.100.7:
+
+1. After the first time, the controller writes 192.0.2.10 again.
+2. After the second time, the status is *shared*: the controller writes both addresses.  Some load balancers
+   accept that.
+3. From the third time on, the controller pauses before it writes, for 10 s, 20 s, 40 s and so on.
 """
 
 from __future__ import annotations

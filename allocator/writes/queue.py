@@ -35,8 +35,8 @@ MAX_BATCH: Final = 16
 MAX_REFUSED: Final = 1000
 """Largest number of refused writes that `under_way` leaves out.
 
-The controller starts background writes only while few writes are under way.  A policy can refuse a write for
-a long time, and such writes must not block all others.
+The controller starts a write that changes only an annotation when few writes are under way.  An admission
+policy can refuse a write for a long time, and such writes must not block all others.
 """
 
 
@@ -66,7 +66,8 @@ class WriteQueue:
         Args:
             services: all Services, as the watch delivers them.
             written: called after each successful write, with the seconds since the change that led to it, and
-                with `Done.other_writer`.  It returns whether other Services can get an address now.
+                with the client that had overwritten the status, or "".  It returns whether other Services can
+                get an address now.
             refused: called with the Service when the API server refuses a write for the first time.
             wake: called when the controller must reconcile again.
         """
@@ -106,9 +107,10 @@ class WriteQueue:
         `changed`: the Services that the watch has delivered since then.  `restores`: how often the watch has
         seen resourceVersions go back, as after a restore of etcd.
         """
-        if restores != self._restores:  # the awaited versions are lost
+        if restores != self._restores:
             self._restores = restores
-            # So accept any version, and treat all waiting Services as changed.
+            # The restore has undone the writes, so their versions will never arrive.  Accept any version, and
+            # treat all waiting Services as changed.
             changed = self._awaited_versions = dict.fromkeys(self._awaited_versions, "")
         for service in self._awaited_versions.keys() & changed:
             self._end_waiting(service)

@@ -1,8 +1,8 @@
 """Sends one write of a Service's status and annotations to the API.  `queue.py` decides when.
 
 The annotations name the address's pool, the Service's node, the addresses that stay reserved after the
-Service has lost them (`ANNOTATION`, `write.former`), and the *untried* addresses, whose ARP probe is still to
-come.  `write.others` are the entries of another load balancer that must stay in the status.
+Service has lost them, and the *untried* addresses, whose ARP probe is still to come.  `write.foreign_entries`
+are the addresses of another load balancer that must stay in the status.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from allocator.addresses.former import ANNOTATION
 from allocator.addresses.status_write import StatusWrite
 from allocator.writes.overwrites import name_last_writer
 from crier.kube.client import Api, decode_document
@@ -20,6 +19,7 @@ from crier.kube.model.annotations import (
     ALLOCATED_FROM,
     AVOIDED_NODES_ANNOTATION,
     CHOSEN_NODE_ANNOTATION,
+    FORMER_ADDRESSES,
     NODE_ANNOTATION,
     OLD_ALLOCATED_FROM,
     UNTRIED_ANNOTATION,
@@ -88,7 +88,7 @@ def write_service(api: Api, write: StatusWrite) -> Done | Stale:
         was_replaced = not set(write.addresses) <= {entry.get("ip") for entry in _ingress(before)}
         body = _change(before, write)
         response = api.call("PUT", SERVICES.path(namespace, name, "status"), body=body)
-        other_writer = name_last_writer(document) if write.others and was_replaced else ""
+        other_writer = name_last_writer(document) if write.foreign_entries and was_replaced else ""
         return Done(_decode_meta(response).resource_version or "", other_writer)
     except NotFound:
         return Stale("")
@@ -103,9 +103,9 @@ def is_in_place(write: StatusWrite, service: Service) -> bool:
     """Return whether the Service already is as the write would make it."""
     annotations = service.annotations
     return (
-        set(service.ingress_ips) == {*write.addresses, *write.others}
+        set(service.ingress_ips) == {*write.addresses, *write.foreign_entries}
         and annotations.get(ALLOCATED_FROM, "") == write.pool
-        and annotations.get(ANNOTATION, "") == write.former
+        and annotations.get(FORMER_ADDRESSES, "") == write.former
         and annotations.get(NODE_ANNOTATION, "") == write.node
         # A missing annotation counts as correct: if a client has removed it, it is not written again.
         and annotations.get(UNTRIED_ANNOTATION, write.untried) == write.untried
@@ -149,7 +149,7 @@ def _change_annotations(annotations: dict[str, str], write: StatusWrite) -> dict
     ours = {
         ALLOCATED_FROM: write.pool,
         OLD_ALLOCATED_FROM: "",  # from MetalLB before 0.14.9, and perhaps wrong since
-        ANNOTATION: write.former,
+        FORMER_ADDRESSES: write.former,
         NODE_ANNOTATION: write.node,
         CHOSEN_NODE_ANNOTATION: write.chosen_node,
         AVOIDED_NODES_ANNOTATION: write.avoided_nodes,
@@ -164,6 +164,6 @@ def _change_status(document: dict[str, Any], write: StatusWrite) -> dict[str, An
     balancer = status.get("loadBalancer") or {}
     ingress = _ingress(document)
     if tuple(entry.get("ip") or "" for entry in ingress) != write.addresses:
-        kept = [entry for entry in ingress if (entry.get("ip") or "") in write.others]
+        kept = [entry for entry in ingress if (entry.get("ip") or "") in write.foreign_entries]
         balancer = {**balancer, "ingress": [*({"ip": address} for address in write.addresses), *kept]}
     return {**status, "loadBalancer": balancer}

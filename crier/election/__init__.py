@@ -1,21 +1,15 @@
-"""Finds the nodes that may announce a Service, their order, and which of them should have a VIP (`owner`).
+"""Decides which node announces a Service's address (VIP) in layer 2.  Does no I/O.
 
-- Excluded nodes are those with the label `node.kubernetes.io/exclude-from-external-load-balancers`, with the
-  condition `NetworkUnavailable`, or for which the DaemonSet creates no speaker.
-- One node changes, and 10,000 VIPs get other candidates.  So the control plane makes no lists of candidates.
-  It sends the nodes once for each group of VIPs with the same rules (`GroupedVips` in `ipc/messages.py`).
-  The data plane makes the lists, a few at a time (`speaker/ipc/candidates.py`).
-- A VIP stays in its subnet.  If it lies in the subnet of nodes' interfaces, only these nodes are candidates
-  (`crier/election/subnets.py`).  Speakers publish the subnets that contain an address of a pool.
-- The subnets of a node that is down still count, so their VIPs do not move to a network where no client finds
-  them.  Those of a deleted node do not.
-- The nodes can report different subnets.  Subnets on one interface are on one LAN. So if one node gets an
-  address of another subnet, all nodes on its LAN stay candidates.  A subnet that only one node reports can be
-  that of a VPN or of containers.  So a new VIP in it goes to this node, but a VIP that another node has stays
-  there.
-- A node that has lost its interface still reports the subnet, with `-` instead of the interface.  Otherwise
-  the last node that works there would be the only one to report it.
-- Unknown subnets exclude no node.  MetalLB's speakers publish none.
-- A node that was cut off from most others starts its watches again when it reaches them.  On the old TCP
-  connections, the API server's changes would arrive only after another pause as long as the interruption.
+The controller, the speakers (Crier's pods on the nodes) and the command `crier` all use these rules, so they
+agree without talking to each other.  For the Service `web` with 192.0.2.10:
+
+    reasons.py          Is it announced at all?  Yes: it is a LoadBalancer, and a pool has the address.
+    candidates.py       Which nodes may announce it?  An L2Advertisement selects node-1, node-2 and node-3,
+    subnets.py          but node-3 has no interface in 192.0.2.0/24.
+    node_order.py       In which order?  node-2 first, because the controller has placed `web` there
+    annotated_nodes.py  with the annotation `crier.dev/node`.
+    owner.py            Which one does it now?  node-2 is down, so node-1.
+    moves.py            Should the VIP leave a node that works?  Yes, if node-1 is cordoned.
+
+`cluster_state.py` holds the objects that these rules read.
 """

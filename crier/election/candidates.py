@@ -9,13 +9,16 @@ that are down.  `owner.py` elects the owner among the candidates.
 - `node_order` sorts the remaining nodes: first by `preferredNodeSelectors`, then the node on which the
   controller has placed the Service, then by MetalLB's hash.  Without a placement, the order is MetalLB's.
 
-A *tier* is a group of equally preferred candidates.  A *network ID* is a hash of the interface lists and
-subnets of a VIP; with it, a node tells its peers that it has lost that LAN.  A `Reason` has MetalLB's name
-for it, and a text for users.
+A VIP is a Service's address, and a speaker is Crier's pod on a node.  A *tier* is a group of equally
+preferred candidates.  A `Reason` has MetalLB's name for it, and a text for users.
 
-Nodes may use different netmasks, so several subnets can contain one VIP.  A *zone* is a number for such a set
-of subnets, and `SubnetNodes.zones[zone]` lists them.  Zone 0 and the negative `NO_ZONE6` (for IPv6) mean that
-no subnet contains the VIP.  `Zones` has one zone for each VIP of a Service.
+A *network ID* is a hash of the interface lists and subnets of a VIP.  A node that has lost eth1 tells its
+peers the IDs of the VIPs on eth1, and remains a candidate for those on eth0.
+
+Nodes may use different netmasks, so several subnets can contain one VIP: 192.0.2.10 lies in 192.0.2.0/24 and
+in 192.0.0.0/16.  A *zone* is a number for such a set of subnets, and `SubnetNodes.zones[zone]` lists them.
+Zone 0 and the negative `NO_ZONE6` (for IPv6) mean that no subnet contains the VIP.  `Zones` has one zone for
+each VIP of a Service.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ class NodeExclusion(Reason):
 
 
 class WithoutSpeaker(msgspec.Struct, frozen=True):
-    """The reason why a node that Kubernetes keeps free of speakers is not a candidate.  See `Node`."""
+    """The reason why a node that Kubernetes keeps free of speakers is not a candidate."""
 
     reason: ClassVar[str] = "notOwner"
     text: ClassVar[str] = "no speaker is meant to run there"
@@ -310,7 +313,7 @@ def _score(ad: L2Advertisement, node: Node) -> int:
 
 
 def _hash_network_id(ads: Iterable[L2Advertisement]) -> int:
-    """Return a hash of the interface lists in the advertisements; 0 without lists.  See `Vip.network_id`."""
+    """Return a hash of the interface lists in the advertisements; 0 without lists."""
     lists = sorted(f"{ad.name}={','.join(sorted(ad.interfaces))}" for ad in ads)
     return _hash("\n".join(lists)) if any(ad.interfaces for ad in ads) else 0
 

@@ -1,7 +1,7 @@
 """Holds the cluster's objects as one immutable value, from which all plans are made.
 
-A *plan* is what a speaker should announce, in layer 2 or by BGP.  A planner that has seen the previous view
-computes only the Services that have changed since.
+A *plan* is what a speaker (Crier's pod on a node) should announce, in layer 2 or by BGP.  A planner that has
+seen the previous view computes only the Services that have changed since.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class ObjectsByService(Generic[T]):
             if before := self._services.pop(key, ""):
                 self._keys[before].discard(key)
                 services.add(before)
-            if (found := objects.get(key)) is not None and (service := found.service_key):
+            if (obj := objects.get(key)) is not None and (service := obj.service_key):
                 self._services[key] = service
                 self._keys.setdefault(service, set()).add(key)
                 services.add(service)
@@ -150,14 +150,14 @@ class ObjectsByService(Generic[T]):
 def group_by_service(objects: Iterable[T]) -> dict[str, tuple[T, ...]]:
     """Return the objects of each Service, sorted by name."""
     groups: dict[str, list[T]] = {}
-    for found in objects:
-        if found.service_key:
-            groups.setdefault(found.service_key, []).append(found)
+    for obj in objects:
+        if obj.service_key:
+            groups.setdefault(obj.service_key, []).append(obj)
     return {service: _sorted_by_name(group) for service, group in groups.items()}
 
 
 def _sorted_by_name(objects: Iterable[T]) -> tuple[T, ...]:
-    return tuple(sorted(objects, key=lambda found: found.name))
+    return tuple(sorted(objects, key=lambda obj: obj.name))
 
 
 def addresses(service: Service) -> tuple[Address, ...] | None:

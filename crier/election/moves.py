@@ -1,15 +1,17 @@
-"""Says when a VIP should leave a node that works, and for which nodes.  docs/placement.md has this table.
+"""Says when a VIP (a Service's address) should leave a node that works, and to which nodes it may go.
 
 Such a move only optimizes, so it happens only if it resets no connection, and if a test has shown that the
-target serves clients.  The speaker that has the VIP checks both (`speaker/features/persistence/`), and the
+target serves clients.  The speaker that has the VIP checks both (`speaker/features/handovers/`), and the
 controller then moves the VIP (`allocator/placement/`).  `--balance` and BGP take a node's share of the new
 connections away for the same reasons, and the command `crier` explains and predicts moves with this module.
 
-For example, `kubectl drain a` evicts the only pod of a Service with the policy Cluster, whose VIP is on a:
+For example, `kubectl drain node-1` evicts the only pod of a Service with the policy Cluster and its VIP
+there:
 
-    a is cordoned, and the pod is ready      None          the pod needs node a anyway
-    the pod terminates                       CORDON        the VIP goes to b, which has the fewest VIPs
-    a new pod is ready on c                  PODS          the VIP follows it, after a delay
+    situation                               reason    result
+    node-1 is cordoned, the pod is ready    none      the VIP stays, because the pod needs node-1 anyway
+    the pod terminates                      CORDON    the VIP goes to node-2, which has the fewest VIPs
+    a new pod is ready on node-3            PODS      the VIP follows it, after a delay
 """
 
 from __future__ import annotations

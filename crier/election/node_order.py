@@ -1,4 +1,8 @@
-"""Sorts the candidates for a VIP.  The controller and both processes of each speaker use the same order."""
+"""Sorts the nodes that may announce a VIP (a Service's address).  The first one that works announces it.
+
+The controller and all speakers, Crier's pods on the nodes, use this order, and so agree on that node.  The
+order begins as MetalLB's, so that a cluster can run the speakers of both during a migration.
+"""
 
 from __future__ import annotations
 

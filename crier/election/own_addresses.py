@@ -1,6 +1,7 @@
 """Finds the addresses in a Service's status that Crier's controller gave it.
 
-Other load balancers write there, too, for example host names or the addresses of all nodes.
+Other load balancers write there, too, for example host names or the addresses of all nodes.  Crier must
+neither announce those nor choose a node for them.
 """
 
 from __future__ import annotations

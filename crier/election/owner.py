@@ -2,9 +2,17 @@
 
 `speaker/dataplane/ownership/decision.py` decides how the VIP moves to that node.
 
-The *owner* is the node that gets the VIP's packets, and the *candidates* are the nodes that may own it, best
-first.  A *tier* is a group of equally preferred candidates.  The VIP's *record* is the value in gossip that
-names its present owner.  `network_id` identifies the VIP's LAN.
+The *owner* is the node that gets the packets for the VIP, a Service's address.  The *candidates* are the
+nodes that may own it, best first, and a *tier* is a group of equally preferred ones.  The VIP's *record* is
+the value in gossip that names its present owner.  `network_id` identifies the VIP's LAN.
+
+A move resets connections, so an owner that works stays, unless a node of a better tier can serve.  With the
+candidates (node-1, node-2, node-3) and the tiers (2, 1):
+
+    recorded owner    state                                  result
+    node-2            all nodes work                         node-2, although node-1 comes first
+    node-2            node-2 is down                         node-1
+    node-3            node-1 has returned, and is healthy    node-1, which is in the better tier
 """
 
 from __future__ import annotations

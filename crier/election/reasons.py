@@ -1,4 +1,8 @@
-"""Checks that a Service must pass before it is announced by layer 2 or BGP, and the reasons if it fails."""
+"""Checks whether a Service may be announced at all, by layer 2 or BGP, and names the reason if not.
+
+The speakers (Crier's pods on the nodes) call `locate_pool` first for each Service.  They log the reasons, and
+the command `crier why` prints them.
+"""
 
 from __future__ import annotations
 

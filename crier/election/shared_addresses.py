@@ -1,4 +1,8 @@
-"""Finds the Services that share addresses.  They must be on the same node."""
+"""Finds the Services that share addresses.  They must be on the same node.
+
+Only one node can reply to ARP for an address.  If `mail` shares its IPv4 address with `web`, and its IPv6
+address with `dns`, all three form one group, because a Service's addresses are on one node, too.
+"""
 
 from __future__ import annotations
 

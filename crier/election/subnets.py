@@ -1,16 +1,25 @@
 """Finds the nodes that have an interface in the subnet of a VIP.
 
-Each node reports its subnets.  These reports can differ, so two rules protect VIPs that work:
+Only such a node may announce the VIP (a Service's address) by ARP or NDP, because clients look for it on that
+LAN.  `candidates.py` calls `combine_reports` with the subnets that the nodes have reported, and then `locate`
+for each Service.  The reports can differ, so these rules protect VIPs that work:
 
-- Subnets on the same interface are on one LAN.  If one node gets an address of another subnet, the other
-  nodes on its LAN may still announce VIPs of this subnet, also those with another netmask.
-- A subnet that a single node reports is weak evidence.  It may be a network of containers that covers the
-  addresses of a pool.  So it decides about new VIPs and those on this node, but it moves no VIP from another
-  node.
+- Subnets on the same interface are on one LAN.  If node-1 gets a second address in 198.51.100.0/24 on eth0,
+  the other nodes on that LAN may still announce 198.51.100.7.
+- A subnet that a single node reports is weak evidence.  It may be a VPN or a network of containers that
+  covers the addresses of a pool.  So a new VIP in it goes to this node, but a VIP on another node stays
+  there.
+- The subnets of a node that is down, or whose interface is, still count.  So their VIPs do not move to a
+  network where no client finds them.
+- A node whose subnets are unknown, because it runs MetalLB's speaker, may be in any of them.
 
-A *zone* is the set of all reported subnets that contain an address; there are several if netmasks differ.
-Zones are numbered, and zone 0 has no subnet, so it excludes no node.  A zone is *weak* if only one node
-reports it.
+Thousands of VIPs lie in the same subnets, so each distinct set of subnets gets a number, its *zone*.  If
+node-1 and node-2 report 192.0.2.0/24, and node-3 has a wider netmask and reports 192.0.0.0/16:
+
+    VIP            subnets that contain it    zone
+    203.0.113.5    none                       0, which excludes no node
+    192.0.7.1      the /16                    1, which is *weak*: only one node reports it
+    192.0.2.10     the /24 and the /16        2
 """
 
 from __future__ import annotations
@@ -197,36 +206,36 @@ def combine_reports(
     `lan_prefixes`: the IPv6 prefixes that pools follow.  A node without an address in such a prefix ignores
     router advertisements and has no route to the clients, so its other subnets on the LAN do not count.
     """
-    found = _ReportsBySubnet(reports)
+    reported = _ReportsBySubnet(reports)
     parsed = {node: list(valid_addresses(texts)) for node, texts in addresses.items()}
     # Kubernetes also knows the addresses of nodes that report only other subnets.
     members = {
         subnet: reporting | {node for node, ips in parsed.items() if any(ip in subnet for ip in ips)}
-        for subnet, reporting in found.nodes.items()
+        for subnet, reporting in reported.nodes.items()
     }
     nodes: dict[Network, frozenset[str]] = {}
     lans: dict[Network, tuple[Network, ...]] = {}
     overlapping = _find_overlapping(members.keys())
-    for subnet, lan in found.lans.items():
+    for subnet, lan in reported.lans.items():
         # A node may announce a subnet's VIPs if it is in another subnet of the same LAN, with any netmask.
         other_lan_subnets = (other for other in lan if other != subnet and subnet not in lan_prefixes)
         on_same_lan = (members[each] for other in other_lan_subnets for each in overlapping[other])
-        nodes[subnet] = frozenset(found.nodes[subnet].union(*on_same_lan))
+        nodes[subnet] = frozenset(reported.nodes[subnet].union(*on_same_lan))
         lans[subnet] = _sort_lan(subnet, lan, members)
-    failed = {subnet: frozenset(names) for subnet, names in found.lost.items()}
+    failed = {subnet: frozenset(names) for subnet, names in reported.lost.items()}
     return SubnetNodes(nodes, unknown, lans, selected, failed)
 
 
 def _find_overlapping(subnets: Collection[Network]) -> dict[Network, list[Network]]:
     """Return for each subnet itself, those around it, and those inside it."""
-    found = {subnet: [subnet] for subnet in subnets}
+    overlapping = {subnet: [subnet] for subnet in subnets}
     lengths = {subnet.prefixlen for subnet in subnets}
     for inner in subnets:
         around = (inner.supernet(new_prefix=length) for length in lengths if length < inner.prefixlen)
-        for outer in filter(found.__contains__, around):
-            found[inner].append(outer)
-            found[outer].append(inner)
-    return found
+        for outer in filter(overlapping.__contains__, around):
+            overlapping[inner].append(outer)
+            overlapping[outer].append(inner)
+    return overlapping
 
 
 def _sort_lan(

@@ -1,11 +1,8 @@
 """Follows the Lease in which Crier's controller publishes the addresses of dynamic pools.
 
-A dynamic pool gets its addresses from the LAN (`model/dynamic_pools.py`).  The controller and the speakers
-run this watch only if such a pool exists.
-
-The controller allocates the Services' addresses, and the speakers, one pod on each node, announce them.
-`DynamicState` has the pools' present IPv6 prefixes and DHCP leases.  A `Mirror` is the local copy of the
-watched objects.
+A dynamic pool gets its addresses from the LAN: by DHCP, or in its IPv6 prefix.  The `DynamicState` in the
+Lease has the present DHCP leases and prefixes.  The controller and the speakers, Crier's pods on the nodes,
+run this watch only if such a pool exists.  A `Mirror` is the local copy of the watched objects.
 """
 
 from __future__ import annotations

@@ -87,8 +87,8 @@ class Aggregator:
     """
 
     def __init__(self) -> None:
-        self._known: OrderedDict[_RepetitionKey, Event] = OrderedDict()
-        """The last event of each kind, the least recently used first."""
+        self._recent: OrderedDict[_RepetitionKey, Event] = OrderedDict()
+        """The last event with each key, the least recently used first."""
         self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)
         self._serial = 0
 
@@ -109,7 +109,7 @@ class Aggregator:
             return None
         message = message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 3] + "..."
         same = (about, kind, reason, message)
-        event = self._known.pop(same, None)
+        event = self._recent.pop(same, None)
         if event is not None and now - event.at < FORGET_AFTER:
             event = replace(event, at=now, count=event.count + 1)
         else:
@@ -118,9 +118,9 @@ class Aggregator:
             # processes.
             name = f"{about.name[:200].rstrip('.-')}.{int(now * 1e6):x}{self._serial:x}"
             event = Event(name, about, kind, reason, message, now, annotations)
-        self._known[same] = event
-        if len(self._known) > MAX_REMEMBERED:
-            self._known.popitem(last=False)
+        self._recent[same] = event
+        if len(self._recent) > MAX_REMEMBERED:
+            self._recent.popitem(last=False)
         return event
 
 

@@ -1,4 +1,8 @@
-"""Reads lists of API objects in pages that fit into memory, however large the objects are."""
+"""Reads lists of API objects in pages that fit into memory, however large the objects are.
+
+The API limits a page by the number of its objects, not by their size.  So if a page is too large, `Pager`
+requests it again with fewer objects.  `watch.py` and `client.py` call it in their worker threads.
+"""
 
 from __future__ import annotations
 

@@ -67,9 +67,9 @@ class Mirror(Generic[T]):
         """The reason why the last list or watch has failed."""
         self.resource_version = ""
         """The version from which the next watch starts. If "", the objects must be listed again."""
-        self.readings = 0
-        """Number of calls of `read_again`.  A list or watch notes it at its start, to see later whether it is
-        outdated.
+        self.generation = 0
+        """Number of calls of `read_again`.  A list or watch that began before the last call has decoded too
+        little of each object, and its results are dropped.
         """
         self.is_complete = False
         """True if all objects were listed since the last call of `read_again`."""
@@ -105,7 +105,7 @@ class Mirror(Generic[T]):
 
         Until `is_complete` is True, `objects` has the objects as they were.
         """
-        self.readings += 1
+        self.generation += 1
         self.is_complete = False
         self.resource_version = ""
         if self._watching is not None:
@@ -164,9 +164,9 @@ class Mirror(Generic[T]):
 
     def _accept_version(self, change: Change[T], *, listed: bool) -> bool:
         """Store the object's version. Return False if a newer one is known."""
-        known = self._versions.get(change.key, 0)
+        known_version = self._versions.get(change.key, 0)
         # The event of a deletion can have the same version as the last event before it.
-        newer = change.version > known or (change.version == known and change.object is None)
+        newer = change.version > known_version or (change.version == known_version and change.object is None)
         if newer or listed:
             self._versions[change.key] = change.version
         return newer or listed
@@ -255,7 +255,7 @@ class _Watcher(Generic[T]):
     ) -> None:
         self.worked = False
         """True if the last list was complete, or if the last watch has received an event or was open for a
-        while."""
+        while.  If so, a failure is the first in a row."""
         self._transport = api.transport
         self._resource = resource
         self._pager = pager
@@ -310,7 +310,7 @@ class _Watcher(Generic[T]):
     async def list_all(self) -> None:
         """List all objects, and update the local copy with them. Raises ApiError."""
         self.worked = False
-        reading = self._mirror.readings
+        generation = self._mirror.generation
         seen: set[str] = set()
         different = False
         token = ""
@@ -324,7 +324,7 @@ class _Watcher(Generic[T]):
             if not token:
                 break
         different |= self._mirror.remove_except(seen, received_at=monotonic())
-        if reading != self._mirror.readings:
+        if generation != self._mirror.generation:
             return  # `read_again` was called meanwhile
         if 0 < version_number(version) < self._newest:
             log.warning("api_version_went_back", extra={"kind": self._resource.kind, "version": version})
@@ -354,7 +354,7 @@ class _Watcher(Generic[T]):
             await trio.to_thread.run_sync(
                 self._read_events,
                 handle,
-                self._mirror.readings,
+                self._mirror.generation,
                 thread_name=f"watch {self._resource.plural}",
                 abandon_on_cancel=True,
                 limiter=trio.CapacityLimiter(1),
@@ -364,7 +364,7 @@ class _Watcher(Generic[T]):
             if monotonic() - self._opened_at >= min(_SHORT_WATCH, self._max_silence):
                 self.worked = True
 
-    def _read_events(self, handle: _StreamHandle, reading: int) -> None:
+    def _read_events(self, handle: _StreamHandle, generation: int) -> None:
         query = {
             "watch": "true",
             "allowWatchBookmarks": "true",
@@ -382,7 +382,9 @@ class _Watcher(Generic[T]):
                 changes, version, error = self._decoder.decode_events(lines)
                 # This thread waits until the changes are applied. So it does not read too many events.
                 if changes or version:
-                    trio.from_thread.run_sync(self._received, handle, reading, changes, version, received_at)
+                    trio.from_thread.run_sync(
+                        self._received, handle, generation, changes, version, received_at
+                    )
                 if error is not None:
                     raise error
         finally:
@@ -393,11 +395,16 @@ class _Watcher(Generic[T]):
         self._opened_at = monotonic()
 
     def _received(
-        self, handle: _StreamHandle, reading: int, changes: list[Change[T]], version: str, received_at: float
+        self,
+        handle: _StreamHandle,
+        generation: int,
+        changes: list[Change[T]],
+        version: str,
+        received_at: float,
     ) -> None:
         if handle.aborted:
             return  # The next watch gets these events, too. Late ones would overwrite its newer ones.
-        if reading != self._mirror.readings:
+        if generation != self._mirror.generation:
             return  # `decode` kept less of these objects than it does now
         self.worked, self._confirmed_at = True, received_at
         different = self._apply(changes, received_at)
@@ -408,7 +415,8 @@ class _Watcher(Generic[T]):
 
     def _apply(self, changes: list[Change[T]], received_at: float, *, listed: bool = False) -> bool:
         apply = self._mirror.apply
-        return sum(apply(change, listed=listed, received_at=received_at) for change in changes) > 0
+        differences = [apply(change, listed=listed, received_at=received_at) for change in changes]
+        return any(differences)
 
 
 class _StreamHandle:

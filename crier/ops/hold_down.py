@@ -1,7 +1,7 @@
 """Dampens a health test whose result flaps, as routers dampen a route (RFC 2439).  Does no I/O.
 
-A node that fails such a test hands its Service addresses over.  Without dampening, they could move back and
-forth.
+A node that fails such a test hands its Service addresses over to other nodes.  Without dampening, they could
+move back and forth.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Recognizes a subnet's network, broadcast and anycast address, which no Service may get as its VIP."""
+"""Recognizes a subnet's network, broadcast and anycast address, which does not work as a Service's VIP."""
 
 from __future__ import annotations
 

@@ -54,11 +54,11 @@ def find_subnet_addresses(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) 
     for address in valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):
         if address.version == 6 and not any(address in lan for lan in lans):
             lans.add(ip_network((address, _USUAL_IPV6_PREFIX), strict=False))
-    found: dict[Address, str] = {}
+    descriptions: dict[Address, str] = {}
     for lan in sorted((each for each in lans if each.num_addresses > _POINT_TO_POINT_SIZE), key=str):
         if lan.version == 6:
-            found[lan.network_address] = f"the Subnet-Router anycast address of {lan}"
+            descriptions[lan.network_address] = f"the Subnet-Router anycast address of {lan}"
         else:
-            found[lan.network_address] = f"the network address of {lan}"
-            found[lan.broadcast_address] = f"the broadcast address of {lan}"
-    return found
+            descriptions[lan.network_address] = f"the network address of {lan}"
+            descriptions[lan.broadcast_address] = f"the broadcast address of {lan}"
+    return descriptions

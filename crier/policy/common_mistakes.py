@@ -2,9 +2,9 @@
 
 The controller reports the results as Events, and `crier doctor` and `crier check` print them.
 
-`DECLARED` has the valid annotations of Services, `ON_ANY_KIND` those of
-all kinds, and `CRIER_EQUIVALENTS` maps the annotations of other load balancers to Crier's.  `find_field`
-returns the field of the spec that replaces a cloud provider's annotation.
+`DECLARED` has the valid annotations of Services, and `ON_ANY_KIND` those of all kinds.  `CRIER_EQUIVALENTS`
+maps the annotations of other load balancers to Crier's.  `find_field` returns the field of the spec that
+replaces a cloud provider's annotation.  Egress is the SNAT of a Service's pods to its address.
 """
 
 from __future__ import annotations
@@ -79,15 +79,15 @@ def is_old_configuration(text: str) -> bool:
 def useless_annotations(service: Service) -> tuple[str, ...]:
     """Return a warning for each annotation of a Service that has no effect.
 
-    A cloud provider's annotation is excused if the Service also sets the field that does its job.
+    A cloud provider's annotation gets none if the Service also sets the field that does its job.
     """
     is_set = {
         "loadBalancerSourceRanges": service.has_source_ranges,
         "externalTrafficPolicy": service.is_local,
     }
     annotations = service.annotations
-    unexcused = {key: annotations[key] for key in annotations if not is_set.get(find_field(key))}
-    return (*unknown_annotations(unexcused), *_explain_egress_networks(service))
+    to_check = {key: annotations[key] for key in annotations if not is_set.get(find_field(key))}
+    return (*unknown_annotations(to_check), *_explain_egress_networks(service))
 
 
 def _explain_egress_networks(service: Service) -> Iterator[str]:
@@ -211,11 +211,11 @@ def _explain_values(annotations: Annotations) -> Iterator[str]:
 
 def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:
     """Return the labels of a Service that are meant as annotations, unless a pool selects by them."""
-    found = (SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
-    if not found:
+    misplaced = (SET_BY_USERS & service.labels.keys()) - service.annotations.keys()
+    if not misplaced:
         return []
     selectors = (each for pool in pools if pool.allocation for each in pool.allocation.service_selectors)
-    return sorted(found - {requirement.key for each in selectors for requirement in each.requirements})
+    return sorted(misplaced - {requirement.key for each in selectors for requirement in each.requirements})
 
 
 def shared_across_namespaces(services: Iterable[Service]) -> dict[Address, tuple[str, ...]]:

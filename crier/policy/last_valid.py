@@ -1,6 +1,8 @@
 """Keeps the last valid version of configuration objects.
 
 If a user makes a mistake in an object, its previous version stays in use. All other objects change as usual.
+So a typo in one pool takes no address away from its Services.  The controller and the speakers keep these
+versions only in memory.
 """
 
 from __future__ import annotations

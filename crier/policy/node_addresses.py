@@ -6,9 +6,10 @@ The kubelet reports some of them in Node.status.addresses.  It does not report t
 an address that kube-vip or keepalived manages.  So each speaker (Crier's pod on a node) publishes the
 addresses of its interfaces that lie in a pool, in an annotation of its Lease.  Such an entry is a claim.
 
-A Service may have a claimed address already.  One claim alone does not stop its announcement: an attacker
-with one speaker's service account token could write any claim, and so take any Service down.
-`find_confirmed_addresses` says when a claim counts.
+The controller gives no new Service a claimed address (`find_node_addresses`).  But a Service may have it
+already, and one claim alone does not stop its announcement: an attacker with one speaker's service account
+token could write any claim, and so take any Service down.  So if node-1 claims 192.0.2.10, the speakers stop
+only when node-2 has seen node-1 reply for it on the LAN, too (`find_confirmed_addresses`).
 """
 
 from __future__ import annotations
@@ -67,14 +68,14 @@ def find_confirmed_addresses(
     LAN.
     """
     claims = tuple(claims)
-    found = _find_kubelet_addresses(nodes)
+    confirmed = _find_kubelet_addresses(nodes)
     for address, owner in find_node_addresses((), claims).items():
         # A witness is a speaker that has found the address in use on the LAN.  It must be on another node
         # than the claim.
-        witnesses = (other.node for other in claims if address in other.confirmed)
-        if address in found or any(witness != owner.node for witness in witnesses):
-            found[address] = replace(owner, is_main=address in found)
-    return found
+        witnesses = (lease.node for lease in claims if address in lease.confirmed)
+        if address in confirmed or any(witness != owner.node for witness in witnesses):
+            confirmed[address] = replace(owner, is_main=address in confirmed)
+    return confirmed
 
 
 def _find_kubelet_addresses(nodes: Iterable[Node]) -> dict[Address, NodeAddress]:

@@ -81,8 +81,8 @@ def find_node_entries(
 ) -> dict[Address, NodeEntry]:
     """Return the node entries of all pools, by address.
 
-    `leases`: the speakers' Leases.  None predicts the result for a cluster in which Crier does not run yet,
-    as if all speakers had reported the defaults.
+    `leases`: the speakers' Leases.  None, unlike an empty list, predicts the result for a cluster in which
+    Crier does not run yet, as if all speakers had reported the defaults.
     """
     # The order is reversed, so that of two nodes with one address the first name wins.
     owners = {

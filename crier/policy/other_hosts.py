@@ -82,7 +82,7 @@ def find_confirmed_hosts(
     """Return the addresses that no speaker may announce, even if a Service has them already.
 
     A speaker's report counts if a second speaker names the address, too, or finds it in use on the LAN, or if
-    the cluster has no second speaker.  `without_own_api_servers` makes an exception.
+    the cluster has no second speaker.  Callers then apply `without_own_api_servers`.
     """
     hosts, reporters = _read_reports(leases)
     for lease in leases:
@@ -95,8 +95,7 @@ def find_confirmed_hosts(
 def without_own_api_servers(
     users: dict[Address, AddressUser], services: Iterable[Service]
 ) -> dict[Address, AddressUser]:
-    """Leave out each API server whose address is on purpose that of a LoadBalancer Service with the same
-    port.
+    """Return the addresses without those at which a LoadBalancer Service is in front of the API server.
 
     Some clusters reach their API server through such a Service, which must then still be announced.
     """

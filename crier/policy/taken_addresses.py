@@ -19,13 +19,13 @@ TAKEN_TIME: Final = 3600.0
 
 def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
     """Return the addresses that count as taken at this Unix time, each with its newest report."""
-    found: dict[Address, Taken] = {}
+    newest: dict[Address, Taken] = {}
     for report in reports:
         for address, taken in report.items():
             is_recent = abs(now - taken.at) < TAKEN_TIME  # the clock of a node may be wrong
-            if is_recent and taken.at >= found.get(address, taken).at:
-                found[address] = taken
-    return found
+            if is_recent and taken.at >= newest.get(address, taken).at:
+                newest[address] = taken
+    return newest
 
 
 def find_expiry(taken: Taken) -> float:

@@ -2,8 +2,9 @@
 
 A server withholds each declined address, Kea for a day.  A router with proxy ARP replies to every probe, so
 without a limit one Service would empty the server's range.  RFC 5227 section 2.1.1 allows one new address a
-minute after ten conflicts.  That alone would empty a /24 within hours, so a host that has replied before then
-counts as a proxy, and the Service keeps its address.  Does no I/O.
+minute after ten conflicts.  That alone would empty a /24 within hours.  So after ten conflicts, a further
+reply from a MAC address that has replied before counts as proxy ARP, and the Service keeps its address.
+`dhcp_leases.py` asks before each decline.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ CONFLICT_LIFETIME: Final = 86400.0
 
 
 class ConflictLimit:
-    """The recent conflicts of all pools, at most `MAX_RETRIES` for each."""
+    """The recent conflicts of all pools.  A pool with `MAX_RETRIES` of them declines no further address."""
 
     def __init__(self, stored: Iterable[Conflict]) -> None:
         self.conflicts = tuple(stored)

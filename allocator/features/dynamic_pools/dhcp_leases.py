@@ -1,13 +1,19 @@
 """Decides which DHCP leases a speaker must hold, and accepts the addresses that it reports.  Does no I/O.
 
-A lease is wanted while a Service waits for it or has its address.  Then it is *released*: it stays in the
-list for a while, so that a speaker sends the RELEASE.  Until then it counts for the pool's limits, so a
-tenant cannot empty the server's range by creating and deleting Services either.
+The controller calls `update` after each pass over the Services, and publishes the list.  For each pool with
+the entry `0.0.0.0/32`, one speaker (Crier's pod on a node) is the DHCP client.  The life of a lease:
 
-One speaker for each pool is the DHCP client, and reports a *result* for each lease in its `LanReport`.  A
-result names the lease by its *revision*, a number that changes with each change of the lease.  A *grant* is
-an address that a server has granted.  The controller has the speaker *decline* an address that no Service may
-use.
+1. The Service `web` waits for an address of the pool.  The list gets a lease for it, with a made-up MAC
+   address.
+2. The speaker gets 192.0.2.57 from the server, and reports this *grant* as the lease's *result*.
+3. The controller stores the grant in the lease, and `web` gets the address.  If a node has that address, or a
+   host replies to the ARP probe during its *trial*, the controller has the speaker *decline* it instead.
+4. `web` is deleted.  The lease is *released*, but stays in the list for a minute, so that the speaker sends
+   the RELEASE.  Until then it counts for the pool's limits, so a tenant cannot empty the server's range by
+   creating and deleting Services.
+
+Each change of a lease gives it a new number, its *revision*.  A result names the revision that it is for, so
+a late result for an earlier one is ignored.
 """
 
 from __future__ import annotations

@@ -88,18 +88,19 @@ class StatusPage:
 
         The page's script retries, so a browser recovers even if it opened the page during the outage.
         """
-        found = await self._respond(self._as_page)
-        if isinstance(found, Response):
-            return found
-        text = f"{found} The page tries again every few seconds."
+        response_or_error = await self._respond(self._as_page)
+        if isinstance(response_or_error, Response):
+            return response_or_error
+        text = f"{response_or_error} The page tries again every few seconds."
         if self._overview is not None:
-            text = f"{found} This is the state of {self._overview.at.replace('T', ' ')}."
-        # `found` is the text that says why the API could not be read.
+            text = f"{response_or_error} This is the state of {self._overview.at.replace('T', ' ')}."
         return await _in_thread(partial(self._render, self._overview, 503, text))
 
     async def document(self) -> Response:
-        found = await self._respond(_as_json)
-        return found if isinstance(found, Response) else Response.text(f"{found}\n", 503)
+        response_or_error = await self._respond(_as_json)
+        if isinstance(response_or_error, Response):
+            return response_or_error
+        return Response.text(f"{response_or_error}\n", 503)
 
     async def _respond(self, render: Callable[[Overview], Response]) -> Response | str:
         """Return the response, or why there is none."""
@@ -159,9 +160,9 @@ class StatusPage:
                 # `keeping` is the part of the speaker's status about connection persistence, whose BPF
                 # program tracks the connections.
                 path = "/status?connections=now#view=own"
-                found = (await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
-                if found.connections is not None:
-                    counts[speaker.node] = sum(found.connections.values())
+                document = await self._pods.fetch(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)
+                if document.keeping.connections is not None:
+                    counts[speaker.node] = sum(document.keeping.connections.values())
 
         with_persistence = [
             each for each in cluster.speakers if each.document and each.document.keeping.enabled
@@ -177,10 +178,10 @@ class StatusPage:
 
     async def _read_cluster(self) -> ClusterState:
         reader = ClusterReader(self._api, self._namespace, self._pods)
-        if not (known := dict(self._services())):
+        if not (services := dict(self._services())):
             return await reader.read(OPTIONS)
         cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
-        return cluster.with_services(known)
+        return cluster.with_services(services)
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

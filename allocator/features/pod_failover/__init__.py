@@ -1,7 +1,7 @@
 """With `--pod-failover`: takes the pods of a dead node out of the Services, long before Kubernetes does.
 
 Speakers report dead nodes in their Leases, and the controller sets the condition Ready of the node's pods to
-False.  Start at `driver.py`.
+False.  `feature.py` attaches it; start at `driver.py`.
 
 - A speaker that crashes, stops or is updated is never a reason, because its node's pods still work.
 - Every controller does this and not only the leader, because the leader may run on the dead node.  The other

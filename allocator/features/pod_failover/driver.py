@@ -1,7 +1,8 @@
 """Takes the pods of a failed node out of all Services, long before Kubernetes does it.
 
-The speakers report nodes that are down, and `node_failures.decide` compares the reports.  Then the pods of
-the node get the condition Ready=False, and Kubernetes' EndpointSlice controller and kube-proxy do the rest.
+The speakers, Crier's pods on the nodes, report nodes that are down, and `node_failures.decide` compares the
+reports.  Then the pods of the node get the condition Ready=False, and Kubernetes' EndpointSlice controller
+and kube-proxy do the rest.
 
 This runs in every controller and not only in the leader, because the leader may run on the failed node.  The
 others wait a moment, and find nothing left to do.  Nothing needs to be stored: the reason of the condition
@@ -78,7 +79,7 @@ class ObservedTransport(WrappedTransport):
         self._first_failure: float | None = None
         """Time of the first failure since the last response."""
         self._failed_before = -math.inf
-        """The value of `failed_at` before that failure."""
+        """The value of `failed_at` before that failure.  A response soon afterwards restores it."""
 
     @contextmanager
     def around(self, _method: str, /) -> Iterator[None]:

@@ -1,9 +1,12 @@
 """Decides for which failed nodes the controller makes the pods unready.  Does no I/O.
 
-Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  Speakers notice it in less
-than a second, and each writes a *report* into its Lease.  A wrong decision would take working pods out of all
-Services, so it needs reports from a majority of all speakers.  In a large cluster, only `REPORTERS` speakers
-are *chosen* to report each node, and two thirds of them are enough.
+Kubernetes does this itself, but only 40 to 50 seconds after a node has failed.  The speakers, Crier's pods on
+the nodes, notice it in less than a second, and each writes a *report* into its Lease.  `driver.py` calls
+`decide` after each change of the reports.
+
+A wrong decision would take working pods out of all Services.  So it needs reports from a majority of all
+speakers: three of five.  With 1,000 nodes, that would be 501 writes to the API.  So in a large cluster, only
+`REPORTERS` (30) speakers are *chosen* to report each node, and two thirds of them are enough.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ REPORT_LIFETIME: Final = 15.0
 """Seconds for which a report that a node is down counts.  Afterwards Kubernetes' own decision is close."""
 MAX_TIME_DIFFERENCE: Final = 5.0
 """Largest difference in seconds between the reports about one failure.  Speakers notice it within a second,
-but their clocks differ.  A report that a speaker cannot withdraw must not meet one about a later failure."""
+but their clocks differ.  A speaker that is cut off from the API leaves its old report behind, which must not
+count together with the reports about a later failure."""
 API_RECOVERY_DELAY: Final = 3.0
 """Seconds for which the API must have been available before the controller acts.  After an outage, the
 reports of speakers may be old.
@@ -40,7 +44,7 @@ class Evidence:
     reports: Mapping[str, Mapping[str, float]]
     """For each speaker, by the name of its node: the nodes that it reports as down, and the Unix time."""
     chosen: AbstractSet[str] = frozenset()
-    """The speakers that report only the nodes for which they are chosen.  Legacy speakers report all."""
+    """The speakers that report only the nodes for which they are chosen.  Older speakers report all."""
     speakers: int
     """Number of speakers that should run, including those on failed nodes."""
     nodes: Mapping[str, bool]

@@ -65,8 +65,8 @@ class Webhook:
         rule = RULES.get(path)
         if rule is None:
             return None
-        found = reviews.decode_admission(body)
-        request = found.request
+        review = reviews.decode_admission(body)
+        request = review.request
         try:
             existing = {resource: await self._list(resource) for resource in _needs(rule, request)}
         except ApiError as problem:
@@ -78,7 +78,7 @@ class Webhook:
         if not response.allowed and self._log_limit.take(None, trio.current_time()):
             kind, name = rule.resource.kind, request.name
             log.info("admission_refused", kind=kind, name=name, reason=response.message)
-        return reviews.encode_admission(found, response)
+        return reviews.encode_admission(review, response)
 
     async def _list(self, resource: Resource) -> Sequence[Any]:
         """List the existing objects.  A watch could miss an object that was created a moment ago."""

@@ -9,12 +9,11 @@ from typing import Final
 
 import msgspec
 
+# The entries of the Secret: certificate and key of the certificate authority, and those of the server.
 CA: Final = "ca.crt"
 CA_KEY: Final = "ca.key"
 CERTIFICATE: Final = "tls.crt"
 KEY: Final = "tls.key"
-"""Name of the Secret's entry with the server's private key.  The three constants above name its other
-entries."""
 
 
 class Task(msgspec.Struct, frozen=True):

@@ -1,4 +1,8 @@
-"""Decodes the API server's AdmissionReview and ConversionReview, and encodes the responses."""
+"""Decodes the API server's AdmissionReview and ConversionReview, and encodes the responses.
+
+These are the JSON bodies with which Kubernetes calls a webhook (`app.py`): to ask whether it may store an
+object, and to convert objects to another version.  Any pod can send them, so their size is limited.
+"""
 
 from __future__ import annotations
 
@@ -62,12 +66,12 @@ def decode_admission(body: bytes) -> Review[AdmissionRequest]:
     return _decode(_ADMISSION, body, "AdmissionReview", "admission.k8s.io")
 
 
-def encode_admission(review: Review[AdmissionRequest], verdict: AdmissionResponse) -> bytes:
-    response: dict[str, Any] = {"allowed": verdict.allowed}
-    if verdict.warnings:
-        response["warnings"] = verdict.warnings
-    if not verdict.allowed:
-        response["status"] = {"code": verdict.code, "message": verdict.message}
+def encode_admission(review: Review[AdmissionRequest], decision: AdmissionResponse) -> bytes:
+    response: dict[str, Any] = {"allowed": decision.allowed}
+    if decision.warnings:
+        response["warnings"] = decision.warnings
+    if not decision.allowed:
+        response["status"] = {"code": decision.code, "message": decision.message}
     return _encode(review, response)
 
 

@@ -145,10 +145,10 @@ class ClaimedAddresses:
             starts.insert(at, first)
             ranges.insert(at, (last, network, pool))
             return (network,)
-        _, other, owner = ranges[at]
+        _, claimed_network, owner = ranges[at]
         problems.append(
             f'{pool}: spec.addresses: CIDR "{network}" in pool "{pool}" overlaps with already defined CIDR '
-            f'"{other}" in pool "{owner}"'
+            f'"{claimed_network}" in pool "{owner}"'
         )
         # Collect the gaps between the claimed ranges within this network, and claim only those.
         free: list[tuple[int, int]] = []

@@ -1,4 +1,7 @@
-"""Parses IP addresses, and finds their address family."""
+"""Parses IP addresses, and finds their address family.
+
+The rules and the error texts are those of Go and MetalLB, so that a cluster behaves alike after a migration.
+"""
 
 from __future__ import annotations
 

@@ -207,7 +207,7 @@ def find_field(name: str) -> str:
 
 
 def shorten(text: str) -> str:
-    """Return a text of limited length. It is equal for two texts only if they are equal."""
+    """Return the text, or its start and its hash if it is long.  So different texts still differ."""
     if len(text) <= MAX_TEXT:
         return text
     digest = hashlib.sha256(text.encode("utf-8", "surrogatepass")).hexdigest()

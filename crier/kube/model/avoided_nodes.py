@@ -29,13 +29,13 @@ class AvoidedNode(NamedTuple):
 
 def parse_avoided(text: str) -> tuple[AvoidedNode, ...]:
     """Return the entries of the annotation, including expired ones.  Ignore invalid entries."""
-    found = []
+    nodes = []
     for entry in text[:MAX_TEXT].split(",") if text else ():
         name, _, value = entry.partition("=")
         until, _, failures = value.partition("/")
         with suppress(ValueError):
-            found.append(AvoidedNode(name, parse_time(until), max(1, min(int(failures), MAX_FAILURES))))
-    return tuple(found)
+            nodes.append(AvoidedNode(name, parse_time(until), max(1, min(int(failures), MAX_FAILURES))))
+    return tuple(nodes)
 
 
 def format_avoided(nodes: Iterable[AvoidedNode]) -> str:

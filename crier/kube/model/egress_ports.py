@@ -1,11 +1,12 @@
 """The format in which each node's Lease lists its source ports for egress SNAT.
 
-All nodes SNAT their pods to the same VIP, so each node *claims* blocks of 256 ports that no other node uses.
-The annotation has `ADDRESS=SERIAL/HELD/REQUESTED` for each VIP, separated by commas.  The last two are
-hexadecimal bitmasks.  Their bit n stands for the ports 256 n to 256 n + 255, and bit 256 for `CATCH_ALL`.
+With egress, the pods of a Service connect out from the Service's address, on whichever node they run.  Two
+nodes must not use the same source port then, so each node *claims* blocks of 256 ports.  It first lists a
+block as *requested*, and later as *held*, after which it uses the ports (`speaker/features/egress/ports.py`).
 
-A VIP is an address of a Service.  A node first lists a block as *requested*, and later as *held*, after which
-it uses the ports.  `speaker/features/egress/ports.py` has that protocol.
+The annotation has `ADDRESS=SERIAL/HELD/REQUESTED` for each address, separated by commas.  The last two are
+hexadecimal bitmasks, whose bit n stands for the ports 256 n to 256 n + 255.  So `192.0.2.10=7/30/40` says
+that the node holds the blocks 4 and 5 (ports 1024 to 1535), and requests block 6.  Bit 256 is `CATCH_ALL`.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ Blocks: TypeAlias = int
 PORTS_IN_BLOCK: Final = 256
 BLOCK_COUNT: Final = 256
 CATCH_ALL: Final[Blocks] = 1 << BLOCK_COUNT
-"""The bit for all blocks that no other node has.  A node holds it while it alone sends from the VIP, so that
-SNAT can preserve the pods' source ports.
+"""The bit for all blocks that no other node has.  A node holds it while it alone sends from the address, so
+that SNAT can preserve the pods' source ports.
 """
 MAX_ADDRESSES: Final = 256
 """Limit for the addresses of one node."""

@@ -1,15 +1,17 @@
 """Reads from a Service's `metadata.managedFields` whether a user has set its annotation `crier.dev/node`.
 
-The annotation names the node of the Service's VIPs.  Both the controller and users write it, and the
-controller must not move a VIP that a user has *pinned*.  The API server records which client, or *field
-manager*, has written each field.  That also covers the annotations of earlier releases.
+The annotation names the node that announces the Service's addresses.  Both the controller and users write it,
+and the controller must not move an address that a user has *pinned*.  The API server notes which client, or
+*field manager*, has written each field: the key `f:NAME` in its `fieldsV1`.
 
-That is forgotten when a Service is restored from a backup or copied: the client that creates it manages all
-its annotations.  So Crier repeats its own choice in a second annotation, `placement.crier.dev/chosen-node`.
-A client that has written both, with the same node, has only copied Crier's choice.
+That is not enough after a restore from a backup, because the tool that creates the Service manages all its
+annotations.  So Crier repeats its own choice in a second annotation, `placement.crier.dev/chosen-node`:
 
-A VIP is an address of a Service.  In `fieldsV1`, the key `f:NAME` says that the manager has written the field
-NAME.
+    crier.dev/node         chosen-node            pinned?
+    node-1, by crier       node-1, by crier       no
+    node-2, by kubectl     node-1, by crier       yes
+    node-1, by velero      node-1, by velero      no: the tool has only copied Crier's choice
+    node-1, by kubectl     node-1, by crier       yes: the user has applied the node that Crier chose
 """
 
 from __future__ import annotations

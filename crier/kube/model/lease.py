@@ -1,8 +1,4 @@
-"""Decodes the Lease with which the replicas of Crier's controller elect their leader.
-
-The controller allocates the Services' addresses.  The speakers, Crier's pods on the nodes, publish facts for
-it, such as their nodes' addresses and subnets.
-"""
+"""Decodes the Lease with which the replicas of Crier's controller elect the one that allocates addresses."""
 
 from __future__ import annotations
 
@@ -16,9 +12,9 @@ from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, Skipped
 CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
 READS_NODE_FACTS_ANNOTATION: Final = "crier.dev/reads-records"
-"""The leader sets this annotation to say that it reads the facts about nodes from their Leases
-(`node_facts.py`). An older leader removes it, and then the nodes must also write the facts into their
-ConfigurationStates.
+"""With this annotation, the leader tells the speakers (Crier's pods on the nodes) that it reads their nodes'
+addresses and subnets from their own Leases.  A leader of an older release reads only ConfigurationStates.  It
+removes the annotation, and then the speakers write these facts there, too.
 """
 
 

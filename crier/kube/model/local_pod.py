@@ -59,7 +59,8 @@ class LocalPod(Namespaced):
 
     @classmethod
     def decode(cls, data: bytes, labels: AbstractSet[str]) -> LocalPod:
-        """Decode the JSON of a Pod, and of its labels only these.  Raises DecodeError if it is invalid."""
+        """Decode the JSON of a Pod, and keep only the labels with these keys.  Raises DecodeError if it is
+        invalid."""
         meta, spec, status = _DECODER.decode(data)
         # A pod has at most one address of each IP family.
         texts = [each.ip for each in (status.pod_ips or ())[:2]] or [status.pod_ip or ""]

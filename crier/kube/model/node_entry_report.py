@@ -39,9 +39,10 @@ class SpeakerReport(NamedTuple):
     listening_ports: frozenset[ServicePort] | None = None
     """The ports on which the node's programs listen; None if `omits_ports`, or from an earlier version."""
     omits_ports: bool = False
-    """True if no pool offers an address of this node, or if it has more than `MAX_LISTENING_PORTS`."""
+    """True if the ports are left out: no pool offers this node's address, or there are too many ports."""
     dropping_cilium: str = ""
-    """The version of a Cilium that would drop all other ports of a Service's address; else ""."""
+    """The version of the node's Cilium, if it drops packets to the ports of a Service's address that the
+    Service lacks.  On the node's own address, that would include SSH.  Else ""."""
 
     def __str__(self) -> str:
         words = [f"gossip={self.gossip_port}"]

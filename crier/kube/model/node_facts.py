@@ -1,14 +1,14 @@
 """Encodes and decodes the node Lease, in which a speaker (Crier's pod on a node) describes its node.
 
-The facts are annotations, such as the node's addresses and subnets.  The controller and the other speakers
-read them.  The Lease belongs to the Node, not to the pod, so the facts stay known while a speaker is updated.
-`node_report.py` uses other annotations of the same Lease.
+The facts are annotations, and the controller and the other speakers read them.  For example, no Service gets
+an address that `crier.dev/node-addresses: 192.0.2.7=eth0` lists.  The Lease belongs to the Node, not to the
+pod, so the facts stay known while a speaker is updated.  `node_report.py` uses further annotations of it.
 
-Older speakers write the facts to their ConfigurationState object instead.  `combine` reads both.
+Older speakers write four facts to their ConfigurationState object instead: the node's addresses, its subnets,
+the state of its BGP sessions, and `in_minority` (the speaker does not reach most other speakers).
+`NodeFacts` inherits these from `PublishedFacts`, and `combine` reads both kinds of objects.
 
-`NodeFacts` inherits the node's addresses, its subnets, the state of its BGP sessions and `in_minority` (the
-speaker does not reach most other speakers) from `PublishedFacts`.  Egress is the SNAT of pods to their
-Service's address, and a dynamic pool gets its addresses from the LAN.
+Egress is the SNAT of pods to their Service's address, and a dynamic pool gets its addresses from the LAN.
 """
 
 from __future__ import annotations
@@ -119,12 +119,14 @@ def combine(leases: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -
     If a ConfigurationState has the annotations, they count: either its speaker is an old one and has not
     written the Lease, or both contain the same.
     """
-    found = {lease.node: lease for lease in leases}
+    by_node = {lease.node: lease for lease in leases}
     for state in states:
         if state.node and (state.node_subnets is not None or state.node_addresses or state.in_minority):
             facts = {field.name: getattr(state, field.name) for field in fields(PublishedFacts)}
-            found[state.node] = replace(found.get(state.node, NodeFacts()), **facts, from_annotations=True)
-    return tuple(found.values())
+            by_node[state.node] = replace(
+                by_node.get(state.node, NodeFacts()), **facts, from_annotations=True
+            )
+    return tuple(by_node.values())
 
 
 def facts_document(
@@ -141,8 +143,8 @@ def facts_document(
     """Return the Lease with the facts about a node, for server-side apply.
 
     Args:
-        uid: see `lease_document`.
-        facts: the values of the annotations that `configuration_state.make_annotations` returns.
+        uid: the UID of the Node, with which Kubernetes deletes the Lease.
+        facts: the values of annotations by their names; None for one that is not in use.
         former, confirmed, other_hosts, taken, node_macs: see `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]

@@ -55,7 +55,7 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     load_balancer_source_ranges: msgspec.Raw = _NULL
     selector: dict[str, str] | None = None
     ports: msgspec.Raw = _NULL
-    """See `_MetaWire.labels`."""
+    """The JSON of the ports.  There can be many thousands, so they are decoded only if they are needed."""
 
 
 class _IngressWire(msgspec.Struct, frozen=True, gc=False):
@@ -155,7 +155,7 @@ class Service(Namespaced):
     """`decode_for_controller` puts the ports here instead if the Service does not share its address.  Then
     they only decide whether the Service may have a node's own address."""
     tcp_ports: tuple[int, ...] = ()
-    """The numbers of its first TCP ports.  They show whether it is meant for the API server."""
+    """The numbers of its first TCP ports.  A Service with the API server's port may have its address."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
     annotations: known_annotations.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
@@ -275,16 +275,16 @@ class Service(Namespaced):
         need not read the Service again to write the address.
         """
         meta, spec, status = _decode(data)
-        found = _decode_bounded_fields(meta, spec, status)
+        service = _decode_bounded_fields(meta, spec, status)
         annotations = known_annotations.pick_with_mistakes(meta.annotations)
         external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
-        if not found.is_load_balancer:
-            return replace(found, external_ips=external_ips, annotations=annotations or NO_LABELS)
+        if not service.is_load_balancer:
+            return replace(service, external_ips=external_ips, annotations=annotations or NO_LABELS)
         # One port more than the limit is kept, to show that the limit is exceeded.
         ports = _list_interned_ports(spec)[: MAX_SHARED_PORTS + 1]
         may_share = bool(known_annotations.read(annotations, known_annotations.ALLOW_SHARED_IP))
         return replace(
-            found,
+            service,
             load_balancer_ip=known_annotations.shorten(spec.load_balancer_ip or ""),
             external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
@@ -294,7 +294,7 @@ class Service(Namespaced):
             tcp_ports=_list_tcp_ports(spec),
             labels=_select(meta, labels),
             annotations=annotations or NO_LABELS,
-            document=data if not found.ingress_ips and len(data) <= _MAX_KEPT_JSON else b"",
+            document=data if not service.ingress_ips and len(data) <= _MAX_KEPT_JSON else b"",
         )
 
 

@@ -2,12 +2,12 @@
 
 They are MetalLB's custom resources.  The controller and each speaker (Crier's pod on a node) say in a
 ConfigurationState whether the configuration is valid.  A speaker writes the other two for each Service that
-its node announces.  `PublishedFacts` is here because older speakers also publish facts about their node in
-their ConfigurationState; current ones use a Lease (`node_facts.py`).
+its node announces.
 
-These facts are the node's addresses and subnets, the state of its BGP sessions, and whether its speaker
-reaches most other speakers.  A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON,
-with only the fields that are needed.
+Older speakers also publish facts about their node in their ConfigurationState, such as its addresses and
+subnets.  So `PublishedFacts` is here, although current speakers use a Lease for that (`node_facts.py`).
+
+A VIP is an address of a Service.  The `...Wire` structs mirror the API's JSON, with only the needed fields.
 """
 
 from __future__ import annotations
@@ -167,8 +167,8 @@ class ConfigurationState(PublishedFacts, Namespaced):
     @property
     def problems(self) -> str:
         """All errors in the configuration.  `error_summary` may have only the first one."""
-        # The second result of `judge` has the messages of all failed conditions.
-        return judge(self.conditions)[1] or self.error_summary
+        _result, messages = judge(self.conditions)
+        return messages or self.error_summary
 
     @classmethod
     def decode(cls, data: bytes) -> ConfigurationState:

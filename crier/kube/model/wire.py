@@ -87,9 +87,9 @@ class ConfigMetaWire(MetaWire, frozen=True, rename="camel"):
 
     @property
     def since(self) -> str:
-        """The time from which the object has its present spec, as far as the API server has recorded it.
+        """The time from which the object has its present spec, as far as its managedFields show.
 
-        It is in the API's format, whose texts are in order of time.
+        It is an RFC 3339 text in UTC, so comparing two of them compares the times.
         """
         changes = [
             entry.time

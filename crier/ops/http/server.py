@@ -198,7 +198,8 @@ class _Budget:
 
     async def spend(self, seconds: float) -> None:
         """Count CPU time, and wait until more may be used."""
-        # Work of `seconds` uses up `seconds / MAX_LOAD` of time.  It may run ahead of that by one burst.
+        # A token bucket.  With `MAX_LOAD` 0.1, 50 ms of work are paid for after 500 ms.  The work may run
+        # ahead of its payment by one burst.
         self._paid_at = max(self._paid_at, trio.current_time()) + seconds / MAX_LOAD
         await trio.sleep_until(self._paid_at - MAX_BURST / MAX_LOAD)
 

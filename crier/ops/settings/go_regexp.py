@@ -1,7 +1,9 @@
 """Compiles regular expressions of Go (RE2 syntax), which differ from Python's in some details.
 
-MetalLB reads the same files as Crier, and a pattern must select the same names in both. Python does not know
-POSIX classes such as `[[:alnum:]]`, `\\z`, `\\Q...\\E`, `\\pL`, and flags such as `(?i)` after the beginning.
+MetalLB's file of excluded interfaces has such patterns, and they must select the same names in Crier. Python
+does not know POSIX classes such as `[[:alnum:]]`, `\\z`, `\\Q...\\E`, `\\pL`, and flags such as `(?i)` after
+the beginning.  So a pattern is translated: `[[:digit:]]+\\z` becomes the equivalent of `[0-9]+\\Z`.
+
 Flags other than `i` are ignored, because they only matter for texts with several lines.
 """
 
@@ -116,7 +118,7 @@ def _class(pattern: str, at: int) -> tuple[str, int]:
                 raise ValueError(f"{pattern!r} is not a regular expression: there is no class {match[0]}")
             ends = _CLASSES[match[2]]
             ranges = [(ord(one), ord(other)) for one, other in zip(ends[::2], ends[1::2], strict=True)]
-            parts.append(_ranges(_others(ranges) if match[1] else ranges))
+            parts.append(_ranges(_complement(ranges) if match[1] else ranges))
             at = match.end()
         elif match := _UNICODE.match(pattern, at):
             parts.append(_unicode(match))
@@ -157,22 +159,23 @@ def _unicode(match: re.Match[str]) -> str:
         raise ValueError(
             f"{match[0]}: only categories such as {chr(92)}p{{L}} are known; list the characters"
         )
-    return _ranges(_others(ranges) if (match[1] == "P") != bool(match[2]) else ranges)
+    is_negated = (match[1] == "P") != bool(match[2])  # `\P{^L}` is negated twice
+    return _ranges(_complement(ranges) if is_negated else ranges)
 
 
 @functools.lru_cache
 def _category(name: str) -> tuple[tuple[int, int], ...]:
-    found: list[tuple[int, int]] = []
+    ranges: list[tuple[int, int]] = []
     for number in range(sys.maxunicode + 1):
         if unicodedata.category(chr(number)).startswith(name):
-            if found and found[-1][1] == number - 1:
-                found[-1] = found[-1][0], number
+            if ranges and ranges[-1][1] == number - 1:
+                ranges[-1] = ranges[-1][0], number
             else:
-                found.append((number, number))
-    return tuple(found)
+                ranges.append((number, number))
+    return tuple(ranges)
 
 
-def _others(ranges: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+def _complement(ranges: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
     """Yield the ranges between these ranges, which must be sorted."""
     free = 0
     for first, last in ranges:
