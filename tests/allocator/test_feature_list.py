@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import sys
+from unittest.mock import patch
 
 import pytest
 import trio
 
 from allocator import feature_list, main
+from allocator.features.pod_failover.driver import PodFailover
 from allocator.settings import parse
+from allocator.term import Terms
 from crier.kube.client import Api
 from crier.kube.resources import L2_ADVERTISEMENTS, NODES
 from crier.kube.transport import Transport
@@ -30,6 +34,19 @@ ENVIRON = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
 def test_the_flags_decide_which_features_run_in_a_replica(flags, loaded):
     features = feature_list.load_replica_features(Api.at("http://unused.invalid"), parse(flags, ENVIRON))
     assert [type(feature).__name__ for feature in features] == loaded
+
+
+async def test_a_feature_adds_its_metrics_and_its_fields_of_the_status():
+    api, settings = (
+        Api.at("http://unused.invalid"),
+        parse(["--webhook-mode=disabled", "--pod-failover"], ENVIRON),
+    )
+    features = feature_list.load_replica_features(api, settings)
+    terms = Terms(api, settings, features=features)
+    with patch.object(PodFailover, "document", return_value={"node-2": "its pods are unready"}):
+        status = json.loads((await terms.show_status()).body)
+    assert status["down_nodes"] == {"node-2": "its pods are unready"}
+    assert b"crier_controller_nodes_down" in (await terms.show_metrics()).body
 
 
 @pytest.fixture
