@@ -1,6 +1,6 @@
 """Lists the speaker's optional features, and imports each one only when it is configured.
 
-This is the only module of the core that names a feature.  A feature that is not configured costs no memory,
+The core knows the features only by this list.  A feature that is not configured costs no memory,
 and one whose folder is missing is skipped.
 
 A feature has a part in the *control plane*, the speaker's process that watches Kubernetes, and rarely one in
@@ -18,6 +18,7 @@ from speaker.installation import Installation
 from speaker.settings import Settings
 
 if TYPE_CHECKING:
+    from crier.kube.model.bgppeer import BgpPeerObject
     from crier.kube.model.node_facts import NodeFacts
     from crier.kube.model.pool import PoolObject
 
@@ -29,12 +30,13 @@ class Situation(NamedTuple):
 
     settings: Settings
     pools: Collection[PoolObject] = ()
+    bgp_peers: Collection[BgpPeerObject] = ()
     node_lease: NodeFacts | None = None
     """This speaker's Lease; None while it is unknown."""
+    has_published_med: bool = False
+    """True if this speaker's gossip metadata has a MED for its BGP routes, from an earlier control plane."""
     has_node_entries: bool = False
     """True if an entry of a pool is exactly the own address of some node."""
-    has_bgp_failover: bool = False
-    """True if a BGPPeer has the annotation for failover by gossip, or this speaker has published a MED."""
 
 
 class FeatureEntry(NamedTuple):
@@ -80,6 +82,13 @@ def _needs_node_entry_report(situation: Situation) -> bool:
     return situation.has_node_entries or (lease is not None and bool(lease.node_entry_report))
 
 
+def _has_bgp_failover(situation: Situation) -> bool:
+    """Return whether a BGPPeer has `crier.dev/gossip-failover`, or a published MED must be withdrawn."""
+    # None stands for an invalid value, of which the feature warns.
+    is_annotated = any(peer.gossip_failover is not False for peer in situation.bgp_peers)
+    return is_annotated or situation.has_published_med
+
+
 PERSISTENCE: Final = FeatureEntry(
     "persistence.feature:ConnectionPersistence",
     # Even if it is turned off, it reports that, and serves the connections of its predecessor to their end.
@@ -98,9 +107,7 @@ NODE_ENTRIES: Final = FeatureEntry("node_entries.feature:NodeEntries", _needs_no
 POD_FAILOVER: Final = FeatureEntry(
     "pod_failover.feature:PodFailover", is_configured=lambda situation: situation.settings.pod_failover
 )
-BGP_FAILOVER: Final = FeatureEntry(
-    "bgp_failover.feature:BgpFailover", is_configured=lambda situation: situation.has_bgp_failover
-)
+BGP_FAILOVER: Final = FeatureEntry("bgp_failover.feature:BgpFailover", _has_bgp_failover)
 DYNAMIC_POOLS: Final = FeatureEntry("dynamic_pools.feature:DynamicPools", _has_dynamic_pools)
 LAN_PREFIX: Final = FeatureEntry(
     "lan_prefix.feature:LanPrefix",

@@ -12,7 +12,7 @@ from typing import ClassVar, Self, TypeAlias
 
 from msgspec import Struct
 
-from crier.election.cluster_state import Configuration, addresses
+from crier.election.cluster_state import ClusterView, Configuration, addresses
 from crier.kube.model.addresses import Address
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import Service
@@ -139,3 +139,11 @@ def find_serving_node(address: Address, user: AddressUser, pools: PoolIndex) -> 
     if isinstance(user, NodeAddress) and user.is_main and pools.has_single_entry(address):
         return user.node
     return ""
+
+
+def has_node_entries(view: ClusterView) -> bool:
+    """Return whether an entry of a pool is exactly the own address of some node."""
+    if view.configuration is None:
+        return False
+    pools = view.configuration.pools
+    return any(find_serving_node(address, user, pools) for address, user in view.node_addresses.items())

@@ -26,6 +26,7 @@ from crier.election.moves import GroupMember, Move, MoveReason, find_move, find_
 from crier.election.own_addresses import with_own_addresses
 from crier.election.owner import find_owner
 from crier.election.shared_addresses import SharedAddresses
+from crier.election.unready_senders import UnreadySenders
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.annotations import NODE_ANNOTATION
@@ -36,7 +37,6 @@ from crier.policy.dynamic_pools import resolve_pools
 from crier.policy.node_addresses import find_confirmed_addresses
 from crier.policy.node_subnets import find_node_subnets
 from crier.policy.other_hosts import find_confirmed_hosts, without_own_api_servers
-from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MemberStatus
@@ -229,9 +229,7 @@ def elect(cluster: ClusterState) -> Election:
 
 def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
     """Compute the candidates of all Services.  With egress, some unready pods count as endpoints."""
-    unready = UnreadySenders()
-    unready.update(view.services if has_egress else (), view.services, view.slices)
-    return plan(replace(view, slices={**view.slices, **unready.slices}), ANY_NODE, options)
+    return plan(UnreadySenders().add_endpoints(view) if has_egress else view, ANY_NODE, options)
 
 
 def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:

@@ -16,6 +16,7 @@ speaker publishes in its node's Lease: addresses, subnets, and pending resets of
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Final
 
 import trio
@@ -33,8 +34,11 @@ from speaker.controlplane.cluster.watches import Listeners, Watches
 from speaker.controlplane.endpoints import HttpEndpoints
 from speaker.controlplane.feature import Context
 from speaker.controlplane.feature_set import FeatureSet
+from speaker.controlplane.health import Probes
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.pages.handlers import Documents
+from speaker.controlplane.pages.lan_check import check_targets
 from speaker.controlplane.planner import Planner
 from speaker.controlplane.reporter import Reporter
 from speaker.controlplane.sender import StateSender
@@ -119,16 +123,21 @@ class ControlPlane:
             watches,
             dataplane,
             bgp,
-            self.reporter.announced,
+            self.reporter.announced.services,
+            send_test_syns=partial(check_targets, dataplane, balance=settings.balance),
             send=link.send,
             record_event=self._record_event,
             count_api_error=self.metrics.api_errors.add,
             replan=self._plan_due.set,
         )
         self.features = FeatureSet(context, self.metrics.registry)
-        self.endpoints = HttpEndpoints(
-            context, planner, self.sender, self.features, self._kube_proxy, self.metrics.registry
+        self.documents = Documents(
+            context, watches, bgp, planner, self.sender, self.features, self._kube_proxy
         )
+        probes = Probes(
+            settings.gossip_key_file, dataplane, watches, planner.config, bgp, lambda: planner.plan
+        )
+        self.endpoints = HttpEndpoints(context, planner, probes, self.documents, self.metrics.registry)
 
     def _make_metrics(self) -> Metrics:
         is_native = self._settings.bgp_type is BgpType.NATIVE
@@ -190,7 +199,8 @@ class ControlPlane:
             await self._plan_due.wait(self.planner.next_deadline)
             await trio.sleep(PLAN_DELAY)
             self.features.load_configured()
-            view = await self.planner.update(may_announce_routes=self.features.may_announce_routes())
+            view = await self.planner.update(self.features)
+            self.features.load_configured(view)
             self.metrics.plans.add()
             for feature in self.features:
                 feature.handle_plan(self.planner.plan, view)
@@ -240,7 +250,7 @@ class ControlPlane:
                 case DataPlaneEvent():
                     self.reporter.handle_event(message)
                 case MemberPinged():
-                    self.endpoints.documents.pings.handle(message)
+                    self.documents.pings.handle(message)
                 case _:
                     self._handle_state(message)
 

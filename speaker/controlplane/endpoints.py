@@ -11,13 +11,10 @@ from crier.kube import metrics_server
 from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
 from crier.ops.metrics import CONTENT_TYPE, Registry
 from speaker.controlplane.feature import Context
-from speaker.controlplane.feature_set import FeatureSet
 from speaker.controlplane.health import KEY_TIMEOUT, Probes
-from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.pages.handlers import Documents
 from speaker.controlplane.pages.lan_check import LanCheck
 from speaker.controlplane.planner import Planner
-from speaker.controlplane.sender import StateSender
 from speaker.settings import PROBES_HOST
 
 PUBLIC_PATHS: Final = ("/metrics", "/status", "/why", "/routes", "/host")
@@ -28,27 +25,12 @@ class HttpEndpoints:
     """The control plane's two servers: plain HTTP on loopback, and HTTPS with authentication."""
 
     def __init__(
-        self,
-        context: Context,
-        planner: Planner,
-        sender: StateSender,
-        features: FeatureSet,
-        kube_proxy: KubeProxyWatch,
-        metrics: Registry,
+        self, context: Context, planner: Planner, probes: Probes, documents: Documents, metrics: Registry
     ) -> None:
         self._context, self._planner = context, planner
-        self.documents = Documents(context, planner, sender, features, kube_proxy)
-        probes = Probes(
-            context.settings.gossip_key_file,
-            context.dataplane,
-            context.watches,
-            planner.config,
-            context.bgp,
-            lambda: planner.plan,
-        )
         self._handlers: dict[str, Handler] = {
             **probes.handlers(),
-            **self.documents.handlers(),
+            **documents.handlers(),
             "/metrics": lambda: Response(200, metrics.render(), CONTENT_TYPE),
         }
 

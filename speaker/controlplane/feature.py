@@ -1,7 +1,9 @@
 """The interface between the control plane and its optional features (`speaker/features`).
 
-The control plane never imports a feature.  It calls the hooks of `Feature`, and a feature reaches the
-control plane only through `Context`.  `speaker/feature_list.py` says when each feature is loaded.
+The control plane never imports a feature.  It calls the hooks of `Feature`, and a feature acts on the
+control plane only through `Context`.  Beside this module, a feature may import only data: the plan
+(`l2/plan.py`) and the texts of Events (`status/events.py`).  `setup.cfg` enforces that.
+`speaker/feature_list.py` says when each feature is loaded.
 
 The *control plane* is the speaker's process that watches Kubernetes; the *data plane* replies to ARP and runs
 gossip.  A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, and is made from a
@@ -10,39 +12,101 @@ gossip.  A *plan* (`L2Plan`) lists all VIPs with the nodes that may own them, an
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeAlias
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import trio
 
 from crier.election.cluster_state import ClusterView
+from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
+from crier.kube.model.pool import PoolObject, ResolvePools
+from crier.kube.model.states import ServiceL2Status
 from crier.ops.metrics import Family
-from speaker.controlplane.bgp.controller import BgpController
-from speaker.controlplane.cluster.watches import Watches
-from speaker.controlplane.l2.announced_services import AnnouncedServices
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status.events import Event
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ControlPlaneMessage
 from speaker.settings import Settings
 
+T_co = TypeVar("T_co", covariant=True)
 NodeWeights: TypeAlias = tuple[tuple[str, int], ...]
 """The nodes that share the new connections of a Service, sorted by name, and the weight of each."""
 
 
+keep_pools: Final[ResolvePools] = tuple
+"""The resolver that leaves all pools as they are."""
+
+
+class Watched(Protocol[T_co]):
+    """The speaker's copy of all API objects of one kind."""
+
+    @property
+    def objects(self) -> Mapping[str, T_co]:
+        """The objects by `namespace/name`; Nodes by their name."""
+
+    @property
+    def synced(self) -> bool:
+        """True once all objects have been read."""
+
+
+class ClusterObjects(Protocol):
+    """The watched objects that a feature may read."""
+
+    @property
+    def nodes(self) -> Watched[Node]: ...
+    @property
+    def pools(self) -> Watched[PoolObject]: ...
+    @property
+    def bgp_peers(self) -> Watched[BgpPeerObject]: ...
+    @property
+    def l2_statuses(self) -> Watched[ServiceL2Status]: ...
+    @property
+    def node_leases(self) -> Watched[NodeFacts]:
+        """The Leases of all speakers."""
+
+    @property
+    def own_lease(self) -> NodeFacts | None:
+        """This speaker's Lease; None until the control plane has created it."""
+
+    def speaker_nodes(self) -> frozenset[str]:
+        """Return the nodes that have a speaker, also if it has not started yet."""
+
+
+class BgpRoutes(Protocol):
+    """What a feature may know about this node's BGP routes, and change in them."""
+
+    @property
+    def announced(self) -> Mapping[str, tuple[str, ...]]:
+        """The addresses of each Service that this node announces by BGP."""
+
+    def has_peers(self, node: Node | None) -> bool | None:
+        """Return whether a BGPPeer selects a node; None while the configuration has not been read."""
+
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Set the MED of all routes to each peer, by the peer's name.  Other peers get none."""
+
+    def explain_no_med(self) -> str:
+        """Return why `set_meds` cannot work, as with some FRR modes; "" if it can."""
+
+
 class Context(NamedTuple):
-    """The parts of the control plane that a feature may use."""
+    """All that a feature may use of the control plane."""
 
     settings: Settings
     api: Api
-    watches: Watches
+    cluster: ClusterObjects
     dataplane: DataPlaneState
     """The data plane's latest reports: gossip members, interfaces and VIP owners."""
-    bgp: BgpController
-    announced: AnnouncedServices
-    """The Services that this node announces in layer 2."""
+    bgp: BgpRoutes
+    announced_in_layer2: Container[str]
+    """The Services for which this node replies to ARP or NDP at present, as `namespace/name`."""
+    send_test_syns: Callable[[Iterable[LanConnection], float], Awaitable[list[LanConnection]]]
+    """Sends SYNs for VIPs to other nodes over the LAN, waits so many seconds, and returns the results."""
     send: Callable[[ControlPlaneMessage], None]
     """Sends a message to the data plane."""
     record_event: Callable[[Event], None]
@@ -83,6 +147,17 @@ class Feature:
         """React to a change of the speakers' Leases."""
 
     # ------------------------------------------------------------------------------------------------ queries
+
+    def find_pool_resolver(self) -> ResolvePools | None:
+        """Return a function that adds addresses to the pools; None while these addresses are unknown.
+
+        The configuration is not used meanwhile.  Call `Context.replan` when the result changes.
+        """
+        return keep_pools
+
+    def adjust_view(self, view: ClusterView) -> ClusterView:
+        """Return the objects from which the VIPs and routes are planned.  Called once for each view."""
+        return view
 
     def may_announce_routes(self) -> bool:
         """Return False to hold back this node's BGP routes.  Call `Context.replan` when that ends."""

@@ -10,13 +10,15 @@ from collections.abc import Iterator
 
 import trio
 
+from crier.election.cluster_state import ClusterView
+from crier.election.reasons import has_node_entries
 from crier.inspect.speaker_documents import SpeakerDocument
-from crier.kube.model.names import speaker_name
+from crier.kube.model.pool import ResolvePools
 from crier.ops import logs
 from crier.ops.metrics import Registry
 from crier.ops.pacing import Wakeup
 from speaker import feature_list
-from speaker.controlplane.feature import Context, Feature, NodeWeights
+from speaker.controlplane.feature import Context, Feature, NodeWeights, keep_pools
 from speaker.feature_list import FeatureEntry, Situation
 
 log = logs.get(__name__)
@@ -38,16 +40,17 @@ class FeatureSet:
     def __iter__(self) -> Iterator[Feature]:
         return iter(self._loaded.values())
 
-    def load_configured(self) -> None:
-        """Load the features that the settings, the configuration or this speaker's Lease now call for."""
-        settings, watches = self._context.settings, self._context.watches
-        # The Lease shows what an earlier speaker of this node has left, and a feature must clean up.
-        lease = watches.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
-        has_bgp_failover = self._context.dataplane.own_bid.peers != 0 or any(
-            peer.gossip_failover is not False for peer in watches.bgp_peers.objects.values()
+    def load_configured(self, view: ClusterView | None = None) -> None:
+        """Load the features that the settings, the objects in the API or the newest view now call for."""
+        context, cluster = self._context, self._context.cluster
+        situation = Situation(
+            context.settings,
+            cluster.pools.objects.values(),
+            cluster.bgp_peers.objects.values(),
+            cluster.own_lease,
+            has_published_med=context.dataplane.own_bid.peers != 0,
+            has_node_entries=view is not None and has_node_entries(view),
         )
-        pools = watches.pools.objects.values()
-        situation = Situation(settings, pools, lease, watches.has_node_entries, has_bgp_failover)
         for entry in feature_list.FEATURES:
             if entry not in self._loaded and entry.is_configured(situation):
                 self._load(entry)
@@ -86,6 +89,16 @@ class FeatureSet:
     async def _start_new(self, nursery: trio.Nursery) -> None:
         while self._unstarted:
             await self._unstarted.pop(0).start(nursery)
+
+    def find_pool_resolver(self) -> ResolvePools | None:
+        """Return the result of the one feature that adds addresses to pools, if it is loaded."""
+        resolvers = (feature.find_pool_resolver() for feature in self)
+        return next((resolver for resolver in resolvers if resolver is not keep_pools), keep_pools)
+
+    def adjust_view(self, view: ClusterView) -> ClusterView:
+        for feature in self:
+            view = feature.adjust_view(view)
+        return view
 
     def may_announce_routes(self) -> bool:
         return all(feature.may_announce_routes() for feature in self)

@@ -2,35 +2,30 @@
 
 A node without a working kube-proxy cannot serve new Services.  So the speaker's control plane runs
 `KubeProxyWatch`, and passes each result to the data plane, which then takes no new VIPs or hands its VIPs
-over.  Status pages use the functions to read the health and the mode of a kube-proxy.
+over.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final
 
-import h11
 import trio
 
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
+from crier.net.kube_proxy import HEALTH, MAX_METRICS, METRICS, Reply, State, http_get
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown
 from speaker.controlplane.status import events
 from speaker.controlplane.status.events import Event
 from speaker.ipc.messages import KubeProxyState
 
-HEALTH: Final = ("127.0.0.1", 10256)
-"""Address and port at which kube-proxy says whether it works."""
-METRICS: Final = ("127.0.0.1", 10249)
-"""Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
 CHECK_INTERVAL: Final = 2.0
 """Seconds between two health checks while they fail, before kube-proxy's first sync, and with `--balance`."""
 IDLE_INTERVAL: Final = 10.0
 """The interval while nothing changes.  A health check takes 2 ms of processor time."""
-TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
 """Number of failed checks in a row after which kube-proxy counts as broken.  There is no hurry, because its
 rules stay in the kernel and keep working while it is down.
@@ -38,61 +33,8 @@ rules stay in the kernel and keep working while it is down.
 RESTART_CHECKS: Final = 15
 """Number of bad results in a row (30 s) after which a kube-proxy that has worked counts as failed.  Then the
 node loses its VIPs.  An update of kube-proxy must not cause that."""
-MAX_RESPONSE: Final = 4096
-MAX_METRICS: Final = 512 * 1024
 _SYNC_METRICS: Final = "kubeproxy_sync_proxy_rules_"
 _SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
-
-State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
-
-
-class Reply(NamedTuple):
-    """The result of an HTTP request: status 200 (`works`), another status (`unhealthy`), a timeout
-    (`silent`), or no connection (`absent`).
-    """
-
-    state: State
-    text: str = ""
-
-
-async def http_get(host: str, port: int, path: str) -> Reply:
-    """Send a GET request, and return the response after at most `TIMEOUT` seconds."""
-    with trio.move_on_after(TIMEOUT):
-        try:
-            async with await trio.open_tcp_stream(host, port) as stream:
-                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_RESPONSE)
-        except (OSError, trio.BrokenResourceError, h11.ProtocolError):
-            return Reply("absent")
-    return Reply("silent")
-
-
-async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
-    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_RESPONSE)
-    headers = [("host", "localhost"), ("connection", "close")]
-    request = connection.send(h11.Request(method="GET", target=path, headers=headers)) or b""
-    await stream.send_all(request + (connection.send(h11.EndOfMessage()) or b""))
-    status, body = 0, bytearray()
-    while len(body) < limit:
-        match connection.next_event():
-            case h11.NEED_DATA:
-                connection.receive_data(bytes(await stream.receive_some(MAX_RESPONSE)))
-            case h11.Response() as response:
-                status = response.status_code
-            case h11.Data() as part:
-                body += part.data
-            case h11.EndOfMessage() | h11.ConnectionClosed():
-                break
-    return Reply("works" if status == 200 else "unhealthy", body.decode("utf-8", "replace"))
-
-
-async def is_healthy(host: str, port: int, path: str) -> bool:
-    return (await http_get(host, port, path)).state == "works"
-
-
-async def kube_proxy_mode() -> str:
-    """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
-    response = await http_get(*METRICS, "/proxyMode")
-    return response.text[:32].strip() if response.state == "works" else ""
 
 
 async def _awaits_first_sync() -> bool:
@@ -155,7 +97,7 @@ class KubeProxyWatch:
             response = await http_get(host := "::1", port, "/healthz")  # K3s with IPv6
         # On a node that is being deleted, /healthz fails and /livez succeeds: kube-proxy works, but wants no
         # new connections (KEP-3836).
-        is_leaving = response.state == "unhealthy" and await is_healthy(host, port, "/livez")
+        is_leaving = response.state == "unhealthy" and (await http_get(host, port, "/livez")).state == "works"
         response = Reply("works") if is_leaving else response
         self._failures = 0 if response.state == "works" else self._failures + 1
         # Read the large metrics only while kube-proxy is healthy, but not yet known to work.

@@ -13,12 +13,14 @@ import trio
 
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView
+from crier.kube.model.pool import ResolvePools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
 from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.feature_set import FeatureSet
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.controlplane.status.configuration_state import with_problems
 from speaker.ipc.dataplane_state import DataPlaneState
@@ -68,20 +70,16 @@ class Planner:
         """True while the newest configuration is not in use."""
         return self.condition is not None and self.condition.status != "True"
 
-    async def update(self, *, may_announce_routes: bool) -> ClusterView:
-        """Plan the routes and the VIPs anew.  Return the state of the cluster on which both plans rest.
-
-        `may_announce_routes`: False if a feature holds this node's BGP routes back; they then stay as they
-        are.
-        """
+    async def update(self, features: FeatureSet) -> ClusterView:
+        """Plan the routes and the VIPs anew.  Return the state of the cluster on which both plans rest."""
         # To save memory, the speaker stores only the Service labels that advertisements select.  If a new
         # advertisement selects another label, the Services must be read again, and this call returns False
         # meanwhile.  The configuration waits, or that advertisement would match no Service.
         if self._watches.read_selected_labels():
-            self._update_config()
-        view = self._make_view()
+            self._update_config(features.find_pool_resolver())
+        view = features.adjust_view(self._make_view())
         # BGP first: its plan takes less time, and the routers get the routes during the layer 2 plan.
-        if may_announce_routes:
+        if features.may_announce_routes():  # otherwise the routes stay as they are
             self._bgp.replan(view)
         with trio.move_on_after(BGP_HEAD_START):
             await self._bgp.backend.flush()
@@ -101,19 +99,19 @@ class Planner:
             self.config.in_use, metallb_election=self.has_metallb_election, without_speaker=without_speaker
         )
 
-    def _update_config(self) -> None:
+    def _update_config(self, resolve_pools: ResolvePools | None) -> None:
         """Use the newest configuration, as far as it is valid."""
         watches, before = self._watches, self.config.in_use
         # Some pools get their addresses at run time, by DHCP or from the LAN's IPv6 prefix.  `resolve_pools`
         # is None until these addresses have been read.  A plan without them would drop their VIPs.
-        if watches.resolve_pools is None:
+        if resolve_pools is None:
             return
         self.config.update(
             watches.pools.objects.values(),
             watches.advertisements.objects.values(),
             watches.configuration_errors(),
             self._find_announced(),
-            watches.resolve_pools,
+            resolve_pools,
         )
         if self.config.in_use is not before:
             self._on_new_config()

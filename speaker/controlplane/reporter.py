@@ -95,8 +95,8 @@ class Reporter:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_announced_services)
             pod = await find_pod(self._api, self._settings)
+            self.l2_statuses.pod = self.bgp_statuses.pod = self.config_state.pod = pod
             for writer in (self.l2_statuses, self.bgp_statuses, self.config_state, self.node_lease):
-                writer.pod = pod
                 nursery.start_soon(writer.run)
                 writer.wake()
 

@@ -195,6 +195,14 @@ class BgpController:
             return None
         return node is not None and bool(self._config.active.peers_of(node))
 
+    def set_meds(self, meds: Mapping[str, int]) -> None:
+        """Set the MED of all routes to each peer, by the peer's name, without planning them again."""
+        self.backend.set_meds(meds)
+
+    def explain_no_med(self) -> str:
+        """Return why the backend cannot change a MED at once; "" if it can."""
+        return self.backend.explain_no_med()
+
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
         """Return the nodes that announce routes in this node's place; none while this node can serve."""
         if not self._serving_nodes:

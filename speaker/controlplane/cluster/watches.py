@@ -19,7 +19,6 @@ import trio
 from msgspec import Struct
 
 from crier.election.cluster_state import ChangeSet, ClusterView, Configuration
-from crier.election.reasons import find_serving_node
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.addresses import Address
@@ -30,12 +29,12 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
-from crier.kube.model.names import fit_label
+from crier.kube.model.names import fit_label, speaker_name
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pod import Pod
-from crier.kube.model.pool import PoolObject, ResolvePools
+from crier.kube.model.pool import PoolObject
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_LABEL, ConfigurationState, ServiceBgpStatus, ServiceL2Status
@@ -53,7 +52,6 @@ from crier.policy.other_hosts import (
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
 from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses
-from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.settings import BgpType, Settings
 
 EXTRAS: Final = "bgpextras"
@@ -88,9 +86,6 @@ class Watches:
         self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
         self.nodes = Mirror(Node.decode, keep_changes=True)
         self.pools = Mirror(PoolObject.decode)
-        self.resolve_pools: ResolvePools | None = tuple
-        """Adds the addresses that dynamic pools have from the LAN; None while these are being read.  The
-        feature `dynamic_pools` replaces it."""
         self.advertisements = Mirror(L2AdvertisementObject.decode)
         self.pods = Mirror(Pod.decode)
         self.l2_statuses = Mirror(ServiceL2Status.decode, keep_changes=True)
@@ -111,8 +106,6 @@ class Watches:
         self._endpoints = EndpointTable(self.slices, self.nodes, settings.node_name)
         """Condenses the EndpointSlices to the nodes that have endpoints."""
         self._overwritten = OverwrittenStatuses()
-        self._unready = UnreadySenders()
-        """With `--egress`: adds an endpoint to Services that must be announced without a ready pod."""
         self._views = 0
         """Number of views so far."""
         self._configuration: Configuration | None = None
@@ -121,10 +114,14 @@ class Watches:
         """The addresses that lie in a pool, and that a speaker claims for its node or another host."""
         self._node_addresses: dict[Address, AddressUser] = {}
         """The confirmed addresses that lie in a pool, each with its node or host."""
-        self.has_node_entries = False
-        """True if an entry of a pool is exactly the own address of some node."""
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._node_facts: frozenset[NodeFacts] = frozenset()
+
+    @property
+    def own_lease(self) -> NodeFacts | None:
+        """This speaker's Lease; None until it has been created."""
+        settings = self._settings
+        return self.node_leases.objects.get(f"{settings.namespace}/{speaker_name(settings.node_name)}")
 
     @property
     def synced(self) -> bool:
@@ -245,11 +242,9 @@ class Watches:
         self._read_node_facts(configuration)
         self._views += 1
         services = {**self.services.objects, **self._overwritten.restored}
-        if self._settings.egress:
-            self._unready.update(changed, services, self._endpoints.by_service)
         return ClusterView(
             services,
-            self._endpoints.by_service | self._unready.slices,
+            dict(self._endpoints.by_service),
             nodes,
             configuration,
             # An API server's address may be a Service's VIP on purpose.
@@ -283,10 +278,6 @@ class Watches:
             self.claimed_addresses, self._node_addresses = (
                 {each: user for each, user in found.items() if configuration.pools.containing(each)}
                 for found in (claimed, confirmed)
-            )
-            self.has_node_entries = any(
-                find_serving_node(address, user, configuration.pools)
-                for address, user in self._node_addresses.items()
             )
 
     def find_services(self, keys: Iterable[str]) -> Iterator[Service]:

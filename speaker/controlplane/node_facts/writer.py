@@ -38,10 +38,10 @@ from crier.ops.clock import unix_time
 from crier.policy.node_addresses import find_node_addresses
 from crier.policy.other_hosts import find_other_hosts
 from crier.policy.taken_addresses import find_taken
+from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.node_facts.node_macs import NodeMacs
-from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
 from speaker.settings import Settings

@@ -32,6 +32,8 @@ from crier.inspect.speaker_documents import (
 )
 from crier.ops.clock import unix_time
 from crier.ops.http.server import Handler, Queried, Response
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.feature import Context
 from speaker.controlplane.feature_set import FeatureSet
 from speaker.controlplane.kube_proxy import KubeProxyWatch
@@ -52,13 +54,15 @@ class Documents:
     def __init__(
         self,
         context: Context,
+        watches: Watches,
+        bgp: BgpController,
         planner: Planner,
         sender: StateSender,
         features: FeatureSet,
         kube_proxy: KubeProxyWatch,
     ) -> None:
         self._settings, self._api, self._dataplane = context.settings, context.api, context.dataplane
-        self._watches, self._bgp, self._send = context.watches, context.bgp, context.send
+        self._watches, self._bgp, self._send = watches, bgp, context.send
         self._planner, self._sender, self._features, self._kube_proxy = planner, sender, features, kube_proxy
         self.pings = PingRequests(context.send)
         self._started_at = trio.current_time()

@@ -19,10 +19,10 @@ import trio
 from msgspec.structs import replace
 
 from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
+from crier.net.kube_proxy import kube_proxy_mode
 from crier.net.tcp_check import connect, explain
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
-from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.pages import path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.excluded_interfaces import read_patterns_in_child

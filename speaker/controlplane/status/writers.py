@@ -10,7 +10,6 @@ complete list.
 from __future__ import annotations
 
 import math
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, Generic
@@ -29,7 +28,8 @@ from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.pacing import Wakeup, backoff
+from crier.ops.pacing import backoff
+from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.status import configuration_state as configstate
 from speaker.controlplane.status.service_statuses import (
     Create,
@@ -47,55 +47,10 @@ from speaker.settings import Settings
 
 log = logs.get(__name__)
 
-WATCH_TIMEOUT: Final = 5.0
-"""Longest time in seconds until the watch reports a write of this speaker."""
 CONFLICT_PAUSE: Final = 0.2
 """Seconds until the next attempt after another client changed the object first."""
 BATCH_SIZE: Final = 100
 """Number of Services that are checked before other tasks may run."""
-
-
-class Writer(ABC):
-    """Base class of the status writers.  Calls `write` after each `wake`, and again after a failure."""
-
-    kind: str
-
-    def __init__(self, api: Api, settings: Settings, on_error: Callable[[str], None]) -> None:
-        """Create an idle writer.  `on_error` is called with the kind of each object that was not written."""
-        self._api = api
-        self._node = settings.node_name
-        self._namespace = settings.namespace
-        self._wakeup = Wakeup()
-        self._on_error = on_error
-        self.pod: PodReference | None = None
-        """The speaker's Pod, if it is known."""
-
-    def wake(self) -> None:
-        """Request a check of the objects, because something changed."""
-        self._wakeup.set()
-
-    async def run(self) -> None:
-        """Write the status objects until cancelled."""
-        failures = 0
-        until = math.inf
-        while True:
-            await self._wakeup.wait(until)
-            try:
-                until = await self.write()
-                failures = 0
-            except ApiError as problem:
-                failures += 1
-                self._on_error(self.kind)
-                log.warning("status_not_written", kind=self.kind, error=problem, failures=failures)
-                await trio.sleep(backoff(failures))
-                until = trio.current_time()
-
-    @abstractmethod
-    async def write(self) -> float:
-        """Write all objects that differ from the wanted ones.
-
-        Returns the time of the next check, as in `trio.current_time()`.  Raises ApiError.
-        """
 
 
 class ServiceStatusWriter(Writer, Generic[S]):
@@ -118,6 +73,8 @@ class ServiceStatusWriter(Writer, Generic[S]):
         this speaker stands in (proxy ARP).  The owner's speaker is down, so this speaker writes the object.
         """
         super().__init__(api, settings, on_error)
+        self.pod: PodReference | None = None
+        """The speaker's Pod, which becomes the owner of the objects; None if it is unknown."""
         self.kind = kind.resource.kind
         self._status_kind: StatusKind[S] = kind
         self._mirror: Mirror[S] = mirror
@@ -234,6 +191,8 @@ class ConfigurationStateWriter(Writer):
         known.  `summary` returns MetalLB's text for the first error, if it differs from the condition's.
         """
         super().__init__(api, settings, on_error)
+        self.pod: PodReference | None = None
+        """The speaker's Pod, which becomes the owner of the objects; None if it is unknown."""
         self._states = states
         self._condition, self._summary = condition, summary
         self._annotations = annotations

@@ -62,14 +62,14 @@ class BgpFailover(Feature):
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         context = self._context
-        if not context.watches.bgp_peers.synced:
+        if not context.cluster.bgp_peers.synced:
             return
-        objects = context.watches.bgp_peers.objects.values()
+        objects = context.cluster.bgp_peers.objects.values()
         peers = tuple(peer for peer in objects if peer.gossip_failover)
         if peers != self._participants.peers:
             self._participants = Participants(peers)
         has_gossip = context.dataplane.hello.membership
-        self._unsupported = context.bgp.backend.explain_no_med() if has_gossip else "gossip is disabled"
+        self._unsupported = context.bgp.explain_no_med() if has_gossip else "gossip is disabled"
         self._has_plan = True
         self._update()
         warnings = {(peer.uid, why): peer for peer in objects if (why := self._explain_no_effect(peer))}
@@ -100,7 +100,7 @@ class BgpFailover(Feature):
         if not self._has_plan:
             return
         context, participants, now = self._context, self._participants, trio.current_time()
-        dataplane, nodes = context.dataplane, context.watches.nodes.objects
+        dataplane, nodes = context.dataplane, context.cluster.nodes.objects
         takes_part = not self._unsupported and participants.includes(nodes.get(self._me))
         peers = participants.digest if takes_part else 0
         if self._bidder is None:
@@ -113,7 +113,7 @@ class BgpFailover(Feature):
             self._bidder = Bidder(dataplane.own_bid)
             context.replan()
         speakers = participants.list_speakers(
-            dataplane.member_statuses, context.watches.speaker_nodes(), nodes
+            dataplane.member_statuses, context.cluster.speaker_nodes(), nodes
         )
         speakers.pop(self._me, None)
         self._bidder.update(peers, speakers, participants.stale_time, now)
@@ -121,7 +121,7 @@ class BgpFailover(Feature):
         meds = {} if med is None else dict.fromkeys(participants.names, med)
         if meds != self._meds:
             self._meds = meds
-            context.bgp.backend.set_meds(meds)
+            context.bgp.set_meds(meds)
             log.info("bgp_med_changed", med=med, waits_for=some(self._bidder.waits_for) or None)
         if self._publisher.update(self._bidder.bid, speakers, now):
             context.send(PublishBid(self._publisher.published))

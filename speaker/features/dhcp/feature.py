@@ -81,7 +81,7 @@ class Dhcp(Feature):
         }
         # The leases of a pool that was deleted, or no longer uses DHCP, must still be released.
         with_leases = {lease.pool for lease in self._dynamic_pools.state.leases}
-        with_dhcp = {pool.name for pool in self._context.watches.pools.objects.values() if pool.uses_dhcp}
+        with_dhcp = {pool.name for pool in self._context.cluster.pools.objects.values() if pool.uses_dhcp}
         links |= {name: self._links[name] for name in (with_leases - with_dhcp) & self._links.keys()}
         self._links = links
         leases = defaultdict[LanLink, list[WantedLease]](list)
@@ -92,7 +92,7 @@ class Dhcp(Feature):
 
     def _is_client(self, pool: str) -> bool:
         """Return False if a running speaker with a lower node name has an interface for the pool."""
-        dataplane, node_leases = self._context.dataplane, self._context.watches.node_leases
+        dataplane, node_leases = self._context.dataplane, self._context.cluster.node_leases
         if not dataplane.knows_members or not node_leases.synced:
             return False
         running = dataplane.availability.reachable  # None without gossip

@@ -22,11 +22,11 @@ from crier.kube.dynamic_state_watch import DynamicStateWatch
 from crier.kube.model.dynamic_pools import DynamicState, LanReport, LeaseResult, PoolReport, encode
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_facts import LAN_REPORT_ANNOTATION
-from crier.kube.model.pool import Pool
+from crier.kube.model.pool import Pool, ResolvePools
 from crier.policy.dynamic_pools import resolve_pools
+from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context, Feature
 from speaker.controlplane.l2.plan import L2Plan
-from speaker.controlplane.status.writers import Writer
 from speaker.features.dynamic_pools.interfaces import find_lan_link
 from speaker.ipc.messages import LanLink
 
@@ -54,9 +54,9 @@ class DynamicPools(Feature):
         self._listeners: list[Callable[[], None]] = []
         self.pools: dict[str, PoolOnLan] = {}
         """The dynamic pools that this node may announce, by name."""
-        # `resolve_pools` adds the published addresses to the pools.  None holds the planner back until they
-        # are known, because a plan without them would drop their VIPs.
-        context.watches.resolve_pools = None
+        self._resolver: ResolvePools | None = None
+        """Adds the published addresses to the pools.  None holds the planner back until they are known,
+        because a plan without them would drop their VIPs."""
 
     @property
     def state(self) -> DynamicState:
@@ -91,12 +91,15 @@ class DynamicPools(Feature):
     def handle_node_leases(self) -> None:
         self._writer.wake()
 
+    def find_pool_resolver(self) -> ResolvePools | None:
+        return self._resolver
+
     def _handle_state(self) -> None:
         """Apply the controller's new decision, and plan again if it changes the addresses of a pool."""
         state = self._watch.state
         if state.addresses != self._addresses:
             self._addresses = state.addresses
-            self._context.watches.resolve_pools = partial(resolve_pools, state)
+            self._resolver = partial(resolve_pools, state)
             self._context.replan()
         self._notify()
 
@@ -136,7 +139,7 @@ class _ReportWriter(Writer):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context.api, context.settings, context.count_api_error)
-        self._leases = context.watches.node_leases
+        self._cluster = context.cluster
         self._wanted: str | None = None
         """The annotation's value; None before the first `publish`, when nothing must be written."""
 
@@ -149,7 +152,7 @@ class _ReportWriter(Writer):
     async def write(self) -> float:
         """Patch the Lease if its report differs.  Return the time of the next check: only after `wake`."""
         name = speaker_name(self._node)
-        lease = self._leases.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
+        lease = self._cluster.own_lease
         if lease is not None and self._wanted not in (None, lease.lan_report):
             patch = {"metadata": {"annotations": {LAN_REPORT_ANNOTATION: self._wanted or None}}}
             await self._api.patch(resources.LEASES, name, patch, namespace=self._namespace)

@@ -164,16 +164,16 @@ class ReplyEvidence:
         self._seen = None if inherits_flows else bytearray()
         """The Bloom filter of the last scan's entries; empty if there were none, None if they are unknown."""
         self._scanned_at = -math.inf
-        self._watches: dict[int, _Watch] = {}
+        self._cluster: dict[int, _Watch] = {}
         """By conntrack ID."""
         self._histories: dict[bytes, _History] = defaultdict(_History)
         """By packed VIP."""
 
     def list_watched(self) -> list[Flow]:
-        return [each.flow for each in self._watches.values()]
+        return [each.flow for each in self._cluster.values()]
 
     def begin_scan(self, now: float) -> ScanSample:
-        return ScanSample(now, self._seen, frozenset(self._watches))
+        return ScanSample(now, self._seen, frozenset(self._cluster))
 
     def end_scan(self, sample: ScanSample, arrivals: Mapping[int, Arrival], now: float) -> None:
         """Add the results of a conntrack scan to the history.
@@ -187,7 +187,7 @@ class ReplyEvidence:
             self._histories[vip].overflowed_at = now
         for vip in {*self._histories, *sample.connections}:
             self._histories[vip].connections = sample.connections[vip]
-        for number, watch in self._watches.items():
+        for number, watch in self._cluster.items():
             if flow := sample.watched.get(number):
                 self._evaluate_watch(watch, flow, arrivals.get(number), sample.began_at)
         self._renew_watches(sample, now)
@@ -209,16 +209,16 @@ class ReplyEvidence:
 
     def _renew_watches(self, sample: ScanSample, now: float) -> None:
         """End the watches of flows that are gone or too old, and watch the flows that the scan proposes."""
-        self._watches = {
+        self._cluster = {
             number: _Watch(sample.watched[number], watch.since)
-            for number, watch in self._watches.items()
+            for number, watch in self._cluster.items()
             if number in sample.watched and now < watch.since + WATCH_TIME
         }
         candidates = (flow for chosen in sample.candidates.values() for flow in chosen.values())
         for flow in candidates:
             # Connections that work must leave room for those that do not.
-            if len(self._watches) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
-                self._watches[flow.id] = _Watch(flow, now)
+            if len(self._cluster) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
+                self._cluster[flow.id] = _Watch(flow, now)
 
     def forget(
         self, vips: Iterable[Address], is_snated: Callable[[Address, Address], bool], now: float

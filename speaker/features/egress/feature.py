@@ -28,6 +28,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.election.cluster_state import ClusterView
+from crier.election.unready_senders import UnreadySenders
 from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube import resources
 from crier.kube.model.local_pod import LocalPod
@@ -103,7 +104,7 @@ class Egress(Feature):
         self, context: Context, persistence: ConnectionPersistence, symmetric_routing: SymmetricRouting
     ) -> None:
         settings, dataplane = context.settings, context.dataplane
-        self._settings, self._dataplane, self._watches = settings, dataplane, context.watches
+        self._settings, self._dataplane, self._cluster = settings, dataplane, context.cluster
         self._api = context.api
         self._claims = ClaimsWriter(context)
         self._manager = persistence.manager
@@ -123,6 +124,7 @@ class Egress(Feature):
         """The inputs from which `_sources` was found."""
         self._nodes: Mapping[str, Node] = {}
         self._boundary_tracker = BoundaryTracker()
+        self._unready_senders = UnreadySenders()
         self._restarting = RestartingSpeakers()
         self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
         """The interfaces that were read last, and the resulting annotation with this node's LAN addresses."""
@@ -146,6 +148,10 @@ class Egress(Feature):
     async def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._claims.run)
         nursery.start_soon(self._run)
+
+    def adjust_view(self, view: ClusterView) -> ClusterView:
+        """Let speakers announce the VIP of pods that are not ready yet, so that these get their replies."""
+        return self._unready_senders.add_endpoints(view)
 
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:
         if view.configuration is None:
@@ -199,7 +205,7 @@ class Egress(Feature):
 
     def _plan(self) -> None:
         """Give the planner the newest claims and pods, and publish this node's claims."""
-        planner, sources, leases = self._planner, self._sources, self._watches.node_leases
+        planner, sources, leases = self._planner, self._sources, self._cluster.node_leases
         if sources is None or not leases.synced:
             return
         planner.claims.update(leases.objects.values())
@@ -239,7 +245,7 @@ class Egress(Feature):
 
     def _plan_snat(self) -> SnatPlan:
         if self._planner.needs_table and (own := self._dataplane.addresses) is not None:
-            self._boundary_tracker.update(self._nodes, self._watches.node_leases.objects.values(), own)
+            self._boundary_tracker.update(self._nodes, self._cluster.node_leases.objects.values(), own)
         return self._planner.plan_snat(self._boundary_tracker.boundary)
 
     def _build_table(self, wanted: SnatPlan) -> Table:

@@ -16,8 +16,8 @@ import trio
 from crier.kube import resources
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, LAN_ADDRESSES_ANNOTATION, NodeFacts
+from speaker.api_writer import WATCH_TIMEOUT, Writer
 from speaker.controlplane.feature import Context
-from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
 
 
 class _Annotations(NamedTuple):
@@ -33,7 +33,7 @@ class ClaimsWriter(Writer):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context.api, context.settings, context.count_api_error)
-        self._leases = context.watches.node_leases
+        self._cluster = context.cluster
         self._wanted: _Annotations | None = None
         self._before_release: Callable[[NodeFacts], None] | None = None
         self._sent: _Annotations | None = None
@@ -54,7 +54,7 @@ class ClaimsWriter(Writer):
     async def write(self) -> float:
         """Patch the Lease if it differs.  Return the time of the next check; infinity: only after `wake`."""
         name = speaker_name(self._node)
-        lease = self._leases.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
+        lease = self._cluster.own_lease
         wanted = self._wanted
         if lease is None or wanted is None:
             return math.inf

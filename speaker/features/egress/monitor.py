@@ -13,14 +13,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple
 
 import trio
 
 from crier.kube.model.addresses import Address, parse_address, valid_addresses
+from crier.net.kernel_tables import list_neighbours
 from crier.ops import logs
-from speaker.controlplane.pages.path_check import neighbours
 from speaker.controlplane.status import events
 from speaker.features.egress import report
 from speaker.features.egress.doubtful_networks import DoubtfulNetwork
@@ -128,7 +129,8 @@ class EgressMonitor:
         if self._evidence.has_failures_in(
             {each.network for each in doubts if each.kind != "other_interface"}
         ):
-            alive += valid_addresses(await trio.to_thread.run_sync(neighbours))
+            with suppress(OSError):
+                alive += valid_addresses(await trio.to_thread.run_sync(list_neighbours))
         self.reset_if_idle()
         self._evidence.forget(
             planner.claimers,

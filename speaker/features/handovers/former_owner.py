@@ -65,7 +65,7 @@ class FormerOwner:
     def _list_new_reports(self) -> list[ServiceL2Status]:
         return [
             status
-            for status in self._context.watches.l2_statuses.objects.values()
+            for status in self._context.cluster.l2_statuses.objects.values()
             if status.unanswered and not status.answered_before_by and status.service_key in self._departed
             if status.unanswered != self._checked.get(status.service_key)
         ]

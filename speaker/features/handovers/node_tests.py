@@ -16,7 +16,6 @@ from crier.inspect.lan_document import LanConnection
 from crier.net.tcp_check import connect
 from speaker.controlplane.feature import Context
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
-from speaker.controlplane.pages.lan_check import check_targets
 
 SYN_TIMEOUT: Final = 0.2
 """Seconds to wait for the SYN-ACK.  A test that fails is repeated."""
@@ -68,12 +67,12 @@ def _list_targets(planned: PlannedService, node: str) -> list[LanConnection]:
 
 async def run_test(context: Context, test: NodeTest) -> bool:
     """Send the SYNs of a test, and return whether it has passed."""
-    return test.judge(await _send(context, test))
+    return test.judge(await context.send_test_syns(test.targets, SYN_TIMEOUT))
 
 
 async def is_no_worse(context: Context, test: NodeTest) -> bool:
     """Return whether the node passes the test, or refuses connections that this node refuses, too."""
-    results = await _send(context, test)
+    results = await context.send_test_syns(test.targets, SYN_TIMEOUT)
     if test.judge(results):
         return True
     if not test.has_same_pods or not all(each.refused for each in results):
@@ -81,7 +80,3 @@ async def is_no_worse(context: Context, test: NodeTest) -> bool:
     # The pods' port may be closed.  Otherwise this completes a connection, which their program sees.
     outcomes = [await connect(each.address, each.port, SYN_TIMEOUT) for each in results]
     return all(isinstance(each, ConnectionRefusedError) for each in outcomes)
-
-
-async def _send(context: Context, test: NodeTest) -> list[LanConnection]:
-    return await check_targets(context.dataplane, test.targets, SYN_TIMEOUT, balance=context.settings.balance)

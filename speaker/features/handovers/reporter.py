@@ -22,10 +22,10 @@ from crier.kube.model.states import (
     SAFE_HANDOVER_ANNOTATION,
     ServiceL2Status,
 )
+from crier.net.kube_proxy import kube_proxy_mode
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
 from speaker.controlplane.feature import Context
-from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.l2.plan import L2Plan, ServiceChange
 from speaker.features.handovers import node_tests, statuses
 from speaker.features.handovers.idle_vips import IdleVips
@@ -113,7 +113,7 @@ class HandoverReporter:
         context = self._context
         peers = self._find_persistent_peers() if self._handovers.waiting else frozenset()
         review = self._handovers.review(
-            context.announced.services, context.dataplane.availability, peers, unix_time()
+            context.announced_in_layer2, context.dataplane.availability, peers, unix_time()
         )
         if review.successors != self._successors:
             self._successors = review.successors
@@ -184,7 +184,7 @@ class HandoverReporter:
             for status, report in outdated[:BATCH_SIZE]:
                 nursery.start_soon(self._write, status, report)
         has_all_statuses = reports.keys() <= {status.service_key for status in own}
-        return self._context.watches.l2_statuses.synced and has_all_statuses and not outdated
+        return self._context.cluster.l2_statuses.synced and has_all_statuses and not outdated
 
     async def _write(self, status: ServiceL2Status, report: HandoverReport) -> None:
         annotations = {

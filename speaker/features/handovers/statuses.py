@@ -14,7 +14,7 @@ log = logs.get(__name__)
 
 
 def list_own(context: Context) -> list[ServiceL2Status]:
-    statuses = context.watches.l2_statuses.objects.values()
+    statuses = context.cluster.l2_statuses.objects.values()
     return [status for status in statuses if status.node_label == context.settings.node_name]
 
 

@@ -17,20 +17,20 @@ from typing import Final
 import trio
 
 from crier.election.cluster_state import ClusterView
+from crier.election.reasons import has_node_entries
 from crier.kube import resources
 from crier.kube.model.addresses import Address, valid_addresses
-from crier.kube.model.names import speaker_name
 from crier.kube.model.node_entry_report import MAX_LISTENING_PORTS, SpeakerReport
 from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NODE_ENTRY_REPORT_ANNOTATION
 from crier.kube.model.node_report import lease_document
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.service import ServicePort
+from crier.net.kube_proxy import kube_proxy_mode
 from crier.ops import logs
 from crier.policy.node_entries import list_node_addresses
+from speaker.api_writer import Writer
 from speaker.controlplane.feature import Context, Feature
-from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.l2.plan import L2Plan
-from speaker.controlplane.status.writers import Writer
 from speaker.features.node_entries.cilium import find_dropping_cilium
 from speaker.features.node_entries.listening_ports import ListeningPorts, read_listening_ports
 
@@ -49,7 +49,7 @@ class NodeEntries(Feature):
     """Runs the `ReportWriter`, and wakes it when the pools begin or cease to need its report."""
 
     def __init__(self, context: Context) -> None:
-        self._watches, self._node = context.watches, context.settings.node_name
+        self._cluster, self._node = context.cluster, context.settings.node_name
         self._writer = ReportWriter(context)
 
     async def start(self, nursery: trio.Nursery) -> None:
@@ -58,14 +58,14 @@ class NodeEntries(Feature):
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         if view.configuration is None:
             return
-        needs = self._watches.has_node_entries, self._find_offered_addresses(view.configuration.pools)
+        needs = has_node_entries(view), self._find_offered_addresses(view.configuration.pools)
         if needs != (self._writer.is_needed, self._writer.own_addresses):
             self._writer.is_needed, self._writer.own_addresses = needs
             self._writer.wake()
 
     def _find_offered_addresses(self, pools: PoolIndex) -> list[Address]:
         """Return all addresses of this node if a pool offers one of them, so that a second needs no scan."""
-        node = self._watches.nodes.objects.get(self._node)
+        node = self._cluster.nodes.objects.get(self._node)
         addresses = list_node_addresses(node) if node else []
         return addresses if any(map(pools.has_single_entry, addresses)) else []
 
@@ -81,7 +81,7 @@ class ReportWriter(Writer):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context.api, context.settings, context.count_api_error)
-        self._watches, self._gossip_port = context.watches, context.settings.ml_bind_port
+        self._cluster, self._gossip_port = context.cluster, context.settings.ml_bind_port
         self._dataplane = context.dataplane
         self.is_needed: bool | None = None
         """True while a pool offers a node's address; None until the speaker has read the pools."""
@@ -95,7 +95,7 @@ class ReportWriter(Writer):
 
     def read_published(self) -> str | None:
         """Return the report that the Lease has; None if there is no Lease."""
-        lease = self._watches.node_leases.objects.get(f"{self._namespace}/{speaker_name(self._node)}")
+        lease = self._cluster.own_lease
         return None if lease is None else lease.node_entry_report
 
     async def _collect(self) -> SpeakerReport:
@@ -132,7 +132,7 @@ class ReportWriter(Writer):
         self.report = report = str(await self._collect()) if self.is_needed else ""
         # `published` is None without a Lease.  Server-side apply would create one, but another writer must do
         # that: the controller must not see the Lease without that writer's annotations about the node.
-        published, node = self.read_published(), self._watches.nodes.objects.get(self._node)
+        published, node = self.read_published(), self._cluster.nodes.objects.get(self._node)
         if node is not None and self.is_needed is not None and published not in (None, report):
             annotations = {NODE_ENTRY_REPORT_ANNOTATION: report}
             lease = lease_document(node.name, node.uid, {LABEL: LABEL_VALUE}, annotations)

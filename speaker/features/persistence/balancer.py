@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crier.net import kube_proxy
 from crier.ops.pacing import Wakeup
-from speaker.controlplane import kube_proxy
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.features.persistence.kernel.shares import Shares, Weights
 from speaker.features.persistence.new_endpoints import NewEndpoints

@@ -105,7 +105,7 @@ class ConnectionPersistence(Feature):
             await trio.sleep(local_sharing.REVIEW_INTERVAL)
             node = local_sharing.NodeState(
                 context.settings.node_name,
-                context.announced.services,
+                context.announced_in_layer2,
                 context.bgp.announced,
                 self.manager.works,
                 balancer.find_weights if balancer else None,

@@ -18,9 +18,7 @@ class PodFailover(Feature):
     """Reports dead nodes to the controller, which then takes their pods out of the Services."""
 
     def __init__(self, context: Context) -> None:
-        self.writer = NodeReportWriter(
-            context.api, context.settings, context.dataplane, context.watches, context.count_api_error
-        )
+        self.writer = NodeReportWriter(context)
         self._knows_nodes = trio.Event()
         """Set at the first plan of the VIPs, by when the Nodes have been read from the API."""
 

@@ -8,14 +8,12 @@ The controller then takes the pods of such a node out of all Services
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from crier.kube import resources
 from crier.kube.access import SHORT_CONNECTION_TIMEOUT
-from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.names import speaker_name
@@ -24,11 +22,9 @@ from crier.net import tcp_check
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup
-from speaker.controlplane.cluster.watches import Watches
-from speaker.controlplane.status.writers import Writer
+from speaker.api_writer import Writer
+from speaker.controlplane.feature import Context
 from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, Probe, choose_nodes
-from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.settings import Settings
 
 ATTEMPTS: Final = 8
 """Number of connections for one probe.  If a fifth of all packets is lost, one attempt in three fails."""
@@ -67,20 +63,14 @@ class NodeReportWriter(Writer):
 
     kind = resources.LEASES.kind
 
-    def __init__(
-        self,
-        api: Api,
-        settings: Settings,
-        dataplane: DataPlaneState,
-        watches: Watches,
-        on_error: Callable[[str], None],
-    ) -> None:
+    def __init__(self, context: Context) -> None:
         # The dead node may have run the API server to which this speaker is connected, and a write would then
         # hang.  So each report uses a new connection, with a short timeout.
-        super().__init__(api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT), settings, on_error)
-        self._dataplane = dataplane
-        self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes
-        self._lost = LostNodes(settings.node_name)
+        api = context.api.with_dead_timeout(SHORT_CONNECTION_TIMEOUT)
+        super().__init__(api, context.settings, context.count_api_error)
+        self._dataplane = context.dataplane
+        self._nodes, self._list_speakers = context.cluster.nodes, context.cluster.speaker_nodes
+        self._lost = LostNodes(self._node)
         self._written: tuple[str, dict[str, float], bool] | None = None
         """The UID of the speaker's Node, the reported nodes and `is_chosen`, as this process wrote them; None
         before the first write."""

@@ -37,7 +37,7 @@ class SymmetricRouting(Feature):
     """Sends the replies from a pool through the pool's gateway, and repairs the rules that do so."""
 
     def __init__(self, context: Context) -> None:
-        self._settings, self._dataplane, self._watches = context.settings, context.dataplane, context.watches
+        self._settings, self._dataplane, self._cluster = context.settings, context.dataplane, context.cluster
         self._record = context.record_event
         self._installation = Installation.of(context.settings)
         self._path_listeners: list[Callable[[Sequence[ReturnPath]], None]] = []
@@ -63,7 +63,7 @@ class SymmetricRouting(Feature):
     def handle_plan(self, plan: L2Plan, view: ClusterView) -> None:  # noqa: ARG002
         if view.configuration is None:
             return
-        self._pools = {pool.name: pool for pool in self._watches.pools.objects.values() if pool.gateways}
+        self._pools = {pool.name: pool for pool in self._cluster.pools.objects.values() if pool.gateways}
         annotations = {name: pool.gateways for name, pool in self._pools.items()}
         has_new_config = self._view is None or self._view.configuration != view.configuration
         if has_new_config or annotations != self._annotations:

@@ -31,7 +31,7 @@ async def test_slow_answers_of_the_lan_leave_time_for_udp_ports(
     monkeypatch.setattr(handlers, "try_connections", wait_for_an_error)
     async with open_cluster() as cluster, announcing(cluster) as speaker:
         await until(lambda: speaker.program.dataplane.vip_statuses)
-        why = speaker.program.endpoints.documents.handlers()["/why"]
+        why = speaker.program.documents.handlers()["/why"]
         assert isinstance(why, Queried)
         with trio.fail_after(REQUEST_TIMEOUT):
             await why.answer({"service": "default/web"})

@@ -67,7 +67,7 @@ async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
 async def test_the_answers_of_kube_proxy(
     answer: bytes, reply: Reply, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kube_proxy, "TIMEOUT", 5.0 if answer else 0.2)
+    monkeypatch.setattr("crier.net.kube_proxy.TIMEOUT", 5.0 if answer else 0.2)
 
     async def use(port: int) -> None:
         assert await kube_proxy.http_get("127.0.0.1", port, "/healthz") == reply

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from crier.election.candidates import ServiceOptions
+from crier.election.unready_senders import UnreadySenders
 from crier.kube.model.local_pod import LocalPod
-from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.l2.plan import plan
 from speaker.features.egress import report
 from speaker.features.egress.problems import (
@@ -204,12 +204,8 @@ def test_all_nodes_may_announce_the_address_until_a_pod_is_ready(policy):
     def find_candidates(sending, *endpoints):
         sending = replace(sending, external_traffic_policy=policy)
         pieces, nodes = [builders.slice_of("mail", *endpoints)], builders.nodes("a", "b")
-        view, unready = (
-            builders.view([sending], pieces, nodes, builders.configuration(builders.ad_object())),
-            UnreadySenders(),
-        )
-        unready.update(view.services, view.services, view.slices)
-        made = plan(replace(view, slices={**view.slices, **unready.slices}), "a", ServiceOptions())
+        view = builders.view([sending], pieces, nodes, builders.configuration(builders.ad_object()))
+        made = plan(UnreadySenders().add_endpoints(view), "a", ServiceOptions())
         return {node for vip in made.vips for node in vip.candidates}
 
     assert find_candidates(service(), builders.endpoint("b", ready=False)) == {"a", "b"}

@@ -216,6 +216,6 @@ async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_nod
     a.put(ready="b", local=local)
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
-    monkeypatch.setattr(node_tests, "check_targets", AsyncMock(return_value=refusals))
+    context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))
     monkeypatch.setattr(node_tests, "connect", AsyncMock(return_value=own_outcome))
-    assert await node_tests.is_no_worse(MagicMock(), test) is may_move
+    assert await node_tests.is_no_worse(context, test) is may_move

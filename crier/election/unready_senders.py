@@ -7,14 +7,14 @@ would attract the replies.  This module adds an artificial endpoint to such Serv
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from crier.election.candidates import serving_endpoints
+from crier.election.cluster_state import ClusterView
 from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
-from crier.kube.model.service import Service
 
 _ANYWHERE: Final = EndpointSlice(
     namespace="", name="", service_key="", endpoints=(Endpoint(("unknown",), "", ready=False, serving=True),)
@@ -29,21 +29,18 @@ class UnreadySenders:
     """Keeps Services with egress SNAT announced while they have no ready pod, so that replies arrive."""
 
     def __init__(self) -> None:
-        self.slices: dict[str, tuple[EndpointSlice, ...]] = {}
+        self._slices: dict[str, tuple[EndpointSlice, ...]] = {}
         """The slices that replace those of such Services."""
+        self._view_number: int | None = None
 
-    def update(
-        self,
-        changed: Iterable[str],
-        services: Mapping[str, Service],
-        slices: Mapping[str, tuple[EndpointSlice, ...]],
-    ) -> None:
-        """Check the `changed` Services, given as `namespace/name`, again.  An invalid egress annotation
-        counts as none.
-        """
-        for key in changed:
-            self.slices.pop(key, None)
-            own = slices.get(key, ())
+    def add_endpoints(self, view: ClusterView) -> ClusterView:
+        """Return the view with the artificial endpoints.  An invalid egress annotation counts as none."""
+        changed = view.changed_services(self._view_number)
+        self._view_number = view.number
+        for key in view.services.keys() | self._slices.keys() if changed is None else changed:
+            self._slices.pop(key, None)
+            service, slices = view.services.get(key), view.slices.get(key, ())
             with suppress(EgressMistake):
-                if key in services and read_egress(services[key]) and not any(serving_endpoints(own)):
-                    self.slices[key] = (*own, _ANYWHERE)
+                if service is not None and read_egress(service) and not any(serving_endpoints(slices)):
+                    self._slices[key] = (*slices, _ANYWHERE)
+        return replace(view, slices={**view.slices, **self._slices}) if self._slices else view

@@ -1,0 +1,69 @@
+"""Reads a kube-proxy's health, mode and metrics over HTTP.  Each request has a limit on time and size."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+import h11
+import trio
+
+HEALTH: Final = ("127.0.0.1", 10256)
+"""Address and port at which kube-proxy says whether it works."""
+METRICS: Final = ("127.0.0.1", 10249)
+"""Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
+TIMEOUT: Final = 1.0
+"""Seconds for one request."""
+MAX_RESPONSE: Final = 4096
+MAX_METRICS: Final = 512 * 1024
+"""The bytes that are read of a response, and of the response for `/metrics`."""
+
+State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
+
+
+class Reply(NamedTuple):
+    """The result of an HTTP request: status 200 (`works`), another status (`unhealthy`), a timeout
+    (`silent`), or no connection (`absent`).
+    """
+
+    state: State
+    text: str = ""
+
+
+async def http_get(host: str, port: int, path: str) -> Reply:
+    """Send a GET request, and return the response after at most `TIMEOUT` seconds."""
+    with trio.move_on_after(TIMEOUT):
+        try:
+            async with await trio.open_tcp_stream(host, port) as stream:
+                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_RESPONSE)
+        except (OSError, trio.BrokenResourceError, h11.ProtocolError):
+            return Reply("absent")
+    return Reply("silent")
+
+
+async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
+    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_RESPONSE)
+    headers = [("host", "localhost"), ("connection", "close")]
+    request = connection.send(h11.Request(method="GET", target=path, headers=headers)) or b""
+    await stream.send_all(request + (connection.send(h11.EndOfMessage()) or b""))
+    status, body = 0, bytearray()
+    while len(body) < limit:
+        match connection.next_event():
+            case h11.NEED_DATA:
+                connection.receive_data(bytes(await stream.receive_some(MAX_RESPONSE)))
+            case h11.Response() as response:
+                status = response.status_code
+            case h11.Data() as part:
+                body += part.data
+            case h11.EndOfMessage() | h11.ConnectionClosed():
+                break
+    return Reply("works" if status == 200 else "unhealthy", body.decode("utf-8", "replace"))
+
+
+async def is_healthy(host: str, port: int, path: str) -> bool:
+    return (await http_get(host, port, path)).state == "works"
+
+
+async def kube_proxy_mode() -> str:
+    """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
+    response = await http_get(*METRICS, "/proxyMode")
+    return response.text[:32].strip() if response.state == "works" else ""
