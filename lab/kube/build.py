@@ -145,6 +145,7 @@ def _build(version: str, names: Sequence[str], go: str, scratch: Path) -> Path:
         raise NotPossible(f"the source of kube-apiserver cannot be fetched (GOPROXY): {problem}") from None
     run_go(
         *(go, "build", "-mod=mod", "-trimpath", "-buildvcs=false", "-ldflags", linker_flags(version)),
+        "-gcflags=all=-dwarf=false",  # the linker would drop the debug information anyway
         *("-o", f"{scratch / 'bin'}{os.sep}", *(f"k8s.io/kubernetes/cmd/{name}" for name in names)),
         cwd=scratch,
         CGO_ENABLED="0",  # build static programs, which need neither a C compiler nor a C library
