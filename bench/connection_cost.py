@@ -42,7 +42,7 @@ from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.host import netns, run_directory
 from lab.host.run_directory import Run
 from lab.services import NAMESPACE, LabService, ServicePort
-from speaker.features.persistence.contents import list_vips
+from speaker.features.persistence.contents import VipInputs, list_vips
 from speaker.features.persistence.kernel import loader
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.features.persistence.kernel.flows import FlowTables
@@ -50,7 +50,6 @@ from speaker.features.persistence.kernel.keys import number, pack
 from speaker.features.persistence.kernel.layout import Link, Mode, VipFlag
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.program import PersistenceProgram, make_settings
-from speaker.features.persistence.vips import ServiceFacts
 from speaker.installation import Installation
 
 VIP: Final = "10.9.0.1"
@@ -79,7 +78,7 @@ def load_program(interface: int) -> PersistenceProgram:
 
 def write_vips(program: PersistenceProgram, first: str, count: int) -> None:
     addresses = (str(ip_address(first) + each) for each in range(count))
-    program.write({"vips": list_vips(ServiceFacts(dict.fromkeys(addresses, VipFlag(0))), {}, frozenset())})
+    program.write({"vips": list_vips(VipInputs(dict.fromkeys(addresses, VipFlag(0))))})
 
 
 def make_frame(source: bytes, target: bytes, flags: int, ports: tuple[int, int] = (40000, 80)) -> bytes:

@@ -202,15 +202,16 @@ class L2Planner:
         if changed is None:
             changed = view.services.keys() | self._plan.services.keys()
         changed = changed | self._annotated_nodes.update(changed, view.services)
-        # `|` and not `or`: both calls store the new state.
-        if self._update_configuration(view) | self._update_election(view):
+        has_new_configuration = self._update_configuration(view)
+        has_new_election = self._update_election(view)
+        if has_new_configuration or has_new_election:
             changed = view.services.keys() | self._plan.services.keys()
         updates: dict[str, PlannedService | None] = {}
-        nodes = self._nodes.keys()
+        nodes_before = self._nodes.keys()
         has_new_nodes = self._update_nodes(view, updates)
         # Plan some unchanged Services again, too: those that were left out may fit now, and others name a
         # node that was added or removed.
-        to_replan = self._left_out | self._find_services_naming(nodes ^ self._nodes.keys())
+        to_replan = self._left_out | self._find_services_naming(nodes_before ^ self._nodes.keys())
         for key in changed | to_replan:
             service, known = view.services.get(key), updates.get(key) or self._plan.services.get(key)
             if service is None:
@@ -330,44 +331,57 @@ class L2Planner:
         """
         # The Service's addresses and their pool, or the reason why it cannot be announced.
         located = locate_pool(service, self._configuration, self._node_addresses, self._options.lb_class)
-        objection: Obstacle | L2Objection
         if located is NotAnnounceable.OTHER_CLASS:
             return None
         if not isinstance(located, tuple):
-            objection = located
-        elif not any(serving_endpoints(slices)):
+            return PlannedService(
+                service, slices, placed_on, canonical_texts(addresses(service) or ()), located
+            )
+        assert self._configuration is not None
+        ips, pool = located
+        if not any(serving_endpoints(slices)):
             objection = L2Objection.NO_ENDPOINT
+        elif ads := self._configuration.advertisements(pool, service):
+            return self._plan_vips(service, slices, placed_on, tuple(dict.fromkeys(ips)), ads)
         else:
-            assert self._configuration is not None
-            ips, pool = located
-            if ads := self._configuration.advertisements(pool, service):
-                if ads not in self._ads:
-                    self._ads[ads] = len(self._selections)
-                    self._selections.append(self._select_nodes(ads))
-                ips = tuple(dict.fromkeys(ips))
-                texts = canonical_texts(ips)
-                # Users can write any node name into annotations and EndpointSlices.  Ignore the names that
-                # belong to no existing node.
-                existing_node = placed_on if placed_on in self._nodes else ""
-                local = find_only_nodes(service, slices)
-                only_on = None if local is None else tuple(sorted(self._nodes.keys() & local))
-                untried = canonical_texts(service.untried_addresses)
-                vips = (
-                    # The group 0 is a placeholder for `_assign_groups`.  The first address is the one to
-                    # hash, so all VIPs of a Service get the same node.
-                    GroupedVip(
-                        text, (service.key,), 0, texts[0], existing_node, only_on, untried=text in untried
-                    )
-                    for text in texts
-                )
-                return self._assign_groups(
-                    PlannedService(service, slices, placed_on, texts, None, ips, self._ads[ads], tuple(vips))
-                )
             objection = L2Objection.NO_ADVERTISEMENT
-        # A Service with an objection has no VIPs, but connection persistence and egress SNAT still use its
-        # addresses.  Prefer those in `located`, which omits a node's own address: they must leave that alone.
-        texts = canonical_texts(located[0] if isinstance(located, tuple) else addresses(service) or ())
-        return PlannedService(service, slices, placed_on, texts, objection)
+        # The Service gets no VIPs, but connection persistence and egress SNAT still use its addresses.  `ips`
+        # omits a node's own address, which they must leave alone.
+        return PlannedService(service, slices, placed_on, canonical_texts(ips), objection)
+
+    def _plan_vips(
+        self,
+        service: Service,
+        slices: tuple[EndpointSlice, ...],
+        placed_on: str,
+        ips: tuple[Address, ...],
+        ads: tuple[L2Advertisement, ...],
+    ) -> PlannedService:
+        """Plan a Service that can be announced.  `ads`: the L2Advertisements that select it."""
+        if ads not in self._ads:
+            self._ads[ads] = len(self._selections)
+            self._selections.append(self._select_nodes(ads))
+        texts, untried = canonical_texts(ips), canonical_texts(service.untried_addresses)
+        # Users can write any node name into annotations and EndpointSlices.  Ignore the names that belong to
+        # no existing node.
+        nodes_with_endpoints = find_only_nodes(service, slices)  # None unless the policy is Local
+        only_on = (
+            None if nodes_with_endpoints is None else tuple(sorted(self._nodes.keys() & nodes_with_endpoints))
+        )
+        vips = tuple(
+            GroupedVip(
+                address=text,
+                services=(service.key,),
+                group=0,  # `_assign_groups` sets it
+                hashed=texts[0],  # so all VIPs of a Service get the same node
+                placed_on=placed_on if placed_on in self._nodes else "",
+                only_on=only_on,
+                untried=text in untried,
+            )
+            for text in texts
+        )
+        planned = PlannedService(service, slices, placed_on, texts, ips=ips, ads=self._ads[ads], vips=vips)
+        return self._assign_groups(planned)
 
     def _assign_groups(self, planned: PlannedService) -> PlannedService:
         """Set the fields of the Service's VIPs that depend on subnets and on drained VIPs."""

@@ -89,18 +89,21 @@ def find_confirmed(node: str, leases: Iterable[NodeFacts], vips: Iterable[VipSta
     claimed = find_node_addresses((), (lease for lease in leases if lease.node != node))
     if not claimed:
         return frozenset()
-    known = next((lease.confirmed for lease in leases if lease.node == node), frozenset())
-    # A claim is confirmed if the claiming node has replied for the VIP, although it is not the VIP's owner.
+    confirmed = set(_read_confirmed(node, leases) & claimed.keys())
     claimed_by_text = {str(address): address for address in claimed}
-    found = {
-        claimed_by_text[vip.address]
-        for vip in vips
-        if vip.address in claimed_by_text
-        and vip.anomaly in CONFLICT_ANOMALIES
-        and vip.owner != claimed[claimed_by_text[vip.address]].node
-        and claimed[claimed_by_text[vip.address]].node in vip.answered_by
-    }
-    return frozenset(known & claimed.keys() | found)
+    for vip in vips:
+        if vip.address in claimed_by_text and vip.anomaly in CONFLICT_ANOMALIES:
+            address = claimed_by_text[vip.address]
+            claimant = claimed[address].node
+            # The claiming node has replied for the VIP, although it is not the VIP's owner.
+            if claimant in vip.answered_by and claimant != vip.owner:
+                confirmed.add(address)
+    return frozenset(confirmed)
+
+
+def _read_confirmed(node: str, leases: Iterable[NodeFacts]) -> frozenset[Address]:
+    """Return the addresses that a node's Lease already lists as confirmed."""
+    return next((lease.confirmed for lease in leases if lease.node == node), frozenset())
 
 
 def find_confirmed_gateways(
@@ -110,7 +113,7 @@ def find_confirmed_gateways(
 
     With this confirmation, speakers stop announcing a VIP even if only one node names it as its gateway.
     """
-    known = next((lease.confirmed for lease in leases if lease.node == node), frozenset())
+    known = _read_confirmed(node, leases)
     used = {vip.address for vip in vips if _is_used_by_host(vip)}
     if not known and not used:
         return frozenset()

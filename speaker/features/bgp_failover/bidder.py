@@ -135,7 +135,7 @@ class Bidder:
         for state, bid, until in self._lost.values():
             if bid is not None and bid.med:
                 is_outbid = may_bid and state is State.FAILED and until is not None
-                meds.append(max(bid.med - is_outbid, 1))
+                meds.append(max(bid.med - 1, 1) if is_outbid else bid.med)
         if (lowest := min(meds, default=FIRST_MED)) < self.lowest:
             # The first MED that a starting speaker learns is no news for the others.
             self._before_episode = self.lowest if self.bid.is_sent else lowest

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Literal
 
 from speaker.features.bgp_failover.bidder import Speaker, State
 from speaker.ipc.connectivity import LARGE
@@ -30,8 +30,8 @@ class Publisher:
         self.published = published
         self.due_at = math.inf
         """The time at which to call `update` again."""
-        self._waiting_since: dict[bool, float] = {}
-        """Since when the MED (True) and the rest of the bid (False) wait to be published."""
+        self._waiting_since: dict[Literal["readiness", "med"], float] = {}
+        """Since when each of the two parts of the bid has waited to be published."""
 
     def update(self, bid: MedBid, speakers: Mapping[str, Speaker], now: float) -> bool:
         """Return True if `published` has changed, and must be sent."""
@@ -48,10 +48,10 @@ class Publisher:
         """Return the time at which to publish the bid; infinity if no other speaker needs it."""
         running = {name: each.bid for name, each in speakers.items() if each.state is State.RUNNING}
         rank = sum(name < self._me for name in running)
-        delays = {}
+        delays: dict[Literal["readiness", "med"], float] = {}
         if (bid.peers, bid.is_sent) != (self.published.peers, self.published.is_sent):
-            delays[False] = TURN * rank
+            delays["readiness"] = TURN * rank
         if bid.med not in (self.published.med, *(each.med for each in running.values() if each)):
-            delays[True] = ROUND * rank.bit_length()
+            delays["med"] = ROUND * rank.bit_length()
         self._waiting_since = {part: self._waiting_since.get(part, now) for part in delays}
         return min((self._waiting_since[part] + delay for part, delay in delays.items()), default=math.inf)

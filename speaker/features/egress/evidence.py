@@ -36,6 +36,7 @@ from speaker.features.egress.sample import (
     TCP_SYN_SENT,
     Destination,
     ScanSample,
+    SeenEntries,
     is_replied,
 )
 from speaker.features.persistence.kernel.layout import Arrival
@@ -161,8 +162,8 @@ class ReplyEvidence:
 
         `inherits_flows`: conntrack may have entries from an earlier speaker, which must not count as new.
         """
-        self._seen = None if inherits_flows else bytearray()
-        """The Bloom filter of the last scan's entries; empty if there were none, None if they are unknown."""
+        self._seen = None if inherits_flows else SeenEntries()
+        """The entries of the last scan; None if they are unknown."""
         self._scanned_at = -math.inf
         self._cluster: dict[int, _Watch] = {}
         """By conntrack ID."""

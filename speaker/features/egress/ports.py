@@ -79,8 +79,8 @@ def _union(blocks: Iterable[Blocks]) -> Blocks:
 
 def _take(blocks: Blocks, count: int, first: int = 0) -> Blocks:
     """Return up to `count` of these blocks, starting at block number `first` and wrapping around."""
-    later = blocks >> first << first
-    numbers = chain(list_blocks(later), list_blocks(blocks ^ later))
+    before_first = (1 << first) - 1
+    numbers = chain(list_blocks(blocks & ~before_first), list_blocks(blocks & before_first))
     return _union(1 << each for each in islice(numbers, count))
 
 
@@ -96,7 +96,9 @@ class PortBlockClaimer:
         self.reserve: Blocks = 0
         """The part of `for_new_flows` that only bursts use."""
         self.used_ports = 0
+        """The number of source ports in which the last scan has found flows."""
         self._flows_before: int | None = None
+        """The flows to the busiest destination in the last scan."""
         self._demand = 0
         """The number of blocks that the flows need."""
         self._unpropagated = NewBlocks()
@@ -118,8 +120,9 @@ class PortBlockClaimer:
 
     def end_scan(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
         """Update the demand from the ports in use.  Only flows to one destination compete for ports."""
-        flows, before = most_to_one_destination, self._flows_before
-        growth, self._flows_before = 0 if before is None else max(0, flows - before), flows
+        flows = most_to_one_destination
+        growth = 0 if self._flows_before is None else max(0, flows - self._flows_before)
+        self._flows_before = flows
         demand = math.ceil(PORTS_PER_FLOW * (flows + FORECAST_SCANS * growth) / PORTS_IN_BLOCK)
         if not 0.5 * self._demand < demand < 1.25 * self._demand:  # each change costs a write of the Lease
             self._demand = demand
@@ -192,7 +195,8 @@ class PortBlockClaimer:
         if requested and own is not None and (own.serial, own.requested) == (serial, requested):
             if self.for_new_flows & UNPRIVILEGED:  # otherwise, new ports are better than none
                 self._unpropagated.add(requested, now)
-            held, requested = held | requested & ~peers.taken, 0
+            granted = requested & ~peers.taken
+            held, requested = held | granted, 0
         self.claim = Claim(serial, held & ~peers.newer, requested)
 
     def _use(self, blocks: Blocks, reserve: Blocks = 0) -> None:
@@ -218,11 +222,11 @@ class PortBlockClaimer:
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
         self._may_have_flows |= chosen
         # Prefer the blocks that all nodes know.  If there are none, new blocks are better than no ports.
-        ready = chosen & ~self._unpropagated.blocks or chosen
+        ready = (chosen & ~self._unpropagated.blocks) or chosen
         steady = max(BASE_BLOCK_COUNT, self._demand)
         # If the node has over twice the blocks that it needs, the surplus is the reserve.
-        reserve = ready ^ _take(ready, steady) if ready.bit_count() > 2 * steady else 0
-        self._use(ready or self.claim.held & CATCH_ALL, reserve)
+        reserve = ready & ~_take(ready, steady) if ready.bit_count() > 2 * steady else 0
+        self._use(ready or (self.claim.held & CATCH_ALL), reserve)
         return self._choose_free(count - chosen.bit_count(), peers, now)
 
     def _count_wanted(self, peers: _PeerClaims, may_add_reserve: bool) -> int:
@@ -230,16 +234,16 @@ class PortBlockClaimer:
 
         A node stops taking blocks well before it must return some, so that claims do not oscillate.
         """
-        held, available = (
-            (self.claim.held & UNPRIVILEGED).bit_count(),
-            (UNPRIVILEGED & ~peers.taken).bit_count(),
-        )
-        # Half of all blocks are split evenly among the nodes, which gives `fair_share`.  A node exceeds it
-        # only if its flows need more, and then up to `maximum`, which leaves some blocks to future nodes.
+        held = (self.claim.held & UNPRIVILEGED).bit_count()
+        available = (UNPRIVILEGED & ~peers.taken).bit_count()  # the free blocks, and this node's
+        # Half of all blocks are split evenly among the nodes.
         fair_share = max(1, UNPRIVILEGED.bit_count() // (2 * (peers.live + 1)))
-        minimum = min(BASE_BLOCK_COUNT, max(1, available // 4))
+        # Up to its fair share, a node wants the largest of: a start, what it has, a reserve, and its demand.
+        for_start = min(BASE_BLOCK_COUNT, max(1, available // 4))
         with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
-        within_fair_share = min(fair_share, max(minimum, held, with_reserve, self._demand))
+        within_fair_share = min(fair_share, max(for_start, held, with_reserve, self._demand))
+        # Only its flows' demand takes it further.  It stops growing at `FREE_AFTER_GROWTH` free blocks, and
+        # returns blocks when fewer than `BASE_BLOCK_COUNT` are free.
         maximum = min(max(held, available - FREE_AFTER_GROWTH), available - BASE_BLOCK_COUNT)
         return max(within_fair_share, min(self._demand, maximum))
 
@@ -253,7 +257,7 @@ class PortBlockClaimer:
                 BOOTSTRAP_BLOCKS if now < self._catch_all_seen_at + CATCH_ALL_RELEASE_TIMEOUT else ~EPHEMERAL
             )
         # Take the blocks of dead nodes only if no others are free.
-        free = free & ~peers.of_dead_nodes or free
+        free = (free & ~peers.of_dead_nodes) or free
         if not count or not free:
             return 0
         return _take(free, count, self._rng.choice(list(list_blocks(free))))

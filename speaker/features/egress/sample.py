@@ -1,8 +1,14 @@
 """Reduces one scan of egress SNAT's conntrack entries to a sample of bounded size.  Does no I/O.
 
-`evidence.py` judges from the samples whether replies arrive.  It *watches* a few flows over several scans,
-and each scan proposes *candidates* for that.  A conntrack entry has no timestamp, and may be days old.  So
-only what has changed since the previous scan counts.
+Egress SNAT gives pods their Service's VIP as source.  The speaker scans conntrack every few seconds, to find
+out whether the replies to such flows arrive (`evidence.py`).  There may be a million entries, so it keeps:
+
+- the destinations that have replied to a new flow;
+- a few *candidates*: flows without a reply, and established connections.  `evidence.py` picks the ones that
+  it *watches*, which means that the next scans report their state, too.
+
+A conntrack entry has no timestamp, and may be days old.  So only an entry that the previous scan did not have
+counts as new.
 """
 
 from __future__ import annotations
@@ -42,21 +48,39 @@ def is_replied(flow: Flow) -> bool:
     return bool(flow.status & (IPS_ASSURED if flow.protocol == IPPROTO_TCP else IPS_SEEN_REPLY))
 
 
+class SeenEntries:
+    """The conntrack entries of one scan, as a Bloom filter with one hash.
+
+    A collision lets a new entry look old, which only delays a conclusion.
+    """
+
+    def __init__(self) -> None:
+        self._bits = bytearray(_FILTER_BITS // 8)
+
+    def add(self, key: int) -> None:
+        index, bit = divmod(key % _FILTER_BITS, 8)
+        self._bits[index] |= 1 << bit
+
+    def __contains__(self, key: int) -> bool:
+        index, bit = divmod(key % _FILTER_BITS, 8)
+        return bool(self._bits[index] >> bit & 1)
+
+
 class ScanSample:
     """The result of one scan, to which `add` adds each flow.  VIPs and pods are packed addresses.
 
     Only the thread of the scan may use it, until the scan has ended.
     """
 
-    def __init__(self, began_at: float, seen_before: bytearray | None, watched: Container[int]) -> None:
+    def __init__(self, began_at: float, seen_before: SeenEntries | None, watched: Container[int]) -> None:
         """Start an empty sample.  `watched`: the conntrack IDs of the watched flows.
 
-        `seen_before`: the filter `seen` of the previous scan; empty if all entries are new, None if unknown.
+        `seen_before`: `seen` of the previous scan.  It is None for a speaker's first scan, which finds the
+        entries of an earlier speaker.  Then no entry counts as new.
         """
         self.began_at = began_at
         self._seen_before, self._watched = seen_before, watched
-        self.seen = bytearray(_FILTER_BITS // 8)
-        """A Bloom filter of the entries.  A collision lets a new one look old, never the other way round."""
+        self.seen = SeenEntries()
         self.replied: dict[bytes, set[Destination]] = defaultdict(set)
         """For each VIP, the destinations that have replied to a new flow."""
         self.overflowed: set[bytes] = set()
@@ -71,8 +95,10 @@ class ScanSample:
 
     def add(self, flow: Flow) -> None:
         has_reply = is_replied(flow)
-        # `has_reply` is part of the number, so a flow counts as new once more when it gets its first reply.
-        is_new = self._add_to_filter(2 * flow.id + has_reply)
+        # The key includes `has_reply`, so a flow counts as new once more when it gets its first reply.
+        key = 2 * flow.id + has_reply
+        self.seen.add(key)
+        is_new = self._seen_before is not None and key not in self._seen_before
         if is_new:
             self.pods_with_new_flows.add(flow.pod)
         if flow.protocol not in _WITH_PORTS:
@@ -83,16 +109,11 @@ class ScanSample:
             self.connections[flow.address] += 1
         if flow.id in self._watched:
             self.watched[flow.id] = flow
+            return
         # An old TCP entry without a reply has given up.  A UDP flow may still be sending.
-        elif is_established or (not has_reply and (is_new or flow.protocol == IPPROTO_UDP)):
-            self._propose(flow)
-
-    def _add_to_filter(self, number: int) -> bool:
-        """Add a number to the filter.  Return True if the previous scan has certainly not had it."""
-        index, bit = divmod(number % _FILTER_BITS, 8)
-        self.seen[index] |= 1 << bit
-        before = self._seen_before
-        return before is not None and not (before and before[index] & 1 << bit)
+        awaits_reply = not has_reply and (is_new or flow.protocol == IPPROTO_UDP)
+        if is_established or awaits_reply:
+            self._add_candidate(flow)
 
     def _add_reply(self, flow: Flow) -> None:
         if len(self.replied[flow.address]) < MAX_DESTINATIONS:
@@ -100,11 +121,12 @@ class ScanSample:
         else:
             self.overflowed.add(flow.address)
 
-    def _propose(self, flow: Flow) -> None:
+    def _add_candidate(self, flow: Flow) -> None:
         """Keep one flow for each destination: the one with the latest packet."""
-        chosen = self.candidates[flow.address, flow.protocol, flow.tcp_state]
+        candidates = self.candidates[flow.address, flow.protocol, flow.tcp_state]
         destination = Destination.of(flow)
-        other = chosen.get(destination)
-        # Each packet resets the timeout, so the later packet has left the higher one.
-        if flow.timeout > other.timeout if other else len(chosen) < MAX_CANDIDATES:
-            chosen[destination] = flow
+        if (rival := candidates.get(destination)) is None:
+            if len(candidates) < MAX_CANDIDATES:
+                candidates[destination] = flow
+        elif flow.timeout > rival.timeout:  # each packet resets the timeout
+            candidates[destination] = flow

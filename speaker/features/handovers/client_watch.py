@@ -53,8 +53,12 @@ class ClientWatch:
         for change in changes:
             move, after = read_move(change), change.after
             # After a failover, the annotation follows the VIP, and there is no way back.
-            if move and move[1] == node and self._context.dataplane.availability.is_reachable(move[0]):
-                self._probations[change.key] = Probation(move[0], trio.current_time() + PROBATION_TIME)
+            if (
+                move
+                and move.new_node == node
+                and self._context.dataplane.availability.is_reachable(move.old_node)
+            ):
+                self._probations[change.key] = Probation(move.old_node, trio.current_time() + PROBATION_TIME)
             elif after is None or after.placed_on != node:
                 self._probations.pop(change.key, None)
         self.wake()

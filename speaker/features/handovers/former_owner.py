@@ -11,7 +11,7 @@ import struct
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -30,13 +30,20 @@ PAUSE_FACTOR: Final = 10
 """The pause after a look is at least this many times as long as the look, because conntrack is large."""
 
 
+class _Departed(NamedTuple):
+    """A Service that has just left this node."""
+
+    addresses: tuple[str, ...]
+    probation_ends: float
+
+
 class FormerOwner:
     """Answers the reports about the Services that have just left this node."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._departed: dict[str, tuple[tuple[str, ...], float]] = {}
-        """The addresses of each such Service, and the end of its probation."""
+        self._departed: dict[str, _Departed] = {}
+        """By `namespace/name`."""
         self._checked: dict[str, tuple[str, ...]] = {}
         """The clients that were last looked up for each of them."""
         self._wakeup = Wakeup()
@@ -44,8 +51,14 @@ class FormerOwner:
     def handle_changes(self, changes: Iterable[ServiceChange]) -> None:
         for change in changes:
             move = read_move(change)
-            if move is not None and move[0] == self._context.settings.node_name and change.after is not None:
-                self._departed[change.key] = change.after.addresses, trio.current_time() + PROBATION_TIME
+            if (
+                move is not None
+                and move.old_node == self._context.settings.node_name
+                and change.after is not None
+            ):
+                self._departed[change.key] = _Departed(
+                    change.after.addresses, trio.current_time() + PROBATION_TIME
+                )
                 self._checked.pop(change.key, None)
                 self._wakeup.set()
 
@@ -53,7 +66,9 @@ class FormerOwner:
         """Answer the reports until cancelled."""
         while True:
             started_at = trio.current_time()
-            self._departed = {key: each for key, each in self._departed.items() if started_at < each[1]}
+            self._departed = {
+                key: each for key, each in self._departed.items() if started_at < each.probation_ends
+            }
             self._checked = {key: each for key, each in self._checked.items() if key in self._departed}
             if not self._departed:
                 await self._wakeup.wait(math.inf)
@@ -71,7 +86,7 @@ class FormerOwner:
         ]
 
     async def _answer(self, reports: Collection[ServiceL2Status]) -> None:
-        vips = {status.name: self._departed[status.service_key][0] for status in reports}
+        vips = {status.name: self._departed[status.service_key].addresses for status in reports}
         clients = {client for status in reports for client in status.unanswered}
         all_vips = {vip for each in vips.values() for vip in each}
         served = await trio.to_thread.run_sync(find_served, all_vips, clients, abandon_on_cancel=True)

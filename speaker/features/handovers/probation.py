@@ -53,13 +53,20 @@ def describe_client(protocol: str, port: int, address: str) -> str:
     return f"{protocol}/{port}/{address}"
 
 
-def read_move(change: ServiceChange) -> tuple[str, str] | None:
-    """Return the old and the new node if Crier has moved the Service.  A user's choice is never undone."""
+class NodeChange(NamedTuple):
+    """The controller's move of a Service."""
+
+    old_node: str
+    new_node: str
+
+
+def read_move(change: ServiceChange) -> NodeChange | None:
+    """Return the nodes if Crier has moved the Service.  A user's choice is never undone, so it is no move."""
     _, before, after = change
     if before is None or after is None or after.service.is_pinned:
         return None
-    nodes = before.placed_on, after.placed_on
-    return nodes if all(nodes) and before.placed_on != after.placed_on else None
+    move = NodeChange(before.placed_on, after.placed_on)
+    return move if move.old_node and move.new_node and move.old_node != move.new_node else None
 
 
 @dataclass(slots=True)
@@ -79,7 +86,7 @@ class Probation:
                 self._served.add(kind)
             elif kind not in self._served:
                 self._failed[kind, client] = None
-        failed = [each for each in self._failed if each[0] not in self._served]
+        failed = [(kind, client) for kind, client in self._failed if kind not in self._served]
         self._failed = dict.fromkeys(failed[-MAX_LISTED:])
         if not failed:
             self._is_way_back_open = False  # any later failure needs a test of its own

@@ -11,7 +11,7 @@ An advertisement leaves different traces, depending on the LAN and on the progra
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv6Network
 from typing import NamedTuple
 
@@ -29,6 +29,11 @@ class InterfaceAddress(NamedTuple):
     is_permanent: bool
     updated_at: float
     """When its lifetimes were last set, in seconds since boot."""
+
+    @property
+    def has_whole_prefix(self) -> bool:
+        """True for a /64 address, and False for a /128 address of DHCPv6."""
+        return self.length == self.prefix.prefixlen
 
 
 class OnLinkRoute(NamedTuple):
@@ -55,16 +60,23 @@ def find_prefixes(
     by_prefix: dict[IPv6Network, list[InterfaceAddress]] = {prefix: [] for prefix in routes}
     for address in addresses:
         by_prefix.setdefault(address.prefix, []).append(address)
-    found = InterfacePrefixes({}, set())
+    prefixes = InterfacePrefixes({}, set())
     for prefix, inside in by_prefix.items():
-        preferred, route = [each for each in inside if each.is_preferred], routes.get(prefix)
+        preferred, route = [address for address in inside if address.is_preferred], routes.get(prefix)
         if not is_lan_prefix(prefix) or (inside and not preferred):
             continue  # the route of a deprecated prefix stays for hours
-        has_subnet = any(each.length == prefix.prefixlen for each in inside)
-        is_slaac = any(each.length == prefix.prefixlen and not each.is_permanent for each in preferred)
-        if is_slaac or (route and (route.is_marked_ra or not has_subnet)):
-            times = [each.updated_at for each in preferred]
-            found.refreshed[prefix] = max(times, default=route.since if route else 0.0)
-        elif has_subnet and is_global(prefix):
-            found.static.add(prefix)
-    return found
+        if _is_advertised(inside, route):
+            times = [address.updated_at for address in preferred]
+            prefixes.refreshed[prefix] = max(times, default=route.since if route else 0.0)
+        elif any(address.has_whole_prefix for address in inside) and is_global(prefix):
+            prefixes.static.add(prefix)
+    return prefixes
+
+
+def _is_advertised(addresses: Collection[InterfaceAddress], route: OnLinkRoute | None) -> bool:
+    """Return whether the addresses in one prefix, or its on-link route, come from a router advertisement."""
+    with_whole_prefix = [address for address in addresses if address.has_whole_prefix]
+    if any(address.is_preferred and not address.is_permanent for address in with_whole_prefix):
+        return True  # SLAAC
+    # A route of the protocol `kernel` is an advertisement's only if no static address explains it.
+    return route is not None and (route.is_marked_ra or not with_whole_prefix)

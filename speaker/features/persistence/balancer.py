@@ -44,8 +44,8 @@ class _TestInputs(NamedTuple):
     """All that the ports depend on with which this node tests its peers."""
 
     shares: _ShareInputs
-    address_is_ipv6: frozenset[bool]
-    """The IP versions of this node's addresses: True for IPv6, False for IPv4."""
+    ip_versions: frozenset[int]
+    """The IP versions of this node's addresses."""
     owners: Mapping[str, str | None]
     """The node that owns each VIP."""
 
@@ -99,12 +99,12 @@ class Balancer:
         if self._statuses is not self._dataplane.vips:
             self._statuses = self._dataplane.vips
             self._owners = {status.address: status.owner for status in self._dataplane.vip_statuses}
-        address_is_ipv6 = frozenset(":" in each.address for each in self._dataplane.own_addresses)
-        inputs = _TestInputs(shares, address_is_ipv6, self._owners)
+        ip_versions = frozenset(6 if ":" in each.address else 4 for each in self._dataplane.own_addresses)
+        inputs = _TestInputs(shares, ip_versions, self._owners)
         if inputs == self._test_inputs:
             return False
         self._test_inputs = inputs
-        self._paths.set_ports(self._planner.find_test_ports(address_is_ipv6, self._owners))
+        self._paths.set_ports(self._planner.find_test_ports(ip_versions, self._owners))
         return True
 
     def find_weights(self, service: str) -> Weights:

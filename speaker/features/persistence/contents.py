@@ -1,11 +1,16 @@
 """Computes the entries that the BPF maps of connection persistence must have.  `writer.py` writes them.
 
-The BPF program forwards a packet of an unknown flow to the peers in turn, until one has the flow: a *search*.
-Its maps describe the interfaces (`links`), the peers, the VIPs and their ports.  With `--balance`, a port
-also has *shares*: the nodes that get its new flows.  Only maps whose inputs have changed are computed again.
+When a packet of an unknown flow arrives for a VIP, the BPF program *searches*: it forwards the packet to the
+other nodes in turn, until one has the flow.  The speaker tells the program all that it needs for that:
 
-A *path* is a tested layer 2 route to a peer's MAC address.  A VIP's *owner* is the node that responds to ARP
-and NDP for it.  The *scope* (`TrafficScope`) names the VIPs from which `crier drain` has drained this node.
+    map             key                        value
+    links           an interface's index       the LAN interface that it belongs to, and its MAC address
+    vips            192.0.2.200                the node that had the VIP before, and flags (`list_vips`)
+    ports           192.0.2.200, UDP, 53       flags; with `--balance` also who gets new flows (`list_ports`)
+    ping_ranges     a VIP and a client range   nothing: the entry allows pings from that range
+    peers, orders   the other nodes, and the order of a search; `Paths.list_entries` makes these
+
+Only the maps whose inputs have changed are computed again, because a cluster may have 10,000 VIPs.
 """
 
 from __future__ import annotations
@@ -38,16 +43,20 @@ MAX_HOOKS: Final = 4096
 
 
 class Steering(NamedTuple):
-    """The entries for `--egress`, with which a reply to a pod that is SNATed to a VIP reaches its node."""
+    """The map entries for `--egress`, with which a reply to a pod's SNATed flow reaches the pod's node.
+
+    The reply arrives at the node that announces the VIP, and only its destination port says where the pod is.
+    """
 
     senders: Mapping[bytes, bytes] = {}
     """The map `senders`: for each VIP, the node that has each block of source ports."""
     ports: Mapping[shares.Port, bytes] = {}
-    """The Service ports of these VIPs, each with the only node that also uses it as a source port, or
-    `NO_NODE`.
+    """The ports on which Services of these VIPs listen.  Packets for them come from clients, and are no
+    replies.  But a pod may also send from its Service's UDP port, as SIP does, if all such pods are on one
+    node.  Then the value is that node's ID, and otherwise `NO_NODE`.
     """
     untranslated: Mapping[bytes, bytes] = {}
-    """The map `untranslated`: the pods whose packets must not leave without SNAT."""
+    """The map `untranslated`: the pods for which the program notes packets that leave without SNAT."""
 
 
 def list_hooks(links: Iterable[LanLink]) -> dict[int, LanLink]:
@@ -65,50 +74,47 @@ def list_links(links: Iterable[LanLink]) -> Entries:
     }
 
 
-def list_vips(
-    services: ServiceFacts,
-    former_owners: Mapping[str, bytes],
-    settled: AbstractSet[str],
-    announced: AbstractSet[str] | None = None,
-    scope: TrafficScope | None = None,
-) -> Entries:
-    """Return the entries of the map `vips`.
+class VipInputs(NamedTuple):
+    """All that the map `vips` depends on."""
 
-    `settled`: the VIPs for which a new UDP flow needs no search.  `announced`: the VIPs that this node
-    announces, in layer 2 or by BGP; None for all.
-    """
+    ping_flags: Mapping[str, VipFlag]
+    """Each VIP of the cluster, with the flag that says to whose pings it replies."""
+    former_owners: Mapping[str, bytes] = {}
+    """For each VIP, the ID of the other node that has announced it last.  A search begins there."""
+    settled: AbstractSet[str] = frozenset()
+    """The VIPs that this node has had alone for so long that no other node can have one of their UDP flows.
+    A datagram of an unknown flow is then a new flow, and needs no search."""
+    announced: AbstractSet[str] | None = None
+    """The VIPs that this node announces, in layer 2 or by BGP; None for all."""
+    scope: TrafficScope | None = None
+    """Says which VIPs `crier drain` has moved off this node."""
+
+
+def list_vips(inputs: VipInputs) -> Entries:
+    """Return the entries of the map `vips`."""
     # The destination of the test frames between nodes counts as a VIP, and takes one entry.
     entries = {widen(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
-    for address, flags in islice(services.vips.items(), MAX_VIPS - 1):
-        all_flags = int(flags)
-        if address in settled:
-            all_flags |= VipFlag.SETTLED.value
-        if announced is not None and address not in announced:
-            all_flags |= VipFlag.ELSEWHERE.value
-        if scope is not None and scope.is_drained_of(address):
-            all_flags |= VipFlag.DRAINED.value
-        entries.setdefault(
-            address_key(address), layout.Vip(former_owners.get(address, NO_NODE), all_flags).pack()
-        )
+    for address, ping_flag in islice(inputs.ping_flags.items(), MAX_VIPS - 1):
+        flags = int(ping_flag)
+        if address in inputs.settled:
+            flags |= VipFlag.SETTLED.value
+        if inputs.announced is not None and address not in inputs.announced:
+            flags |= VipFlag.ELSEWHERE.value
+        if inputs.scope is not None and inputs.scope.is_drained_of(address):
+            flags |= VipFlag.DRAINED.value
+        former_owner = inputs.former_owners.get(address, NO_NODE)
+        entries.setdefault(address_key(address), layout.Vip(former_owner, flags).pack())
     return entries
 
 
-class _VipInputs(NamedTuple):
-    """The arguments of `list_vips`."""
-
-    flags: dict[str, VipFlag]
-    former_owners: Mapping[str, bytes]
-    settled: AbstractSet[str]
-    announced: AbstractSet[str]
-    scope: TrafficScope | None
-
-
-def _update_vips(entries: Entries, before: _VipInputs | None, after: _VipInputs) -> Entries:
-    """Return the entries of the map `vips` for new inputs.  Compute only those that differ, if possible."""
-    if before is None or before.scope != after.scope or max(len(before.flags), len(after.flags)) >= MAX_VIPS:
-        return list_vips(ServiceFacts(after.flags), *after[1:])
+def _update_vips(entries: Entries, before: VipInputs | None, after: VipInputs) -> Entries:
+    """Return `list_vips(after)`.  If possible, start from `entries`, which were made from `before`."""
+    if before is None or before.announced is None or after.announced is None or before.scope != after.scope:
+        return list_vips(after)
+    if max(len(before.ping_flags), len(after.ping_flags)) >= MAX_VIPS:
+        return list_vips(after)
     changed = {
-        *(address for address, _ in before.flags.items() ^ after.flags.items()),
+        *(address for address, _ in before.ping_flags.items() ^ after.ping_flags.items()),
         *(address for address, _ in before.former_owners.items() ^ after.former_owners.items()),
         *(before.settled ^ after.settled),
         *(before.announced ^ after.announced),
@@ -116,31 +122,43 @@ def _update_vips(entries: Entries, before: _VipInputs | None, after: _VipInputs)
     updated = dict(entries)
     for address in changed:
         updated.pop(address_key(address), None)
-    flags = {address: after.flags[address] for address in changed if address in after.flags}
-    updated.update(list_vips(ServiceFacts(flags), *after[1:]))
+    still_there = {address: after.ping_flags[address] for address in changed if address in after.ping_flags}
+    updated.update(list_vips(after._replace(ping_flags=still_there)))
     return updated
 
 
-def list_ports(
-    services: ServiceFacts,
-    wanted: shares.Shares,
-    tables: Mapping[shares.Port, shares.Table],
-    egress_ports: Mapping[shares.Port, bytes] | None = None,
-) -> Entries:
-    """Return the entries of the map `ports`.  `egress_ports`: see `Steering.ports`."""
-    entries, egress_ports = {}, egress_ports or {}
-    for port in islice(dict.fromkeys((*egress_ports, *wanted, *services.ports)), vips.MAX_PORTS):
-        flags = services.ports.get(port, PortFlag(0))
-        if port in wanted and wanted[port].sticky:
+class PortInputs(NamedTuple):
+    """All that the map `ports` depends on."""
+
+    service_ports: Mapping[shares.Port, PortFlag]
+    """The UDP ports, and the ports that need a pod on this node while there is none (`PortFlag.GONE`)."""
+    balanced: shares.Shares
+    """With `--balance`: the nodes that get the new flows of each port."""
+    tables: Mapping[shares.Port, shares.Table]
+    """For each of these ports, the hash table by which the program chooses among these nodes."""
+    egress_ports: Mapping[shares.Port, bytes]
+    """See `Steering.ports`."""
+
+
+def list_ports(inputs: PortInputs) -> Entries:
+    """Return the entries of the map `ports`."""
+    entries = {}
+    ports = dict.fromkeys((*inputs.egress_ports, *inputs.balanced, *inputs.service_ports))
+    for port in islice(ports, vips.MAX_PORTS):
+        flags = inputs.service_ports.get(port, PortFlag(0))
+        if port in inputs.balanced and inputs.balanced[port].sticky:
             flags |= PortFlag.STICKY
-        table = tables.get(port, shares.Table(NO_NODE, 0))
-        # Pods send from this VIP, but packets to this port are clients' and no replies.  In a table without
-        # rows, the number names the one node whose pods also send from the port.
-        if port in egress_ports:
+        if port in inputs.egress_ports:
             flags |= PortFlag.OF_SERVICE
-            if egress_ports[port] != NO_NODE:
-                table = shares.Table(egress_ports[port], 0)
-        entries[port_key(*port)] = layout.Port(table.number, rows=table.rows, flags=flags).pack()
+        # The entry says where new flows go.  With `rows` above 0, its field `table` is the ID of a hash
+        # table.  With 0 rows, the field is the ID of the one node that gets them all, or `NO_NODE`.
+        if (sending_node := inputs.egress_ports.get(port, NO_NODE)) != NO_NODE:
+            entry = layout.Port(table=sending_node, flags=flags)
+        elif (table := inputs.tables.get(port)) is not None:
+            entry = layout.Port(table=table.id, rows=table.rows, flags=flags)
+        else:
+            entry = layout.Port(table=NO_NODE, flags=flags)
+        entries[port_key(*port)] = entry.pack()
     return entries
 
 
@@ -163,12 +181,12 @@ class WantedContents:
         self._paths_version: int | None = None
         self._services: object = None
         self._shares: shares.Shares | None = None
-        self._vip_inputs: _VipInputs | None = None
-        self._port_inputs: tuple[object, ...] = ()
+        self._vip_inputs: VipInputs | None = None
+        self._port_inputs: PortInputs | None = None
 
     @property
     def has_paths(self) -> bool:
-        """True if the entries name all paths that are known now."""
+        """True if the entries name all nodes that have replied to a test frame by now."""
         return self._paths_version == self._paths.version
 
     def update_links(self) -> None:
@@ -201,17 +219,16 @@ class WantedContents:
         `--balance`, whose flows other nodes than the owner have too.
         """
         members, owners = self._dataplane.member_statuses, self._owners
-        losers = owners.update(self._dataplane.vip_statuses)
+        former_owners = owners.update(self._dataplane.vip_statuses)
         is_large = len(members) > SMALL_CLUSTER_SIZE
-        if is_large and losers:
-            self._paths.prefer(losers, now)  # a search begins at the nodes that have just lost a VIP
-        # The VIPs with UDP ports whose packets only this node gets.  Only these can become *settled*: after
-        # some time, no other node can have one of their flows.
+        if is_large and former_owners:
+            self._paths.prefer(former_owners, now)  # a search begins at the nodes that have just lost a VIP
+        # Only a VIP whose UDP packets all come to this node can become settled (`VipInputs.settled`).
         if exclusive := owners.owned & self._service_facts.udp_vips:
             exclusive = exclusive.difference(bgp_vips, multi_node_vips)
         # `away`: the node works, but its speaker is down.
         working = {each.name for each in members if each.reachable or each.away}
-        inputs = _VipInputs(
+        inputs = VipInputs(
             self._service_facts.vips,
             owners.former if is_large else {},
             self._settled.update(exclusive, working, now),
@@ -224,14 +241,14 @@ class WantedContents:
         self._vip_inputs = inputs
 
     async def update_ports(self, wanted: shares.Shares, now: float, steering: Steering | None = None) -> None:
-        """Update the maps of ports, shares and egress."""
+        """Update the maps of ports, `--balance` and egress.  `wanted`: who gets each port's new flows."""
         steering = steering or Steering()
         if wanted is not self._shares and wanted != self._shares:
             self.maps |= await trio.to_thread.run_sync(self._tables.list_entries, wanted)
             self._paths.prefer(self._tables.nodes_losing_rows, now)
         self._shares = wanted
-        inputs = self._service_facts.ports, wanted, self._tables.of_ports, steering.ports
+        inputs = PortInputs(self._service_facts.ports, wanted, self._tables.of_ports, steering.ports)
         if inputs != self._port_inputs:
-            self.maps["ports"] = await trio.to_thread.run_sync(list_ports, self._service_facts, *inputs[1:])
+            self.maps["ports"] = await trio.to_thread.run_sync(list_ports, inputs)
         self._port_inputs = inputs
         self.maps |= {"senders": steering.senders, "untranslated": steering.untranslated}

@@ -107,9 +107,9 @@ class _Path(Struct):
     mac: bytes = b""
     """The peer's MAC address; b"" before the first reply, and after the peer's death."""
     silent_since: float | None = None
-    frames: int = 0
+    frames_at_silence: int = 0
     """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
-    last_frames: int = 0
+    frames_at_last_test: int = 0
     """The number of frames that the interface had received at the last test."""
     shuts_down: bool = False
     """True from the node's announcement of its shutdown until it works again.  Gossip forgets it earlier."""
@@ -156,6 +156,14 @@ class _Path(Struct):
         return self.frame.sent_at + self.retry_interval >= self.silent_since + wait
 
 
+class _SentTest(NamedTuple):
+    """A test that waits for its reply."""
+
+    probe: Probe
+    path: _Path
+    at: float
+
+
 class Paths:
     """Tracks the layer 2 path to each peer, over which the BPF program forwards packets, by test frames."""
 
@@ -174,8 +182,8 @@ class Paths:
         """For each peer, the Service ports to which a test SYN may go."""
         self._paths: dict[tuple[int, bytes], _Path] = {}
         """By interface index and node ID."""
-        self._sent: dict[int, tuple[Probe, _Path, float]] = {}
-        """Each test that waits for its reply, with its path and send time, by its number."""
+        self._sent: dict[int, _SentTest] = {}
+        """By the number of the test."""
         self._preferred_at: dict[bytes, float] = {}
         """When each node has last lost a VIP, or a part of the new flows of `--balance`.  Such a node still
         has the open connections, so a search visits the latest ones first.
@@ -256,9 +264,9 @@ class Paths:
     def _update_paths(self) -> None:
         tested = self._list_tested_links()
         self._paths = {
-            key: path
-            for key, path in self._paths.items()
-            if key[0] in tested and not self._is_shared(path.mac)
+            (index, node): path
+            for (index, node), path in self._paths.items()
+            if index in tested and not self._is_shared(path.mac)
         }
         for node, member in self._members.items():
             for index in tested if member.keeps and _is_working(member) else ():
@@ -312,7 +320,8 @@ class Paths:
     def _handle_returned_frame(self, path: _Path, mac: bytes, *, confirms: bool) -> None:
         """Mark the path as up, and note that its peer receives at this MAC address."""
         if not path.is_up:
-            path.mac, path.silent_since, path.frames, path.had_own_outage = mac, None, 0, False
+            path.mac, path.silent_since = mac, None
+            path.frames_at_silence, path.had_own_outage = 0, False
             self.version += 1
         if mac not in path.listening or path.confirms != confirms:
             path.listening |= {mac}
@@ -333,7 +342,7 @@ class Paths:
     def next_deadline(self) -> float:
         """Return the time at which to call `tick`."""
         return min(
-            (due for key, path in self._paths.items() for due in self._find_due(key[1], path)),
+            (due for (_, node), path in self._paths.items() for due in self._find_due(node, path)),
             default=math.inf,
         )
 
@@ -352,7 +361,7 @@ class Paths:
         `frames`: for the interfaces in `find_links_with_silent_paths`, the number of frames that each has
         received.
         """
-        self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _REPLY_TIMEOUT}
+        self._sent = {key: test for key, test in self._sent.items() if now < test.at + _REPLY_TIMEOUT}
         self._unwatched_interval = self._choose_unwatched_interval()
         tests: list[Probe] = []
         all_silent_links = self._find_all_silent_links() if frames else set()
@@ -392,12 +401,10 @@ class Paths:
         if not path.mac and not (member is not None and member.keeps and _is_working(member)):
             del self._paths[index, node]
             return []
-        # Without a known MAC address, the path is being discovered, with exponential backoff.
-        pause = (
-            path.retry_interval
-            if path.mac
-            else min(RETRY_INTERVAL / 4 * 2 ** min(schedule.unanswered, 20), MAX_DISCOVERY_INTERVAL)
-        )
+        if path.mac:
+            pause = path.retry_interval
+        else:  # no reply yet: look for the node with exponential backoff
+            pause = min(RETRY_INTERVAL / 4 * 2 ** min(schedule.unanswered, 20), MAX_DISCOVERY_INTERVAL)
         path.frame = _TestSchedule(now + pause, schedule.unanswered + 1, now)
         is_known = path.is_up and schedule.sent_at > -math.inf  # and the node has not changed since
         # Test a known path only at its MAC address.  Otherwise try all that the peer has published.
@@ -421,7 +428,7 @@ class Paths:
 
     def _send(self, index: int, mac: bytes, path: _Path, now: float, port: Port | None = None) -> Probe:
         test = Probe(self._rng.randrange(1, 1 << 32), self._links[index], mac, port)
-        self._sent[test.number] = test, path, now
+        self._sent[test.number] = _SentTest(test, path, now)
         return test
 
     # ---------------------------------------------------------------------------------------------- results
@@ -496,9 +503,8 @@ class Paths:
             members[path.mac] = node
             counted[node] = b""
             further_macs = (path.listening - {path.mac}).intersection(self._macs.get(node, ()))
-            listening |= dict.fromkeys(
-                further_macs if len(listening) < MAX_LISTENING - len(further_macs) else (), b""
-            )
+            if len(listening) + len(further_macs) < MAX_LISTENING:
+                listening |= dict.fromkeys(further_macs, b"")
             takes_new = path.is_up and self._serves(node, path) and _is_working(self._members[node])
             peers[PeerKey(node, index).pack()] = Peer(path.mac, path.is_up, takes_new).pack()
         return {
@@ -550,15 +556,16 @@ def _discount_own_outage(path: _Path, received: int, now: float, *, are_all_sile
     """
     assert path.silent_since is not None
     is_quiet_for_long = (
-        received == path.frames and path.frame.unanswered * path.retry_interval >= OWN_OUTAGE_TIME
+        received == path.frames_at_silence and path.frame.unanswered * path.retry_interval >= OWN_OUTAGE_TIME
     )
     path.had_own_outage |= are_all_silent or is_quiet_for_long
     # No frame at all has arrived since the path fell silent, so the silence starts anew.
-    if received == path.frames:
+    if received == path.frames_at_silence:
         path.silent_since = now
-    elif are_all_silent and received == path.last_frames:  # the local outage began after the peer's
+    elif are_all_silent and received == path.frames_at_last_test:  # the local outage began after the peer's
         path.silent_since = min(now, path.silent_since + RETRY_INTERVAL)
-    path.frames, path.last_frames = path.frames or received, received
+    path.frames_at_silence = path.frames_at_silence or received
+    path.frames_at_last_test = received
 
 
 def _is_working(member: MemberStatus | None) -> bool:

@@ -68,7 +68,7 @@ class _VipClass(NamedTuple):
 class _ServicePorts(NamedTuple):
     """The part of the plan for one Service that does not depend on the state of the nodes."""
 
-    service: PlannedService
+    planned: PlannedService
     ports: tuple[tuple[Port, _VipClass], ...] = ()
 
 
@@ -78,7 +78,7 @@ class SharePlanner:
     def __init__(self, node: str) -> None:
         self._node = node
         self._plan = L2Plan()
-        self._known: dict[str, _ServicePorts] = {}
+        self._services: dict[str, _ServicePorts] = {}
         """The ports of each Service, by `namespace/name`."""
         self._eligible: dict[_VipClass, frozenset[str]] = {}
         """The eligible nodes of each class."""
@@ -90,13 +90,13 @@ class SharePlanner:
         """Read the Services that have changed.  Return whether that can change the shares."""
         has_changed = plan.grouped.groups != self._plan.grouped.groups or plan.cordoned != self._plan.cordoned
         for key, before, after in plan.list_changes(self._plan):
-            known = self._known.get(key)
+            known = self._services.get(key)
             if after is None:
-                del self._known[key]
+                del self._services[key]
             else:
-                self._known[key] = self._read(after)
+                self._services[key] = self._read(after)
             is_same_service = before is not None and after is not None and before.service == after.service
-            has_changed |= not is_same_service or known is None or known.ports != self._known[key].ports
+            has_changed |= not is_same_service or known is None or known.ports != self._services[key].ports
         self._plan = plan
         return has_changed
 
@@ -107,7 +107,7 @@ class SharePlanner:
         yet.
         """
         self.read_plan(plan)
-        vip_classes = {vip_class for each in self._known.values() for _, vip_class in each.ports}
+        vip_classes = {vip_class for each in self._services.values() for _, vip_class in each.ports}
         self._eligible = {vip_class: _find_eligible(vip_class, plan.grouped) for vip_class in vip_classes}
         earlier, self._weights = self._weights, {}
 
@@ -116,31 +116,32 @@ class SharePlanner:
         def share(vip_class: _VipClass, new: frozenset[str], sticky: bool) -> Share:
             nodes = self._eligible[vip_class].intersection(serving)
             # A cordoned node keeps its share until a new endpoint on another node can replace it.
-            if (staying := nodes - _find_nodes_to_leave(vip_class, plan.cordoned)) - new:
+            staying = nodes - _find_nodes_to_leave(vip_class, plan.cordoned)
+            if staying - new:
                 nodes = staying
             weights = _divide(nodes, dict(vip_class.endpoints), new)
             return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky)
 
-        new: dict[str, frozenset[str]] = defaultdict(frozenset)
+        waiting_nodes: dict[str, frozenset[str]] = defaultdict(frozenset)
         for endpoint in waiting:
-            new[endpoint.service] |= {endpoint.node}
+            waiting_nodes[endpoint.service] |= {endpoint.node}
         self.shares = {
-            port: share(vip_class, new[key], each.service.service.session_affinity == "ClientIP")
-            for key, each in self._known.items()
+            port: share(vip_class, waiting_nodes[key], each.planned.service.session_affinity == "ClientIP")
+            for key, each in self._services.items()
             for port, vip_class in each.ports
         }
 
     def find_weights(self, service: str) -> Weights:
         """Return the nodes that get the connections of a Service, and their weights."""
-        planned = self._known.get(service)
+        planned = self._services.get(service)
         return self.shares[planned.ports[0][0]].weights if planned and planned.ports else Weights()
 
     def find_test_ports(
-        self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
+        self, versions: AbstractSet[int], owners: Mapping[str, str | None]
     ) -> dict[str, list[Port]]:
         """Return for each node some ports to which a test SYN may go.
 
-        `versions`: the IP versions in which this node has an address, as True for IPv6 and False for IPv4.
+        `versions`: the IP versions in which this node has an address.
         `owners`: the owner of each VIP.
 
         The SYN-ACK comes from the VIP, and a switch may let only the owner of a VIP send from it.  So a test
@@ -157,15 +158,15 @@ class SharePlanner:
         return on_other_vips | on_own_vips
 
     def _group_testable_ports(
-        self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
+        self, versions: AbstractSet[int], owners: Mapping[str, str | None]
     ) -> dict[frozenset[str], dict[str | None, list[Port]]]:
         """Return the TCP ports that any address may connect to, by eligible nodes and by the VIP's owner."""
         groups: dict[frozenset[str], dict[str | None, list[Port]]] = defaultdict(dict)
-        for planned in self._known.values():
-            if planned.service.service.has_source_ranges:
+        for entry in self._services.values():
+            if entry.planned.service.has_source_ranges:
                 continue
-            for port, vip_class in planned.ports:
-                if port.protocol == "TCP" and (":" in port.address) in versions:
+            for port, vip_class in entry.ports:
+                if port.protocol == "TCP" and (6 if ":" in port.address else 4) in versions:
                     groups[self._eligible[vip_class]].setdefault(owners.get(port.address), []).append(port)
         return groups
 
@@ -173,8 +174,8 @@ class SharePlanner:
         """Return the `healthCheckNodePort` for each node with endpoints of a Service with policy Local."""
         return {
             ServiceOnNode(key, node): port
-            for key, each in self._known.items()
-            if each.service.service.is_local and (port := each.service.service.health_check_node_port)
+            for key, each in self._services.items()
+            if each.planned.service.is_local and (port := each.planned.service.health_check_node_port)
             for vip_class in {vip_class for _, vip_class in each.ports}
             for node in self._eligible[vip_class]
         }
@@ -193,14 +194,12 @@ class SharePlanner:
             counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
         ready = find_ready_nodes(planned.slices).intersection(counts)
-        ports = tuple(
-            (Port(vip.address, each.protocol, each.port), vip_class)
-            for vip in planned.vips
-            for vip_class in [_VipClass(vip.group, vip.only_on, vip.not_on, numbers, ready, service.is_local)]
-            for each in service.ports
-            if each.protocol in PROTOCOLS
-        )
-        return _ServicePorts(planned, ports)
+        supported = [port for port in service.ports if port.protocol in PROTOCOLS]
+        ports: list[tuple[Port, _VipClass]] = []
+        for vip in planned.vips:
+            vip_class = _VipClass(vip.group, vip.only_on, vip.not_on, numbers, ready, service.is_local)
+            ports += ((Port(vip.address, each.protocol, each.port), vip_class) for each in supported)
+        return _ServicePorts(planned, tuple(ports))
 
 
 def _add_test_ports(ports_by_node: dict[str, list[Port]], nodes: Iterable[str], ports: list[Port]) -> None:

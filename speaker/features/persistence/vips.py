@@ -71,11 +71,6 @@ def _replace_items(
     return replaced
 
 
-def read_services(plan: L2Plan, me: str, *, replies_to_pings: bool) -> ServiceFacts:
-    """Read all Services of a plan."""
-    return ServiceReader(me, replies_to_pings=replies_to_pings).read(plan)
-
-
 class ServiceReader:
     """Turns each new plan into `ServiceFacts`, and reads only the addresses of Services that have changed."""
 

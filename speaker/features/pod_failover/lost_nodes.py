@@ -90,6 +90,15 @@ class _Node:
     is_being_probed: bool = False
     due_at: float = 0.0
 
+    @property
+    def needs_probe(self) -> bool:
+        """True if a probe can tell something new.
+
+        While gossip reaches the speaker, only the port's first reply is needed.  Once gossip has lost the
+        speaker, silence means something only if the port has replied before.
+        """
+        return not self.has_replied if self.reachable else self.has_replied
+
 
 class LostNodes:
     """Finds the nodes that are down among the gossip members."""
@@ -135,10 +144,7 @@ class LostNodes:
             node.changes += 1
             node.accepted = 0
             node.lost_at = now
-            # Probe a lost speaker's node if its port has replied before: only then does silence mean
-            # anything.  Probe a reachable speaker's node if its port has never replied, to get that first
-            # reply.
-            node.due_at = now if node.has_replied is not node.reachable else math.inf
+            node.due_at = now if node.needs_probe else math.inf
 
     def due(self, now: float) -> list[Probe]:
         """Return the probes to start now."""
@@ -174,7 +180,7 @@ class LostNodes:
         node.has_replied |= result is not ConnectResult.TIMEOUT
         if probe.changes != node.changes:
             # The speaker was lost or came back during the probe.
-            node.due_at = now if node.has_replied is not node.reachable else math.inf
+            node.due_at = now if node.needs_probe else math.inf
         elif node.reachable and not node.has_replied:
             node.due_at = now + UNPROVEN_INTERVAL
         elif not node.reachable and result is ConnectResult.REFUSED:

@@ -65,7 +65,7 @@ Shares: TypeAlias = Mapping[Port, Share]
 class Table(NamedTuple):
     """The ID and the size of a table of shares."""
 
-    number: bytes
+    id: bytes
     rows: int
 
 
@@ -80,16 +80,16 @@ class Tables:
         """
         self._blocks: dict[Table, Entries] = {}
         """The entries of the map `shares` for each table.  One entry, a *block*, holds 16 rows."""
-        self._owners: dict[Table, list[bytes]] = {}
+        self._first_nodes: dict[Table, list[bytes]] = {}
         """The first node of each row."""
 
     def list_entries(self, shares: Shares) -> Contents:
         """Return the entries of `shares` and `sharing`, and update `of_ports` and `nodes_losing_rows`."""
         weights = {share.weights.table: share.weights for share in shares.values()}
-        tables = {number: Table(number, rows) for number, rows in choose_sizes(weights).items()}
+        tables = {table_id: Table(table_id, rows) for table_id, rows in choose_sizes(weights).items()}
         for table in tables.values():
             if table not in self._blocks:
-                self._compute(table, weights[table.number])
+                self._compute(table, weights[table.id])
         before = self.of_ports
         self.of_ports = {port: tables[share.weights.table] for port, share in shares.items()}
         changes = {(before[port], table) for port, table in self.of_ports.items() if port in before}
@@ -97,7 +97,7 @@ class Tables:
             node for old, new in changes if old != new for node in self._find_nodes_losing_rows(old, new)
         }
         self._blocks = {table: self._blocks[table] for table in tables.values()}
-        self._owners = {table: self._owners[table] for table in tables.values()}
+        self._first_nodes = {table: self._first_nodes[table] for table in tables.values()}
         blocks = (entry for entries in self._blocks.values() for entry in entries.items())
         return {"shares": dict(islice(blocks, MAX_BLOCKS)), "sharing": _list_sharing(shares)}
 
@@ -109,12 +109,12 @@ class Tables:
         for number, start in enumerate(range(0, len(rows), Bound.ROWS_IN_BLOCK)):
             part = slice(start, start + Bound.ROWS_IN_BLOCK)
             block = Block(b"".join(first[part]), b"".join(second[part]))
-            blocks[BlockKey(table.number, table.rows, number).pack()] = block.pack()
+            blocks[BlockKey(table.id, table.rows, number).pack()] = block.pack()
         self._blocks[table] = blocks
-        self._owners[table] = first
+        self._first_nodes[table] = first
 
     def _find_nodes_losing_rows(self, old: Table, new: Table) -> set[bytes]:
-        before, after = self._owners[old], self._owners[new]
+        before, after = self._first_nodes[old], self._first_nodes[new]
         if len(before) != len(after):
             return set(before)
         return {was for was, now in zip(before, after, strict=True) if was != now}
@@ -129,10 +129,9 @@ def _list_sharing(shares: Shares) -> Entries:
 
 def choose_sizes(tables: Mapping[bytes, Sized]) -> dict[bytes, int]:
     """Return the size of each table.  If there are too many, those with the fewest nodes shrink first."""
-    # `hashes`: the wanted number of rows for each node.  Lower it until all tables fit.
-    for hashes in (*SIZES, 4, 1, 0):
+    for rows_per_node in (*SIZES, 4, 1, 0):
         sizes = {
-            table: min((size for size in SIZES if size >= hashes * len(nodes)), default=SIZES[0])
+            table: min((size for size in SIZES if size >= rows_per_node * len(nodes)), default=SIZES[0])
             for table, nodes in tables.items()
         }
         if sum(sizes.values()) <= MAX_ELEMENTS:

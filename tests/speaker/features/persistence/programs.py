@@ -76,12 +76,14 @@ class Loaded:
 
     def write_vips(self, former="", settled=(), announced=None, scope=None):
         owners = dict.fromkeys(VIPS, node_id(former)) if former else {}
-        self.program.write({"vips": contents.list_vips(self.kept, owners, set(settled), announced, scope)})
+        inputs = contents.VipInputs(self.kept.vips, owners, set(settled), announced, scope)
+        self.program.write({"vips": contents.list_vips(inputs)})
 
     def write_shares(self, wanted):
         tables = shares.Tables()
         entries = tables.list_entries(wanted)
-        self.program.write({**entries, "ports": contents.list_ports(self.kept, wanted, tables.of_ports)})
+        inputs = contents.PortInputs(self.kept.ports, wanted, tables.of_ports, egress_ports={})
+        self.program.write({**entries, "ports": contents.list_ports(inputs)})
         self.choose(spreads=bool(wanted))
         self._shares = wanted
 

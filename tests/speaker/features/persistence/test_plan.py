@@ -213,21 +213,21 @@ def test_flows_must_leave_a_node_only_if_it_lacks_a_needed_pod(local, here, gone
     planned = make_plan(
         endpoint("b"), *here, local=local, ports=(ServicePort("TCP", 80), ServicePort("UDP", 80))
     )
-    ports = vips.read_services(planned, "a", replies_to_pings=True).ports
+    ports = vips.ServiceReader("a", replies_to_pings=True).read(planned).ports
     assert {port.protocol for port, flags in ports.items() if PortFlag.GONE in flags} == gone
     assert Port(IP, "UDP", 80) in ports
 
 
 def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
-    def find(planned, has_ipv6=False, owner=None):
+    def find(planned, ip_version=4, owner=None):
         planner = SharePlanner("a")
         planner.plan(planned, frozenset(), frozenset())
-        return planner.find_test_ports({has_ipv6}, {IP: owner})
+        return planner.find_test_ports({ip_version}, {IP: owner})
 
     assert find(make_plan(endpoint("b"), local=True)) == {"b": [HTTP]}
     assert find(make_plan(endpoint("b"))) == {name: [HTTP] for name in ALL}
     assert find(make_plan(endpoint("b"), has_source_ranges=True)) == {}
-    assert find(make_plan(endpoint("b")), has_ipv6=True) == {}
+    assert find(make_plan(endpoint("b")), ip_version=6) == {}
     assert find(make_plan(endpoint("b")), owner="b").keys() == {"a", "c"}, "a switch lets the owner send"
 
 
@@ -243,7 +243,7 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
         ALL,
         frozenset(),
     )
-    assert planner.find_test_ports({False}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]
+    assert planner.find_test_ports({4}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]
 
 
 @pytest.mark.parametrize(
@@ -258,15 +258,15 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
     ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
 )
 def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
-    kept = vips.read_services(planned, "a", replies_to_pings=True).vips
+    kept = vips.ServiceReader("a", replies_to_pings=True).read(planned).vips
     assert (IP in kept, kept.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
-    assert not any(vips.read_services(planned, "a", replies_to_pings=False).vips.values())
+    assert not any(vips.ServiceReader("a", replies_to_pings=False).read(planned).vips.values())
 
 
 def test_only_the_clients_that_a_service_admits_may_ping_it():
     ranges = ("192.0.2.7/24", "2001:db8::/32", "no range")
     planned = make_plan(endpoint("a"), has_source_ranges=True, source_ranges=ranges)
-    kept = vips.read_services(planned, "a", replies_to_pings=True)
+    kept = vips.ServiceReader("a", replies_to_pings=True).read(planned)
     assert kept.vips == {IP: VipFlag.PINGS_OF_SOME}
     assert [*kept.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
 

@@ -44,7 +44,8 @@ def steer(nodes, **texts):
     steering = plan_steering(sources, claims, set(), map(parse_address, PODS.values() if texts else ()))
     for node in nodes:
         entries = {"senders": steering.senders, "untranslated": steering.untranslated}
-        node.program.write(entries | {"ports": contents.list_ports(node.kept, {}, {}, steering.ports)})
+        inputs = contents.PortInputs(node.kept.ports, balanced={}, tables={}, egress_ports=steering.ports)
+        node.program.write(entries | {"ports": contents.list_ports(inputs)})
 
 
 @pytest.fixture
