@@ -1,8 +1,11 @@
 """Finds the *alternatives*: the other nodes that would get a Service's packets if routers avoided this node.
 
-A node that is cordoned, or has only terminating pods, should attract no new connections
-(`crier/election/moves.py`).  But routers move the open connections together with the new ones.  So the node
-asks them to prefer other nodes only if each of these would forward the open connections back to it.
+A node that is cordoned, or has only terminating pods, should attract no new connections.  But routers move
+the open connections together with the new ones.  So the node asks them to prefer other nodes only if each of
+these has connection persistence, and would forward the open connections back to it.
+
+A `Substitutes` is a set of other nodes with their BGP configuration, which can say whether one of them
+announces a Service.
 """
 
 from __future__ import annotations

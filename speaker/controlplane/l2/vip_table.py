@@ -66,8 +66,9 @@ def _prefer_common_nodes(
 ) -> tuple[GroupedVip, ...]:
     """Order the entries of Local Services whose pods differ.  The first one with a live candidate counts.
 
-    The first entry has the nodes that serve most Services, and older Services go first.  So a new Service
-    cannot draw the address away from the pods of an older one.
+    For example, `dns` has pods on node-1 and node-2, and the newer `mail` on node-2 and node-3.  Then the
+    first entry has only node-2, which serves both.  If that node fails, the entry of `dns` counts next.
+    Older Services go first, so a new Service cannot draw the address away from the pods of an older one.
     """
     if all(each.only_on == entries[0].only_on for each in entries):
         return entries

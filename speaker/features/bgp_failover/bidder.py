@@ -1,7 +1,12 @@
-"""Decides which MED this speaker's routes have.  Does no I/O.
+"""Decides which MED this speaker's BGP routes have, so that those of a dead node lose.  Does no I/O.
 
 Routers share the traffic only between routes with the same MED.  The lowest wins, and a missing MED counts as
-the lowest.  Each speaker publishes a `MedBid` by gossip, and follows these rules:
+the lowest.  For example, node-1, node-2 and node-3 announce 192.0.2.200 with the MED 1,000,000,000, and
+node-3 loses power.  The router keeps its route until the hold time ends.  But node-1 and node-2 learn of the
+death by gossip, and *outbid* node-3: they announce 999,999,999, and the router uses only their routes.
+
+Each speaker publishes a `MedBid` by gossip: its MED (`med`), a hash of the BGPPeers to which it is ready to
+send one (`peers`; 0 if it is not ready), and whether it really sends it (`is_sent`).  The rules:
 
 1. The MED is the lowest that any speaker has published.  So it only falls, and a speaker that was outbid by
    mistake adopts it.
@@ -12,7 +17,7 @@ the lowest.  Each speaker publishes a `MedBid` by gossip, and follows these rule
 5. They have none while a router may still have a route without MED from a speaker that no longer runs.  That
    route would get all the traffic.  Other speakers may not know of it, so this one says that it is not ready.
 
-Without a MED, the routes are those of a speaker without this feature.  So that is the answer to each doubt.
+Without a MED, the routes are those of a speaker without this feature.  So in any doubt, none is sent.
 """
 
 from __future__ import annotations
@@ -124,7 +129,9 @@ class Bidder:
     def _find_last_bid(self, published: MedBid, now: float, *, is_large: bool) -> MedBid:
         """Return what routers have from a speaker that was running until now."""
         med = published.med
-        if is_large and med:  # few speakers publish a MED that they adopt
+        # In a large cluster, most speakers adopt a new MED without publishing it, to save gossip.  So assume
+        # that this one had the lowest MED too, unless that is so new that it may not have arrived there.
+        if is_large and med:
             med = min(med, self._before_episode if now < self._episode_ends else self.lowest)
         # If this speaker sends no MED, the other one may have stopped to send it, too, and not have said so.
         return MedBid(published.peers, med, published.is_sent and self.bid.is_sent)

@@ -1,4 +1,9 @@
-"""Attaches BGP failover by gossip to the control plane.  `bidder.py` decides.
+"""Attaches BGP failover by gossip (`crier.dev/gossip-failover` on a BGPPeer) to the control plane.
+
+When a node dies, the other speakers announce their routes with a lower MED, so routers stop using the dead
+node's routes before the hold time ends.  `Bidder` decides on the MED, from the *bids* in the gossip metadata
+of the speakers that have sessions with these BGPPeers (`Participants`).  `Publisher` decides when this
+speaker's own bid goes into its metadata.
 
 A new MED goes straight to the BGP backend.  No route is planned again, so the time hardly depends on the
 number of Services.

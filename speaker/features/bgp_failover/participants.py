@@ -1,6 +1,7 @@
-"""Finds the BGPPeers with failover by gossip, and the speakers that have sessions with them.  Does no I/O.
+"""Finds the BGPPeers with `crier.dev/gossip-failover`, and the speakers that have sessions with them.
 
-The failure of any other node is no reason to announce the routes again.
+When one of these speakers' nodes dies, the others announce their routes again with a lower MED, so that the
+dead node's routes lose.  The failure of any other node is no reason for that.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Participants:
         self.peers = tuple(peers)
         self.names = frozenset(peer.name for peer in self.peers)
         self.digest = (zlib.crc32(" ".join(sorted(self.names)).encode()) or 1) if self.names else 0
-        """The value of `MedBid.peers`."""
+        """A hash of the names, by which speakers check that they mean the same BGPPeers; 0 for none."""
         valid, _ = read_bgp_peers(self.peers, {}, None)
         # An invalid BGPPeer stays in use in its last valid version, which may select any node.
         self._valid = valid if len(valid) == len(self.peers) else None

@@ -1,4 +1,7 @@
-"""Decides when this speaker's bid goes into its gossip metadata.  Does no I/O.
+"""Decides when this speaker's *bid* goes into its gossip metadata.  Does no I/O.
+
+For BGP failover by gossip, all speakers must send the same MED.  A bid has the speaker's MED (`med`), and its
+readiness: to which BGPPeers it can send a MED (`peers`), and whether it does (`is_sent`).
 
 Each change of the metadata is a message to every speaker.  All speakers change their bids at the same moment,
 so 1,000 of them would send a million messages.  In a large cluster they therefore wait in the order of their

@@ -1,7 +1,20 @@
 """Egress SNAT (`--egress`): the pods of a Service with `crier.dev/egress` send from the Service's VIP.
 
-Each node SNATs its own pods, with source ports that no other node uses.  Replies arrive at the VIP's owner,
-whose BPF program forwards each to the node that has its port.  See docs/egress-internals.md.
+Each node SNATs its own pods, so all nodes send from the same address.  But replies arrive only at the node
+that announces the VIP.  To tell where a reply belongs, the nodes divide the VIP's source ports into blocks of
+256, and each lists its blocks in its Kubernetes Lease.
+
+For example, the Service `mail` has 192.0.2.25, which node-1 announces.  Its pod 10.244.2.7 runs on node-2,
+and connects to 203.0.113.9:25:
+
+1. node-2 has written into its Lease that it holds the ports 40960 to 41215.  Its nftables table gives the
+   connection the source 192.0.2.25:41000.
+2. The server replies to 192.0.2.25:41000, so the reply arrives at node-1.
+3. node-1's speaker has read the Lease, and has put the block into a BPF map.  The BPF program of connection
+   persistence forwards the frame to node-2, whose conntrack translates it back to 10.244.2.7.
+
+If the VIP moves to node-3, the connection goes on, because every node has the same map.  `ports.py` explains
+how nodes get their blocks without a coordinator, and docs/egress-internals.md has the rest.
 
 These modules do I/O:
 

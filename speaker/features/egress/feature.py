@@ -1,11 +1,12 @@
 """Runs egress SNAT (`--egress`) in the control plane: feeds the planner, and writes its results.
 
-The pods of a Service with `crier.dev/egress` send from the Service's VIP.  Each change of Services, pods or
-Leases leads to three writes:
+The pods of a Service with `crier.dev/egress` send from the Service's VIP.  All nodes share that address, so
+each *claims* its own source ports, and any node can tell from a reply's port where it must go.  Each change
+of Services, pods or Leases leads to three writes:
 
-- this node's *claim* of source ports, to its Lease;
+- this node's claim, to its Kubernetes Lease;
 - the nftables table with the SNAT rules.  It expires some minutes after the last speaker;
-- the *steering*: the BPF maps with which any node forwards a reply to the node that has its port.
+- the *steering*: the BPF maps with which this node forwards a reply to the node that has its port.
 
 A second task scans conntrack, to count the ports in use and to find lost replies.
 

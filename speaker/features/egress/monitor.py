@@ -1,12 +1,15 @@
 """Watches egress SNAT on this node for faults, and reports them as status, Events and metrics.
 
-It combines two sources.  Scans of conntrack show which SNATed flows get replies.  The BPF program on the LAN
-interfaces shows which replies reach the node, and which pods *bypass* netfilter and so send from their own
-address.  `evidence.py` judges the replies, and `problems.py` words the results.
+Egress SNAT gives pods their Service's VIP as source.  That can fail in two ways that no error shows:
 
-Egress SNAT gives pods their Service's VIP as source.  A few flows are *watched* over several scans, and a
-*verdict* sums up the replies to one VIP.  A *doubt* is a network from which this node's routes suggest no way
-back to the VIP.  The `ClusterBoundary` tells the destinations that get SNAT from those in the cluster.
+- The replies get lost.  Scans of conntrack show which flows get none, and the BPF program on the LAN
+  interfaces shows whether a reply has at least reached the node.  `evidence.py` follows a few *watched* flows
+  over several scans, and sums them up in a *verdict* for each VIP.
+- The network plugin sends a pod's packets past netfilter, so they get no SNAT.  The BPF program notes such
+  packets, and the pod then counts as *bypassing*.
+
+A *doubt* is a network from which this node's routes suggest no way back to the VIP.  The `ClusterBoundary`
+tells the destinations that get SNAT from those in the cluster.  `problems.py` words the results.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Finds for each pod of this node the Service whose VIP becomes its source address, for egress SNAT.
+"""Finds for each pod of this node the Service whose VIP becomes its source address.  Does no I/O.
 
-A `Source` is a Service with the annotation `crier.dev/egress`, together with its VIPs.  Does no I/O.
+The annotation `crier.dev/egress` makes the pods of a Service send from the Service's VIP (SNAT).  A `Source`
+is such a Service, with its VIPs and the selector of its pods (`request.selector`).
 """
 
 from __future__ import annotations

@@ -1,24 +1,28 @@
 """Claims the blocks of SNAT source ports that this node may use with one VIP.  Does no I/O.
 
 All nodes SNAT to the same VIP, and a reply is forwarded to a node by its destination port.  So each block of
-256 ports must belong to one node.  There is no coordinator.  The API server's order of Lease updates decides:
+256 ports must belong to one node.  Each node lists its blocks, its *claim*, in its Kubernetes Lease.  There
+is no coordinator: the API server puts all updates of Leases into one order, and each watch delivers them so.
 
 1. The node lists free blocks as `requested` in its own Lease.
-2. It waits until its Lease watch delivers that update.  By then it has seen every earlier request.
+2. It waits until its watch delivers that update.  By then it has seen every earlier request.
 3. It moves the blocks that no other node has listed to `held`, and starts again if it needs more.
 
-A node holds the blocks that it gives to new flows, and those in which conntrack scans still find flows.  The
-only node with pods holds `CATCH_ALL`, all unclaimed blocks, so that SNAT can preserve source ports.  When a
-second node appears, the first claims the blocks of its flows, and then releases `CATCH_ALL`.
+For example, node-1 and node-2 both request block 160, the ports 40960 to 41215, and node-1's update is first.
+node-1 sees its own update without a rival, and holds the block.  node-2 sees node-1's update before its own,
+and requests another block.  Each request has a *serial* above all that the node has seen.  That decides if
+two nodes hold one block anyway, because one took the other for dead: the higher serial wins.
 
-With several nodes, half of the blocks are split evenly, and the other half goes to nodes on demand.  A block
-cannot move while it has a flow.  So a node packs new flows into a few blocks, and keeps the remainder of its
-share as a *reserve* for bursts, which is usually idle and can be released at once.
+How many blocks a node wants depends on the other nodes:
 
-New flows use a newly claimed block only after all nodes know of it (`propagation.py`).
+- While only one node has pods of the Service, it holds `CATCH_ALL`, which stands for all unclaimed blocks.
+  Then SNAT can preserve the pods' source ports.  When a second node appears, the first looks up in conntrack
+  which blocks have flows, claims these by number, and releases `CATCH_ALL`.
+- With several nodes, half of the blocks are split evenly, and the other half goes to nodes on demand.  A
+  block cannot be released while it has a flow.  So a node packs new flows into a few blocks, and keeps the
+  remainder as a *reserve* for bursts, which is usually idle and can be released at once.
 
-`Blocks` is a bitmask with one bit for each block, and one more for `CATCH_ALL`.  Each request has a *serial*
-above all that the node has seen.  If two nodes hold a block, the higher serial wins.
+A set of blocks (`Blocks`) is a bitmask: bit n is block n, and bit 256 is `CATCH_ALL`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Finds the Services with `crier.dev/egress`, whose pods are SNATed to the Service's VIPs.  Does no I/O.
 
-Such a Service is called a *source* here, because it gives its pods their source address.
+Such a Service is called a *source* here, because it gives its pods their source address.  The input is the
+`L2Plan`, the speaker's list of all Services with their addresses.
+
+SNAT must not assign a port on which a Service of the same VIP listens, or a reply would look like a client's
+packet.  The exception is a pod that sends from its own Service's UDP port, as SIP does, which may keep it.
 """
 
 from __future__ import annotations

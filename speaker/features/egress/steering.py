@@ -1,11 +1,11 @@
 """Plans the BPF maps with which a node forwards each reply of egress SNAT to the right node.  Does no I/O.
 
 Egress SNAT gives pods their Service's VIP as source.  Replies arrive at the node that announces the VIP, but
-the pod may be on any node.  Each node lists its blocks of source ports, its *claim*, in its Lease.  So the
-reply's destination port says which node must get it.
+the pod may be on any node.  So each node lists the blocks of 256 source ports that it uses, its *claim*, in
+its Lease.  If node-2 lists the ports 40960 to 41215 of 192.0.2.25, a reply to 192.0.2.25:41000 goes there.
 
-A claim has *held* and *requested* blocks, and a *serial* that is higher for a newer claim.  The block
-`CATCH_ALL` means all blocks that no node has listed.
+A claim has the blocks that the node *holds*, those that it has only *requested* so far, and a *serial* that
+is higher for a newer claim.  The block `CATCH_ALL` means all blocks that no node has listed.
 """
 
 from __future__ import annotations

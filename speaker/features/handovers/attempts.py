@@ -1,4 +1,6 @@
-"""Samples the clients' SYNs and UDP datagrams for some VIPs, and looks up their outcome in conntrack.
+"""Samples the clients' *attempts*, their SYNs and UDP datagrams, and looks up their outcome in conntrack.
+
+`client_watch.py` uses it for the VIPs that have just moved to this node, to see whether clients get replies.
 
 The packet sockets see a packet after the BPF program, which has forwarded those of other nodes' flows, and
 before the firewall.  So an attempt that the firewall drops is seen, although it leaves no conntrack entry.
@@ -30,7 +32,7 @@ _HEADERS: Final = {4: struct.Struct("!9xB2x4s4sHH"), 6: struct.Struct("!6xBx16s1
 
 
 class AttemptSampler:
-    """The packet sockets for the VIPs on probation: one for each interface and IP version."""
+    """The packet sockets for the sampled VIPs: one for each interface and IP version."""
 
     def __init__(self) -> None:
         self._sockets: dict[tuple[str, int], socket.socket] = {}
@@ -38,6 +40,7 @@ class AttemptSampler:
 
     def watch(self, interfaces: Mapping[str, Iterable[str]]) -> None:
         """Sample the packets for these VIPs, each on its interfaces, and for no others."""
+        # A socket filter is short, so it passes whole *blocks* of neighboring addresses, in a few ranges.
         blocks: dict[tuple[str, int], set[int]] = {}
         for vip, names in interfaces.items():
             address = ip_address(vip)

@@ -1,6 +1,11 @@
 """Watches the clients of the VIPs that have just moved to this node, and reports those that get no replies.
 
-`probation.py` has the rule.  The task sleeps while no VIP is on probation.
+A node can pass all tests of other nodes, and still fail real clients, for example by a firewall rule.  So
+for two minutes after the controller has moved a Service here, the Service is on *probation*.  This task
+samples the clients' *attempts*, their SYNs and UDP datagrams, and looks up in conntrack whether they got a
+reply.  If they did not, and the VIP's former owner still works, it lists the clients in an annotation of the
+Service's ServiceL2Status.  The former owner confirms that it has served them, and the controller moves the
+VIP back.  `probation.py` has the exact rule.  The task sleeps while no Service is on probation.
 """
 
 from __future__ import annotations

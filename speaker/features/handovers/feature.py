@@ -1,4 +1,9 @@
-"""Attaches the tests before and after a move to the control plane."""
+"""Attaches the checks around a planned move of a VIP, such as after a cordon, to the control plane's hooks.
+
+Before the move, `HandoverReporter` tests the target node.  After it, `ClientWatch` on the new node reports
+clients that get no replies, and `FormerOwner` on the old node confirms that they used to.  The controller
+reads these reports, and moves the VIP or moves it back.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
 """Confirms that clients which get no replies on a VIP's new owner got replies on this node, the former owner.
 
-A client's TCP connection counts only with a complete handshake, which nobody can forge for another host.
-`probation.py` has the whole rule.
+For two minutes after a move, the *probation*, the new owner lists such clients in the field `unanswered` of
+the Service's ServiceL2Status, as in `TCP/443/198.51.100.7`.  But anybody can forge SYNs that stay unanswered.
+So this node looks the clients up in its conntrack, and the controller moves the VIP back only if it finds
+one.  A TCP connection counts only with a complete handshake, which nobody can forge for another host.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Tells the controller which VIPs of this node can move to another node without harm.
 
-Each *round* runs the tests that `SafeHandovers` asks for, finds the handovers that would reset no connection,
-and writes them into annotations of the Services' ServiceL2Statuses.  It also tells the data plane which node
-gets each of these VIPs if the speaker stops before they have moved.
+A VIP *waits* when it should leave this node, for example after a cordon.  A *handover* is its move to one
+*target* node.  That is *safe* if the target has accepted a test SYN, and if no connection would be reset:
+either the target forwards open connections back to this node, or the VIP is *idle* and has none.
 
-The task sleeps while no VIP should leave this node.
+Each *round* runs the tests that `SafeHandovers` asks for, and writes the safe handovers into annotations of
+the Services' ServiceL2Statuses.  It also tells the data plane which node, the *successor*, gets each of these
+VIPs if the speaker stops before they have moved.  The task sleeps while no VIP waits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Writes the annotations with which speakers report about moves into a ServiceL2Status."""
+"""Writes the annotations of a ServiceL2Status in which speakers tell the controller how a VIP's move goes.
+
+Before a move they name a safe target (`reporter.py`), and afterwards the clients that get no replies.
+"""
 
 from __future__ import annotations
 

@@ -1,18 +1,18 @@
 """The state machine of connection persistence's BPF program.  Does no I/O.  Times are in seconds.
 
-A new speaker attaches its program in front of the *predecessor*, the program that the previous speaker has
-left.  The new program goes through these modes:
+The program forwards packets of open connections to the node that has them.  It stays attached when a speaker
+ends.  So a new speaker finds the old program, the *predecessor*, still at work, and attaches its own in front
+of it.  The new program goes through these modes:
 
-    STANDBY       it only learns flows, while the speaker tests the layer 2 paths to the other nodes
+    STANDBY       it only learns flows, while the speaker tests which other nodes it reaches in layer 2
     TAKING_OVER   it forwards packets, and the predecessor is being detached
     ACTIVE        it works alone
 
 Until the takeover, the node is not *ready*: it takes no VIPs and announces no routes, because it would reset
-other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it any
-more.
+other nodes' connections.  If persistence is turned off, the program is removed when no flow needs it.
 
-The program forwards packets of open connections to the node that has them.  A *plan* is the speaker's list of
-VIPs, computed from the API.  `manager.py` calls the `note_*` methods, and acts on the decisions.
+`manager.py` calls the `note_*` methods, and acts on the decisions.  A *plan* is the speaker's list of VIPs,
+so the first plan shows that the speaker has read the API.
 """
 
 from __future__ import annotations

@@ -1,16 +1,19 @@
 """Tracks to which peers this node can forward packets in layer 2, for connection persistence.  Does no I/O.
 
-The BPF program *searches* for an unknown flow by forwarding its packet to the peers in turn.  A *path* leads
-from one interface of this node to a MAC address of a peer.  It exists when the peer's program returns a test
-frame with a foreign source address, as a client's packets have.  So no MAC address is guessed, and a switch
-that drops such frames is noticed.  A path is
+When a packet of an unknown flow arrives, the BPF program forwards it to the peers in turn, until one has the
+flow.  It may use only tested *paths*: a path leads from one interface of this node to a MAC address of a
+peer.  The test is a frame with a foreign source IP address, as a client's packets have, which the peer's
+program returns.  So no MAC address is guessed, and a switch that drops such frames is noticed.
 
-- *up* while its tests get replies;
-- *silent* after `MAX_MISSES` tests without one, or when gossip loses the peer.  Its connections wait;
-- *dead*, and forgotten, after `--connection-wait` seconds of silence.  That wait is for hiccups.  A node that
-  has announced its shutdown will not come back, so it gets only `SHUTDOWN_WAIT`.
+The life of the path from eth0 to node-2, which loses power:
 
-With `--balance`, a peer *serves*, and so gets new connections, only while it also accepts a test SYN for a
+    0 s      Gossip has node-2's MAC addresses.  One of them returns a test frame, so the path is *up*.
+    60 s     Gossip loses node-2, or `MAX_MISSES` tests get no reply.  The path is *silent*.  Packets of
+             node-2's connections are dropped and not reset, because node-2 may only have a hiccup.
+    65 s     `--connection-wait` has passed.  The path is *dead* and is forgotten, so the clients get resets.
+             If node-2 had announced its shutdown, that would happen after `SHUTDOWN_WAIT`.
+
+With `--balance`, a peer also gets new connections, but only while it *serves*: it accepts a test SYN for a
 Service over the path.
 
 A switch sends the frames for a MAC address to the port where it has last seen it.  So no test is sent from or
@@ -118,7 +121,7 @@ class _Path(Struct):
     listening: frozenset[bytes] = frozenset()
     """All MAC addresses of the node that have replied.  It may have several interfaces on one LAN."""
     confirms: bool = False
-    """True if the peer's program can report that it has a UDP flow, which it does with the signal CONFIRM."""
+    """True if the peer's program is new enough to confirm that it has the flow of a forwarded datagram."""
     serves: bool = False
     """True if the peer accepts test SYNs."""
     port_index: int = 0
@@ -280,7 +283,7 @@ class Paths:
             self.version += 1
 
     def prefer(self, nodes: Iterable[bytes], now: float) -> None:
-        """Search these nodes first: they have just lost a VIP or a share, but still have its connections."""
+        """Search these nodes first: they have just lost a VIP or new flows, but keep the open ones."""
         if found := dict.fromkeys(nodes, now):
             self._preferred_at = {
                 node: at for node, at in (self._preferred_at | found).items() if node in self._members
@@ -292,7 +295,7 @@ class Paths:
     ) -> list[Probe]:
         """Apply the numbers of the tests that got a reply.  Return the SYNs among them, which need a reset.
 
-        `confirming`: the tests whose replies say that the peer knows the signal CONFIRM.
+        `confirming`: the tests whose replies say that the peer can confirm UDP flows (`_Path.confirms`).
         """
         replied = set(numbers)
         accepted_syns: list[Probe] = []

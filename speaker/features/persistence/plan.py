@@ -1,10 +1,13 @@
 """Plans `--balance`: which nodes get the new flows of each Service port, and with which weights.
 
-With `--balance`, a VIP's *owner*, the node that responds to ARP and NDP for it, forwards new connections to
-other nodes.  A node is *eligible* for a VIP if the L2Advertisements and the Service's traffic policy allow
-it.  It gets a *share* of the flows if it is also *serving*: tests have shown that it accepts forwarded
-connections.  A cordoned node gets no share while its VIPs should leave it (`crier/election/moves.py`), unless
-no other node serves.  Shares apply only to new flows, so its open connections continue.
+With `--balance`, the node that replies to ARP for a VIP, its *owner*, forwards new connections to other
+nodes.  For example, a Service with the policy Local has one pod on node-1 and three on node-2.  Its port gets
+the weights node-1: 1 and node-2: 3, and a node's part of the flows is its *share*.  A node has none
+
+- if it is not *eligible*: the L2Advertisements or the Service's traffic policy exclude it;
+- if it is not *serving*: it has not accepted a test SYN that was forwarded to it;
+- while its endpoint is *waiting*: the pod is new, and the node's kube-proxy does not know it yet;
+- if it is cordoned, and another node can take the connections.  Its open connections continue.
 
 The input is the `L2Plan`, the speaker's list of Services and VIPs.  Its `grouped.groups` are the sets of
 nodes that L2Advertisements select, which many VIPs have in common.  Does no I/O.

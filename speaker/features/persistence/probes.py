@@ -1,7 +1,7 @@
 """Encodes and sends the frames with which connection persistence tests its paths to other nodes.
 
 There are two kinds: a test of the path itself, which the peer's BPF program returns, and with `--balance` a
-SYN for a Service, which the peer's kernel accepts.  The frame's TTL is a `Signal` for the peer's program.
+SYN for a Service, which the peer's kernel accepts.  The frame's TTL tells the peer's program what to do.
 The local BPF program records the replies.
 
 A *path* leads from an interface of this node to a peer's MAC address, and carries the packets of connections

@@ -1,8 +1,10 @@
 """Builds the `/status` texts and the metrics of connection persistence and `--balance`.
 
-One BPF program does both.  It *searches* for an unknown flow by forwarding its packet to the peers, and each
-such frame is a *question*.  A *path* is a tested layer 2 route to a peer.  With `--balance`, a node's *share*
-is its part of the new flows.  In metrics and JSON, persistence is called `keep` and `keeping`.
+One BPF program does both.  It forwards a packet of an unknown flow to the other nodes in turn, until one has
+the flow.  The metrics call that a *search*, each of its frames a *question*, and the copy of a UDP datagram
+that is kept meanwhile a *spare*.  A *path* leads to another node's MAC address, and has passed a test.  With
+`--balance`, a node's *share* is its part of the new flows.  In metrics and JSON, persistence is called `keep`
+and `keeping`.
 """
 
 from __future__ import annotations

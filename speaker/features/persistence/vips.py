@@ -171,8 +171,8 @@ class Owners:
         self.owned: frozenset[str] = frozenset()
         """The VIPs of this node."""
         self.former: dict[str, bytes] = {}
-        """The owner of each VIP, or the one before if it is this node.  So the kernel knows where to search
-        first before this node takes a VIP over."""
+        """For each VIP, the ID of the last other node that has owned it, which may still own it.  If this
+        node takes the VIP over, the open connections are there, so a search begins there."""
 
     def update(self, statuses: tuple[VipStatus, ...]) -> set[bytes]:
         """Read the data plane's newest report.  Return the peers that have lost a VIP to another peer."""
@@ -182,7 +182,7 @@ class Owners:
         owned = {address for address, owner in owners.items() if owner == self._me}
         if owned != self.owned & changed:
             self.owned = (self.owned - changed) | owned
-        # Of the changed VIPs, one that this node owns, or that has no owner, keeps its former entry.
+        # A VIP that still exists keeps its entry, unless its new owner is another node.
         outdated = {address: self.former[address] for address in changed if address in self.former}
         current = {address: node for address, node in outdated.items() if address in owners}
         current |= {

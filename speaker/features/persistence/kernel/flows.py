@@ -1,8 +1,9 @@
 """Cleans, grows, fills and counts the BPF tables in which connection persistence tracks flows.
 
-`connections` has the TCP and SCTP flows, and `streams` the UDP flows.  Each starts as one small table, and
-gets a second one when needed, which the program finds in the map `overflow`.  `clients` has the clients with
-session affinity.
+The BPF program adds an entry for each flow to a VIP, and this module does what needs a loop or a new map.
+The map `connections` has the TCP and SCTP flows, and `streams` the UDP flows.  Each starts as one small
+table, and gets a second one when needed, which the program finds in the map `overflow`.  `clients` has the
+clients with session affinity.
 
 An entry says that this node serves the flow (`NO_NODE`), or names the node that does.  A flow is *adopted* if
 it was copied from conntrack, and the program has seen none of its packets yet.
