@@ -137,7 +137,8 @@ def _exceeds_mtu(_: Reboot, flow: Flow, harm: Harm, history: History, __: Health
     """Return whether the segment that got no response was too large for a node to which it was sent."""
     if harm.kind is HarmKind.NEEDS_CORDONED or harm.request is None:
         return False
-    copies = (each for each in flow.frames if each.to_vip and each.number == harm.request.number)
+    to_nodes = (each for each in flow.frames if each.to_vip and each.receiver in history.network.nodes)
+    copies = (each for each in to_nodes if each.number == harm.request.number)
     return any(each.size > history.network.mtu_of(each.receiver) for each in copies)
 
 

@@ -131,6 +131,6 @@ class PlayedConnection:
     def send(self, flags="A", node="a", *, offset=0, data=b"", silent=""):
         return self.lan.send(to(self.vip) / self.segment(flags, offset) / data, node, silent=silent)
 
-    def answer(self, flags="A"):
-        segment = TCP(sport=PORT, dport=self.port, flags=flags, seq=6, ack=self.NEXT_BYTE)
+    def answer(self, flags="A", sequence=6):
+        segment = TCP(sport=PORT, dport=self.port, flags=flags, seq=sequence, ack=self.NEXT_BYTE)
         assert self.lan[self.node].transmit(back(self.vip) / segment) == GO_ON

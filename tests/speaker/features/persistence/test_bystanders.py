@@ -113,6 +113,16 @@ def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played, a
     assert connection.send(offset=100).end == "c"
 
 
+def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_on(played):
+    """Both b and c have replied to a SYN.  The client's first segment acknowledges the SYN-ACK of c."""
+    connection = played.connect(VIPS[0], "c")
+    assert connection.send("S", "b", offset=-1).end == "b"
+    connection.node = "b"
+    connection.answer("SA", sequence=2_000_000_000)
+    arrange(played, "bc")
+    assert connection.send().end == "c"
+
+
 def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(played):
     connection = PlayedConnection(played, VIPS[0], 9)
     connection.send("S", offset=-1)

@@ -166,6 +166,15 @@ static __always_inline bool has_missed_first_bytes(const struct flow *flow, cons
     return flow->flags & FLOW_AFTER_SYN && packet->sequence - flow->next_byte > 1;
 }
 
+/* Returns true if the client acknowledges another SYN-ACK than the one that this node has sent.  The client has
+ * repeated its SYN, and another node has the connection.  This node's kernel would drop or reset it. */
+static __always_inline bool follows_other_syn_ack(const struct flow *flow, const struct packet *packet)
+{
+    if (!(flow->flags & FLOW_AFTER_SYN) || !flow->since || !(packet->tcp_flags & ACK))
+        return false;
+    return packet->acknowledged - flow->since > MAX_IN_FLIGHT;
+}
+
 static __always_inline enum claim claim_recent(struct frame *frame)
 {
     const struct packet *packet = &frame->packet;
@@ -175,7 +184,7 @@ static __always_inline enum claim claim_recent(struct frame *frame)
     if (packet->kind == KIND_ERROR)
         return CLAIM_YES;
     /* Otherwise a forged SYN would pull a connection away from the node that has it. */
-    if (!is_in_sequence(flow, packet))
+    if (!is_in_sequence(flow, packet) || follows_other_syn_ack(flow, packet))
         return CLAIM_NO;
     if (has_missed_first_bytes(flow, packet)) /* the client repeats them, or the entry expires */
         return CLAIM_UNSURE;
@@ -281,10 +290,12 @@ static __always_inline void learn_from_server(struct frame *frame)
     struct flow *flow = bpf_map_lookup_elem(&recent, &packet->key);
     if (flow) {
         note_answer(frame, flow);
-        if ((packet->tcp_flags & (SYN | ACK)) == (SYN | ACK))
+        if ((packet->tcp_flags & (SYN | ACK)) == (SYN | ACK)) {
+            flow->since = packet->sequence;
             set_flags(flow, FLOW_AFTER_SYN);
-        else
+        } else {
             clear_flags(flow, FLOW_AFTER_SYN);
+        }
         flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
     }
 }

@@ -220,7 +220,8 @@ enum flow_flag {
 struct flow {
     node_t node;     /* 0 if this node serves the flow; otherwise the node that got its last packet */
     __u32 expires;   /* CLOCK_MONOTONIC in seconds */
-    __u32 since;     /* UDP: the time of the first packet.  TCP: since then the server has not replied */
+    __u32 since;     /* UDP: the time of the first packet.  TCP: since then the server has not replied.
+                      * With FLOW_AFTER_SYN: the sequence number of this node's SYN-ACK; 0 if it is unknown */
     __u32 next_byte; /* TCP: the sequence number that the server expects.  UDP: since then it has not replied */
     __u16 repeats;   /* TCP: how often the client has sent this byte in vain.  UDP: in how many seconds it has sent */
     __u16 flags;     /* enum flow_flag */
