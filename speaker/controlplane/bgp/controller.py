@@ -163,7 +163,7 @@ class BgpController:
         before = self._config.active
         self._config.update(self._read_objects(), pools, node, self._read_errors())
         self._report_faults()
-        if self._config.active is not before:
+        if self._config.active is not before and self._native is not None:
             self._report_unsupported()
         if node.drain_fault != self._drain_fault:
             self._drain_fault = node.drain_fault
@@ -359,13 +359,13 @@ class BgpController:
         self._reported_faults = faults
 
     def _report_unsupported(self) -> None:
-        """Warn about BFDProfiles with echo mode."""
+        """Warn about BFDProfiles with echo mode, which only FRR has."""
         assert self._config.active is not None
         profiles = {peer.bfd.name for peer in self._config.active.peers if peer.bfd and peer.bfd.echo_mode}
         for name in sorted(profiles):
             why = f"{name}: spec.echoMode: echo mode is not supported, BFD runs in asynchronous mode"
             log.warning("bfd_echo_not_supported", profile=name)
-            if self._native and (reference := self._reference(config.PROFILE, name)) is not None:
+            if (reference := self._reference(config.PROFILE, name)) is not None:
                 self._record(events.not_supported(reference, why))
 
     def _reference(self, kind: str, name: str) -> Reference | None:

@@ -6,6 +6,7 @@ import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock, call
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ import yaml
 from crier.kube import resources
 from crier.kube.resources import Resource
 from speaker.controlplane.bgp.frr.k8sdocument import FRR_CONFIGURATIONS
+from speaker.controlplane.bgp.native import NativeBackend
 from tests.bgp_lite.rig import Bird, rig
 from tests.speaker.controlplane.bgp.frr import rig as frr
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
@@ -97,3 +99,15 @@ async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
         with trio.fail_after(PATIENCE):
             await cluster.api.delete(resources.BGP_PEERS, "tor", namespace=SPACE)
             await until(prefixes, lambda found: found == [])
+
+
+@pytest.mark.parametrize(("bgp_type", "warns"), [("native", True), ("frr-k8s", False)])
+async def test_only_the_native_backend_warns_of_echo_mode(cluster, monkeypatch, bgp_type, warns):
+    log = MagicMock()
+    monkeypatch.setattr("speaker.controlplane.bgp.controller.log", log)
+    monkeypatch.setattr(NativeBackend, "apply", MagicMock())  # no session is opened
+    await cluster.make(resources.BFD_PROFILES, "echo", SPACE, spec={"echoMode": True})
+    await cluster.api.patch(resources.BGP_PEERS, "tor", {"spec": {"bfdProfile": "echo"}}, namespace=SPACE)
+    async with running(cluster, f"--bgp-type={bgp_type}") as speaker:
+        await until(lambda: speaker.program.bgp.planned)
+    assert (call("bfd_echo_not_supported", profile="echo") in log.warning.call_args_list) is warns
