@@ -25,3 +25,14 @@ def test_common_nodes_come_first_and_then_those_of_the_oldest_service(oldest_fir
         table.replace(key, (), (GroupedVip("192.0.2.1", (key,), 0, "192.0.2.1", "", nodes and tuple(nodes)),))
     table.finish(created.get)
     assert [each.only_on and "".join(each.only_on) for each in table.vips] == entries
+
+
+def test_a_service_that_leaves_a_shared_address_is_no_longer_listed_for_it():
+    dns, mail = (GroupedVip("192.0.2.1", (key,), 0, "192.0.2.1") for key in ("default/dns", "default/mail"))
+    table = VipTable()
+    table.replace("default/dns", (), (dns,))
+    table.replace("default/mail", (), (mail,))
+    table.finish(lambda _: "")
+    table.replace("default/mail", (mail,), ())
+    table.finish(lambda _: "")
+    assert table.vips == (dns,)

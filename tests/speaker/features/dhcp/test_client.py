@@ -96,6 +96,18 @@ def test_without_a_nak_another_address_is_accepted_only_after_the_expiry():
     assert lan.lease.grant.address == OTHER
 
 
+def test_a_nak_for_an_offer_does_not_refuse_the_present_address():
+    def offer_and_take_back(message):
+        if message.type is DISCOVER:
+            return OFFER, OURS
+        return (NAK, IPv4Address(0)) if lan.sent[-2:][0][1].type is DISCOVER else None
+
+    lan = Lan(HELD)
+    lan.run(60, offer_and_take_back)
+    assert lan.lease.problem == f"the DHCP server {SERVER} refuses {OURS}"
+    assert lan.lease.holds(OURS)
+
+
 def test_a_server_that_returns_during_a_discover_does_not_move_an_expired_lease():
     lan = Lan(HELD)
     lan.run(7200, silence)

@@ -1,0 +1,11 @@
+"""A speaker whose role is that of an earlier version, and so may not read Cilium's DaemonSet."""
+
+from unittest.mock import AsyncMock, MagicMock
+
+from crier.kube.errors import Forbidden
+from speaker.features.node_entries.cilium import find_dropping_cilium
+
+
+async def test_a_speaker_without_the_permission_reports_no_cilium_instead_of_failing():
+    api = MagicMock(get=AsyncMock(side_effect=Forbidden(403, "Forbidden", "daemonsets.apps is forbidden")))
+    assert await find_dropping_cilium(api) == ""
