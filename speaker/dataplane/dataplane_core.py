@@ -67,6 +67,7 @@ from speaker.dataplane.ownership.effects import (
     SendGossip,
 )
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
+from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
@@ -77,6 +78,7 @@ from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.monitor import Query
 from speaker.dataplane.self_check.rounds import SelfChecks
 from speaker.dataplane.settings import DataPlaneSettings
+from speaker.ipc.connectivity import LARGE
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, MedBid, Vip
 
 _FLUSH_FIRST: Final = 24
@@ -284,8 +286,14 @@ class DataPlaneCore:
 
     # ----------------------------------------------------------------------------------- from gossip
 
+    @property
+    def _has_many_nodes(self) -> bool:
+        """True in a large cluster, where a peer's list of all members can take seconds to arrive."""
+        return self.desired.node_count > LARGE
+
     def handle_gossip_open(self, now: float) -> Effects:
-        self.ownership.handle_gossip_start(now)
+        timeout = LARGE_JOIN_TIMEOUT if self._has_many_nodes else JOIN_TIMEOUT
+        self.ownership.handle_gossip_start(now, timeout)
         for name in (self._settings.node_name, *self.peers.view.members):
             self.peers.notice(name)
         yield from self._apply_member_changes(now)
@@ -295,7 +303,7 @@ class DataPlaneCore:
 
         `has_list` False: no peer has sent its list yet, so gossip knows only the peers that have spoken.
         """
-        if not has_list and self.ownership.expects_large_cluster:
+        if not has_list and self._has_many_nodes:
             return  # most members would seem dead, and this speaker would take their VIPs
         self.own.knows_members = True
         yield from self._apply_member_changes(now)

@@ -87,6 +87,8 @@ class DecodedState:
     """For each kind of VIP, the number of entries and an example."""
     generation: int = 0
     """The serial number of the desired state."""
+    node_count: int = 0
+    """Number of nodes in the cluster.  It shows the cluster's size before gossip does."""
     leaving: frozenset[str] = frozenset()
     """The nodes that are leaving the cluster."""
     claimed: tuple[str, ...] = ()
@@ -155,7 +157,7 @@ class DesiredStateDecoder:
         other tasks run.
         """
         state.generation, state.claimed = message.generation, message.claimed
-        state.leaving = frozenset(message.leaving)
+        state.leaving, state.node_count = frozenset(message.leaving), len(message.grouped.nodes)
         cluster = msgspec.structs.replace(message.grouped, vips=())
         has_same_nodes = cluster == self._cluster
         if not has_same_nodes:
@@ -197,7 +199,7 @@ class DesiredStateDecoder:
         state.generation, state.changed = message.generation, message.addresses
         state.leaving, state.claimed = previous.leaving, previous.claimed
         state.entries, state.texts = previous.entries.copy(), previous.texts.copy()
-        state.kinds = previous.kinds.copy()
+        state.kinds, state.node_count = previous.kinds.copy(), previous.node_count
         for address in message.addresses:
             state.remove(address, self._node)
         # Each new entry ranks all nodes, so batches are shorter in a large cluster.

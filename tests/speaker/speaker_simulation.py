@@ -362,7 +362,9 @@ class SpeakerSimulation(Simulation):
         self._act(speaker, speaker.core.apply_desired_state(self._decode(speaker.name), lambda: self.now))
 
     def _decode(self, name: str) -> DecodedState:
-        state = DecodedState(generation=self.state.generation, leaving=self.leaving)
+        state = DecodedState(
+            generation=self.state.generation, node_count=len(self._names), leaving=self.leaving
+        )
         for vip in self.state.vips:
             if vip.candidates:
                 state.add(vip, pack(vip.address), name)

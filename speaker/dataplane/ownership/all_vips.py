@@ -39,7 +39,7 @@ from speaker.dataplane.ownership.conflicts import NewAddresses
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
 from speaker.dataplane.ownership.election import OwnerElection
-from speaker.dataplane.ownership.handover import JOIN_TIMEOUT, LARGE_JOIN_TIMEOUT
+from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
 from speaker.dataplane.ownership.inputs import Inputs
 from speaker.dataplane.ownership.record import NO_RECORD, Record, UnknownVipRecords
 from speaker.dataplane.ownership.state import (
@@ -57,7 +57,6 @@ from speaker.dataplane.ownership.state import (
 from speaker.dataplane.ownership.timers import AT_ONCE, LONG_AGO, NEVER, WorkQueue
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
-from speaker.ipc.connectivity import LARGE
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
@@ -97,6 +96,7 @@ class Ownership:
         self._context = Context(self._election, policy, self._new_addresses.interval)
         self._may_respond_at = NEVER if membership else AT_ONCE
         """When this starting speaker stops waiting for peers or for the BPF program."""
+        self._join_timeout = JOIN_TIMEOUT
         self._waits_for_bpf_program = False
         self._has_desired_state = False
         """True after the first complete desired state has arrived."""
@@ -110,10 +110,10 @@ class Ownership:
 
     # ------------------------------------------------------------------------------------------ inputs
 
-    def handle_gossip_start(self, now: float) -> None:
-        """Handle the start of gossip.  After a timeout, this speaker responds even without a peer."""
+    def handle_gossip_start(self, now: float, timeout: float = JOIN_TIMEOUT) -> None:
+        """Handle the start of gossip.  After `timeout` seconds, this speaker responds even without a peer."""
         if self._may_respond_at == NEVER:
-            self._may_respond_at = now + self._join_timeout
+            self._may_respond_at, self._join_timeout = now + timeout, timeout
 
     def wait_for_bpf_program(self, now: float) -> None:
         """Delay all responses until `handle_first_contact`, the failure of a peer, or `BPF_READY_TIMEOUT`."""
@@ -380,15 +380,6 @@ class Ownership:
     def may_respond(self) -> bool:
         """True once this speaker has reached a peer, or has waited for `JOIN_TIMEOUT`."""
         return self._context.may_respond
-
-    @property
-    def expects_large_cluster(self) -> bool:
-        """True if the desired state shows a large cluster, which gossip may not know yet."""
-        return any(len(vip.entry.candidates) > LARGE for vip in self._vips.values())
-
-    @property
-    def _join_timeout(self) -> float:
-        return LARGE_JOIN_TIMEOUT if self.expects_large_cluster else JOIN_TIMEOUT
 
     @property
     def is_responding(self) -> bool:

@@ -15,6 +15,7 @@ from memberlist import Node, Reachable, State, UserMessage
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.dataplane_core import DataPlaneCore
+from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
@@ -28,7 +29,7 @@ from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE, Connectivity
-from speaker.ipc.messages import DesiredState, Vip
+from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_from_controlplane, encode
 from tests.speaker.announcers import VIP, apply, desired, member, sees, take, told
 from tests.tools.extended import extended
 
@@ -105,10 +106,16 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
 
 
 def start_without_the_list_of_members(size):
-    """Return the core of a starting speaker, to which only n1 has spoken.  n0 owns the VIP."""
-    members, names = Members(), [f"n{number}" for number in range(2, size - 1)]
+    """Return the core of a starting speaker, to which only n1 has spoken.  n0 owns the VIP.
+
+    The cluster has `size` nodes, but the VIP only three candidates, as with externalTrafficPolicy Local.
+    """
+    members, nodes = Members(), frozenset({"a", *(f"n{number}" for number in range(size - 1))})
+    message = DesiredState(1, desired("n0", "a", "n1", tiers=(3,)).vips, grouped=GroupedVips(nodes))
+    state = DecodedState()
+    list(DesiredStateDecoder("a").decode(decode_from_controlplane(encode(message)[HEADER:]), state))
     core = DataPlaneCore(DataPlaneSettings("a"), members.get, 0.0, random.Random(0))
-    apply(core.ownership, desired("n0", "a", "n1", *names, tiers=(size,)), 0.0)
+    list(core.apply_desired_state(state, lambda: 0.0))
     list(core.handle_gossip_open(0.0))
     members.add("n1")
     core.peers.notice("n1")
