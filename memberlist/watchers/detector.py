@@ -239,9 +239,10 @@ class FailureDetector:
         if ping.purpose is Purpose.NETWORK_TEST:
             return []
         watched = self._watched[ping.member]
-        if watched.needs_rtt_samples:
-            self._review_at = now
-        watched.add_rtt(now - ping.sent_at)
+        if not ping.was_delayed:  # or a sample near 0 would stay the shortest round-trip time for good
+            if watched.needs_rtt_samples:
+                self._review_at = now
+            watched.add_rtt(now - ping.sent_at)
         self._pings.forget(Purpose.WATCH, ping.member, until=ping.sent_at)
         return self._handle_sign_of_life(watched, now)
 

@@ -30,6 +30,8 @@ class Pending(NamedTuple):
     purpose: Purpose
     member: str
     sent_at: float
+    was_delayed: bool = False
+    """True if `delay` has moved `sent_at`.  The ack then does not show the round-trip time."""
 
 
 class PendingPings:
@@ -65,7 +67,7 @@ class PendingPings:
                 yield seq_no, self._pings[seq_no].sent_at
 
     def remove(self, seq_no: int) -> None:
-        purpose, member, _ = self._pings.pop(seq_no)
+        purpose, member, *_ = self._pings.pop(seq_no)
         members = self._numbers[purpose]
         del members[member][seq_no]
         if not members[member]:
@@ -80,4 +82,5 @@ class PendingPings:
         """Move the pings forward by the time in which this process did not run, but at most to `now`."""
         for purpose in (Purpose.WATCH, Purpose.NETWORK_TEST):  # only their send times are used
             for seq_no, sent_at in self.select(purpose):
-                self._pings[seq_no] = self._pings[seq_no]._replace(sent_at=min(sent_at + seconds, now))
+                if (moved := min(sent_at + seconds, now)) > sent_at:
+                    self._pings[seq_no] = self._pings[seq_no]._replace(sent_at=moved, was_delayed=True)

@@ -371,6 +371,22 @@ def test_a_long_round_trip_time_extends_the_steps() -> None:
     assert target(rtt=9.0).next_step_at() == pytest.approx(10.32)
 
 
+def test_a_ping_during_which_this_process_was_paused_does_not_lower_the_round_trip_time() -> None:
+    core, detector = make(1)
+
+    def send_next_ping() -> tuple[list[Effect], float]:
+        while not only(Ping, effects := core.tick(sent_at := core.next_deadline())):
+            pass
+        return effects, sent_at
+
+    effects, sent_at = send_next_ping()
+    answer(core, effects, sent_at + 0.005)
+    effects, sent_at = send_next_ping()
+    detector.delay(1.0, sent_at + 1.0)
+    answer(core, effects, sent_at + 1.0)
+    assert detector._watched["n1"].least_rtt == pytest.approx(0.005)
+
+
 def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detection() -> None:
     one = target(state=IndirectCheck(10.0, indirect_sent_at=10.0, evidence=Evidence(connection_ended=True)))
     one.add_rtt(3.0)
