@@ -1,25 +1,31 @@
-"""Reads the kernel's routes, neighbors and TCP sockets with pyroute2.
+"""Reads the kernel's routes, neighbors and TCP sockets, for the diagnosis of a node or of the user's machine.
 
-All functions raise OSError.  They may take a second, so call them in a thread.  They import pyroute2 only
-when they are called (`kernel_messages.py`).  Code that must not block uses `rtnetlink.py` instead.
+All functions raise OSError.  They may take a second, so call them in a thread.  Neighbors and sockets need
+pyroute2, whose import is slow (`kernel_messages.py`), so only these functions import it.
 """
 
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from crier.net.netlink import ROUTING, SOCK_DIAG
+from crier.net.netlink import ROUTING, SOCK_DIAG, read_table
+from crier.net.rtnetlink import (
+    GETROUTE,
+    RT_TABLE_MAIN,
+    RTN_UNICAST,
+    RouteEntry,
+    decode_route,
+    encode_route_filter,
+)
 
 MAX_ENTRIES: Final = 4000
 """Largest number of entries that are read from a table for each IP version.  A node may have all routes of
 the Internet."""
-_FAMILIES: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
-"""The network address of each family's default route."""
-# linux/rtnetlink.h, linux/neighbor.h, net/tcp_states.h
-_MAIN_TABLE: Final = 254
-_UNICAST: Final = 1
+_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
+# linux/neighbor.h, net/tcp_states.h
 _HAS_MAC: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """The states of a neighbor with a MAC address: all but INCOMPLETE, FAILED and NOARP."""
 _SYN_RECEIVED: Final = 1 << 3
@@ -37,18 +43,23 @@ class Route(NamedTuple):
 
 def list_routes() -> list[Route]:
     """Return the unicast routes of the main table.  A route with several next hops has only its first one."""
-    from pyroute2.netlink.rtnl import RTM_GETROUTE
-    from pyroute2.netlink.rtnl.rtmsg import rtmsg
-
     names = dict(socket.if_nameindex())
     routes = []
-    for family, default_network in _FAMILIES.items():
-        for message in _dump(RTM_GETROUTE, rtmsg, family=family, table=_MAIN_TABLE, type=_UNICAST):
-            network = ip_network((message.get("dst") or default_network, message["dst_len"]))
-            hop = (message.get("multipath") or [message])[0]
-            gateway = hop.get("gateway") or hop.get(("via", "addr")) or ""
-            routes.append(Route(network, names.get(hop.get("oif"), ""), gateway))
+    for family in _FAMILIES:
+        for route in dump_routes(family, RT_TABLE_MAIN, RTN_UNICAST, MAX_ENTRIES):
+            interface, gateway = route.hops[0]
+            network = ip_network((route.destination, route.prefix))
+            routes.append(
+                Route(network, names.get(interface, ""), str(ip_address(gateway)) if gateway else "")
+            )
     return routes
+
+
+def dump_routes(family: int, table: int, kind: int, most: int) -> list[RouteEntry]:
+    """Return at most `most` routes of one table.  `kind`: their type (RTN_...), or 0 for all types."""
+    wanted = encode_route_filter(family, table=table, kind=kind)
+    messages = read_table(ROUTING, GETROUTE, wanted, _has_family(family), most)
+    return [route for message in messages if (route := decode_route(message.body))]
 
 
 def list_neighbours() -> dict[str, str]:
@@ -56,12 +67,15 @@ def list_neighbours() -> dict[str, str]:
     from pyroute2.netlink.rtnl import RTM_GETNEIGH
     from pyroute2.netlink.rtnl.ndmsg import ndmsg
 
-    return {
-        message.get("dst"): message.get("lladdr") or ""
-        for family in _FAMILIES
-        for message in _dump(RTM_GETNEIGH, ndmsg, family=family)
-        if message["state"] & _HAS_MAC
-    }
+    from crier.net.kernel_messages import dump, encode
+
+    macs = {}
+    for family in _FAMILIES:
+        wanted = encode(ndmsg, family=family)
+        for neighbour in dump(ROUTING, RTM_GETNEIGH, wanted, ndmsg, _has_family(family), MAX_ENTRIES):
+            if neighbour["state"] & _HAS_MAC:
+                macs[neighbour.get("dst")] = neighbour.get("lladdr") or ""
+    return macs
 
 
 def list_half_open(port: int) -> set[IPv4Address | IPv6Address]:
@@ -84,11 +98,6 @@ def _unmap(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
 
 
-def _dump(request: int, kind: Any, **wanted: int) -> list[Any]:
-    """Return the first `MAX_ENTRIES` entries of a table.  The kernel selects by the `wanted` fields."""
-    from crier.net.kernel_messages import dump, encode
-
-    def has_family(body: bytes) -> bool:
-        return body[0] == wanted["family"]  # a kernel without IPv6 returns all other families
-
-    return dump(ROUTING, request, encode(kind, (), **wanted), kind, has_family, MAX_ENTRIES)
+def _has_family(family: int) -> Callable[[bytes], bool]:
+    """Return a filter for entries of one family.  A kernel without IPv6 returns all other families."""
+    return lambda entry: entry[0] == family

@@ -39,6 +39,7 @@ __all__ = [
     "encode",
     "encode_attribute",
     "messages",
+    "open_filtering_socket",
     "open_socket",
     "read_error",
     "read_table",
@@ -58,6 +59,17 @@ def open_socket(protocol: int) -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
 
 
+def open_filtering_socket(protocol: int) -> socket.socket:
+    """Open a socket on which the kernel filters each dump by the fields of its request (Linux 4.20)."""
+    kernel = open_socket(protocol)
+    try:
+        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
+    except OSError:
+        kernel.close()
+        raise
+    return kernel
+
+
 def read_table(
     protocol: int, request: int, body: bytes, keep: Callable[[bytes], bool], most: int | None = None
 ) -> list[Message]:
@@ -65,6 +77,5 @@ def read_table(
 
     The kernel filters by the fields in `body`, and `keep` then filters by each entry's bytes.
     """
-    with open_socket(protocol) as kernel:
-        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
+    with open_filtering_socket(protocol) as kernel:
         return dump(kernel, request, body, lambda each: keep(each.body), most)

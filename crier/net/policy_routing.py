@@ -11,7 +11,7 @@ import struct
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
 from pyroute2.netlink.rtnl.fibmsg import FR_ACT_GOTO, FR_ACT_NOP, FR_ACT_TO_TBL, fibmsg
@@ -20,6 +20,7 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from crier.net import netlink
 from crier.net.kernel_messages import change, dump, encode
+from crier.net.kernel_tables import dump_routes
 from crier.net.netlink import ROUTING
 
 RTPROT_CRIER: Final = 199
@@ -61,6 +62,10 @@ class Route(NamedTuple):
 
 
 def list_rules(version: int) -> list[Rule]:
+    family = _FAMILIES[version]
+    request = encode(fibmsg, family=family)
+    # A kernel without IPv6 returns the rules of all other families.
+    rules = dump(ROUTING, rtnl.RTM_GETRULE, request, fibmsg, lambda body: body[0] == family, MAX_ENTRIES)
     return [
         Rule(
             each.get_attr("FRA_PRIORITY", 0),
@@ -73,7 +78,7 @@ def list_rules(version: int) -> list[Rule]:
             each.get_attr("FRA_SUPPRESS_PREFIXLEN") == 0,
             each.get_attr("FRA_PROTOCOL", 0),
         )
-        for each in _dump(rtnl.RTM_GETRULE, fibmsg, version)
+        for each in rules
     ]
 
 
@@ -106,11 +111,12 @@ def _encode_rule(rule: Rule) -> bytes:
 def list_routes(version: int, table: int) -> list[Route]:
     routes = []
     with suppress(FileNotFoundError):  # the table has never had a route
-        for each in _dump(rtnl.RTM_GETROUTE, rtmsg, version, ("RTA_TABLE", table)):
-            prefix, gateway = each.get_attr("RTA_DST"), each.get_attr("RTA_GATEWAY")
-            destination = ip_network((prefix, each["dst_len"])) if prefix else EVERYTHING[version]
-            next_hop = ip_address(gateway) if gateway else None
-            routes.append(Route(table, destination, each.get_attr("RTA_OIF", 0), next_hop, each["proto"]))
+        for route in dump_routes(_FAMILIES[version], table, kind=0, most=MAX_ENTRIES):
+            ifindex, gateway = route.hops[0]
+            destination = ip_network((route.destination, route.prefix))
+            routes.append(
+                Route(table, destination, ifindex, ip_address(gateway) if gateway else None, route.protocol)
+            )
     return routes
 
 
@@ -166,9 +172,3 @@ def set_src_valid_mark(interface: str, *, on: bool) -> None:
         attribute = netlink.encode_attribute(kind, attribute)
     ifinfomsg = struct.pack("=4xi8x", socket.if_nametoindex(interface))
     change(rtnl.RTM_SETLINK, 0, ifinfomsg + attribute)
-
-
-def _dump(request: int, kind: Any, version: int, *attributes: tuple[str, object]) -> list[Any]:
-    family = _FAMILIES[version]
-    body = encode(kind, attributes, family=family)
-    return dump(ROUTING, request, body, kind, lambda found: found[0] == family, MAX_ENTRIES)

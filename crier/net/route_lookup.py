@@ -6,20 +6,13 @@ A scan of conntrack may need thousands of lookups, for which pyroute2 is too slo
 from __future__ import annotations
 
 import socket
-import struct
-import sys
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from crier.net import netlink
-from crier.net.rtnetlink import GETROUTE, NEWROUTE
+from crier.net.rtnetlink import NEWROUTE, RTN_UNICAST, Hop, decode_route, encode_route_lookup
 
 _Address: TypeAlias = IPv4Address | IPv6Address
-
-RTA_DST, RTA_SRC, RTA_IIF, RTA_OIF, RTA_GATEWAY = 1, 2, 3, 4, 5
-RTN_UNICAST: Final = 1
-_RTMSG: Final = struct.Struct("=BBB4xB4x")
-"""The family, the prefix lengths of destination and source, and the type."""
 
 
 class NextHop(NamedTuple):
@@ -33,26 +26,23 @@ def find_next_hop(destination: _Address, source: _Address | None = None) -> Next
 
     `source` is the host for which this machine forwards the packet.  Policy routing may depend on it.
     """
-    query = {RTA_DST: destination.packed}
+    request = encode_route_lookup(destination.packed)
     with netlink.open_socket(netlink.ROUTING) as kernel:
         # The kernel routes a forwarded packet only with an input interface.  Use that of the route back.
-        if source is not None and (back := _get_route(kernel, {RTA_DST: source.packed})):
-            query |= {RTA_SRC: source.packed, RTA_IIF: back[RTA_OIF]}
-        route = _get_route(kernel, query)
-    if route is None:
+        if source is not None and (back := _look_up(kernel, encode_route_lookup(source.packed))):
+            request = encode_route_lookup(destination.packed, source.packed, arrives_on=back.interface)
+        hop = _look_up(kernel, request)
+    if hop is None:
         return None
-    interface = socket.if_indextoname(int.from_bytes(route[RTA_OIF], sys.byteorder))
-    return NextHop(interface, ip_address(route[RTA_GATEWAY]) if RTA_GATEWAY in route else None)
+    has_gateway = len(hop.gateway) == len(destination.packed)
+    return NextHop(socket.if_indextoname(hop.interface), ip_address(hop.gateway) if has_gateway else None)
 
 
-def _get_route(kernel: socket.socket, query: dict[int, bytes]) -> dict[int, bytes] | None:
-    """Return the attributes of the route for a query; None unless it is unicast with an interface."""
-    family = socket.AF_INET if len(query[RTA_DST]) == 4 else socket.AF_INET6
-    header = _RTMSG.pack(family, 8 * len(query[RTA_DST]), 8 * len(query.get(RTA_SRC, b"")), 0)
-    attributes = b"".join(netlink.encode_attribute(*each) for each in query.items())
-    kernel.send(netlink.encode(GETROUTE, 0, header + attributes))
+def _look_up(kernel: socket.socket, request: bytes) -> Hop | None:
+    """Return the hop that the kernel chooses; None unless its route is unicast, with an interface."""
+    kernel.send(request)
     reply = next(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)))
-    if reply.kind != NEWROUTE or _RTMSG.unpack_from(reply.body)[-1] != RTN_UNICAST:
+    route = decode_route(reply.body) if reply.kind == NEWROUTE else None
+    if route is None or route.kind != RTN_UNICAST or not route.hops[0].interface:
         return None
-    route = dict(netlink.attributes(reply.body, _RTMSG.size))
-    return route if RTA_OIF in route else None
+    return route.hops[0]

@@ -1,14 +1,18 @@
 """Encodes requests and decodes messages of rtnetlink(7) about interfaces, addresses and routes.  No I/O.
 
-Crier follows the node's interfaces with it: it dumps them once, and then reads the kernel's notifications.
+The speaker follows the node's interfaces with `decode`: it dumps them once, and then reads the kernel's
+notifications.  Code that reads a table of addresses or routes only once sends `encode_address_filter` or
+`encode_route_filter`, and passes each entry to `decode_address` or `decode_route`.
 """
 
 from __future__ import annotations
 
+import socket
 import struct
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -31,24 +35,33 @@ RTMGRP_IPV6_IFADDR: Final = 0x100
 RTMGRP_IPV6_ROUTE: Final = 0x400
 
 _NEWLINK, _DELLINK, _GETLINK = 16, 17, 18
-_NEWADDR, _DELADDR, _GETADDR = 20, 21, 22
+_NEWADDR, _DELADDR, GETADDR = 20, 21, 22
 NEWROUTE, DELROUTE, GETROUTE = 24, 25, 26
+RT_TABLE_MAIN, RTN_UNICAST = 254, 1
+_RTA_DST, _RTA_SRC, _RTA_IIF, _RTA_OIF = 1, 2, 3, 4
+_RTA_GATEWAY, _RTA_MULTIPATH, _RTA_TABLE, _RTA_VIA = 5, 9, 15, 18
 
 _AF_UNSPEC: Final = 0
 _ADDRESS_SIZES: Final = {2: 4, 10: 16}
-"""Length of an address in bytes, for AF_INET and AF_INET6."""
+"""Length of an address in bytes, for Linux's AF_INET and AF_INET6."""
 _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINK, _IFLA_MASTER = 1, 3, 4, 5, 10
 _IFLA_LINKINFO, _IFLA_EXT_MASK, _IFLA_LINK_NETNSID = 18, 29, 37
 _IFLA_INFO_KIND, _IFLA_INFO_DATA = 1, 2
 _IFLA_VXLAN_LINK: Final = 3
 _SKIP_STATS: Final = 1 << 3
 """RTEXT_FILTER_SKIP_STATS."""
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_FLAGS = 1, 2, 6, 8
+_TSTAMP: Final = slice(12, 16)
+"""The field of `struct ifa_cacheinfo` with the time of the last update, in hundredths of a second."""
 
 # family, hardware type, index, flags, change
 _LINK: Final = struct.Struct("=BxHiII")
 # family, prefix length, flags, scope, index
 _ADDRESS: Final = struct.Struct("=BBBBI")
+# family, prefix lengths of destination and source, table, protocol, type
+_ROUTE: Final = struct.Struct("=BBBxBBxB4x")
+# length, index of the interface
+_NEXT_HOP: Final = struct.Struct("=H2xI")
 _U32: Final = struct.Struct("=I")
 
 
@@ -93,6 +106,8 @@ class AddressSeen:
     """Length of the subnet's prefix in bits."""
     peer: bytes = field(default=b"", compare=False)
     """On a point-to-point link, the address of the other end, whose subnet is connected; otherwise b""."""
+    updated_at: float = field(default=0.0, compare=False)
+    """When its lifetime was last set, in seconds since boot."""
 
 
 class AddressGone(Struct, frozen=True):
@@ -102,6 +117,35 @@ class AddressGone(Struct, frozen=True):
     address: bytes
     prefix: int = 0
     peer: bytes = b""
+
+
+class Hop(NamedTuple):
+    """One next hop of a route."""
+
+    interface: int
+    """The index of the interface; 0 if the route has none, like a blackhole."""
+    gateway: bytes
+    """Empty if the destination is directly connected.  An IPv4 route can have an IPv6 gateway."""
+
+
+class RouteEntry(NamedTuple):
+    """An IPv4 or IPv6 route of the kernel."""
+
+    destination: bytes
+    prefix: int
+    """Length of the destination's prefix in bits."""
+    table: int
+    protocol: int
+    """Who has added the route (RTPROT_...)."""
+    kind: int
+    """The type of the route (RTN_...)."""
+    hops: tuple[Hop, ...]
+    """One, or several in a multipath route."""
+
+    @property
+    def is_on_link(self) -> bool:
+        """True if the destination is directly connected to one interface."""
+        return len(self.hops) == 1 and self.hops[0].interface > 0 and not self.hops[0].gateway
 
 
 class RouteChanged(Struct, frozen=True):
@@ -135,7 +179,31 @@ def encode_link_dump(sequence: int) -> bytes:
 
 def encode_address_dump(sequence: int) -> bytes:
     """Return the request for all IP addresses."""
-    return encode(_GETADDR, DUMP, _ADDRESS.pack(_AF_UNSPEC, 0, 0, 0, 0), sequence)
+    return encode(GETADDR, DUMP, encode_address_filter(_AF_UNSPEC), sequence)
+
+
+def encode_address_filter(family: int, interface: int = 0) -> bytes:
+    """Return the body of a `GETADDR` dump of one interface's addresses; 0 means all interfaces."""
+    return _ADDRESS.pack(family, 0, 0, 0, interface)
+
+
+def encode_route_filter(
+    family: int, *, table: int = 0, protocol: int = 0, kind: int = 0, interface: int = 0
+) -> bytes:
+    """Return the body of a `GETROUTE` dump of the routes with these values; 0 matches any."""
+    wanted = ((_RTA_TABLE, table), (_RTA_OIF, interface))
+    filters = b"".join(encode_attribute(name, _U32.pack(value)) for name, value in wanted if value)
+    return _ROUTE.pack(family, 0, 0, 0, protocol, kind) + filters
+
+
+def encode_route_lookup(destination: bytes, source: bytes = b"", arrives_on: int = 0) -> bytes:
+    """Return the request of `ip route get DESTINATION [from SOURCE iif ARRIVES_ON]`."""
+    family = socket.AF_INET if len(destination) == 4 else socket.AF_INET6
+    body = _ROUTE.pack(family, 8 * len(destination), 8 * len(source), 0, 0, 0)
+    body += encode_attribute(_RTA_DST, destination)
+    if source:
+        body += encode_attribute(_RTA_SRC, source) + encode_attribute(_RTA_IIF, _U32.pack(arrives_on))
+    return encode(GETROUTE, 0, body)
 
 
 def decode(datagram: bytes) -> list[NetlinkMessage]:
@@ -158,8 +226,10 @@ def _decode(datagram: bytes) -> Iterator[NetlinkMessage | None]:
             yield DumpDone(sequence, kind == DONE and not flags & INTERRUPTED)
         elif kind in (_NEWLINK, _DELLINK):
             yield _link(kind, body)
-        elif kind in (_NEWADDR, _DELADDR):
-            yield _address(kind, body)
+        elif kind == _NEWADDR:
+            yield decode_address(body)
+        elif kind == _DELADDR and (gone := decode_address(body)) is not None:
+            yield AddressGone(gone.index, gone.address, gone.prefix, gone.peer)
         elif kind in (NEWROUTE, DELROUTE):
             yield RouteChanged()
 
@@ -189,7 +259,8 @@ def _link(kind: int, body: bytes) -> NetlinkMessage | None:
     )
 
 
-def _address(kind: int, body: bytes) -> NetlinkMessage | None:
+def decode_address(body: bytes) -> AddressSeen | None:
+    """Decode a message about an address; None if it is neither IPv4 nor IPv6.  Raises BadNetlink."""
     family, prefix, flags, _scope, index = _ADDRESS.unpack_from(body)
     if family not in _ADDRESS_SIZES:
         return None
@@ -199,9 +270,48 @@ def _address(kind: int, body: bytes) -> NetlinkMessage | None:
     peer = values.get(_IFA_ADDRESS, address)
     if not len(address) == len(peer) == _ADDRESS_SIZES[family] or prefix > 8 * len(address):
         raise BadNetlink(f"an address of {len(address)} bytes with {prefix} bits in family {family}")
-    peer = peer if peer != address else b""
-    if kind == _DELADDR:
-        return AddressGone(index, address, prefix, peer)
     # The header has only the lowest 8 flags, and this attribute all 32.
-    wide = values.get(_IFA_FLAGS)
-    return AddressSeen(index, address, _U32.unpack(wide)[0] if wide else flags, prefix, peer)
+    if all_flags := values.get(_IFA_FLAGS):
+        (flags,) = _U32.unpack(all_flags)
+    updated_at = _read_number(values.get(_IFA_CACHEINFO, b"")[_TSTAMP]) / 100
+    return AddressSeen(index, address, flags, prefix, b"" if peer == address else peer, updated_at)
+
+
+def decode_route(body: bytes) -> RouteEntry | None:
+    """Decode a message about a route; None if it is neither IPv4 nor IPv6.  Raises BadNetlink."""
+    if len(body) < _ROUTE.size:
+        raise BadNetlink(f"a route of {len(body)} bytes")
+    family, prefix, _source_prefix, table, protocol, kind = _ROUTE.unpack_from(body)
+    if family not in _ADDRESS_SIZES:
+        return None
+    values, size = dict(attributes(body, _ROUTE.size)), _ADDRESS_SIZES[family]
+    destination = values.get(_RTA_DST, bytes(size))  # a default route has none
+    if len(destination) != size or prefix > 8 * size:
+        raise BadNetlink(f"a route to {len(destination)} bytes with {prefix} bits in family {family}")
+    # The header has room only for table numbers up to 255.
+    table = _read_number(values.get(_RTA_TABLE, b"")) or table
+    only_hop = Hop(_read_number(values.get(_RTA_OIF, b"")), _read_gateway(values))
+    hops = tuple(_decode_multipath(values.get(_RTA_MULTIPATH, b""))) or (only_hop,)
+    return RouteEntry(destination, prefix, table, protocol, kind, hops)
+
+
+def _decode_multipath(data: bytes) -> Iterator[Hop]:
+    """Yield the hops of RTA_MULTIPATH.  Each is a `struct rtnexthop`, followed by its attributes."""
+    while len(data) >= _NEXT_HOP.size:
+        length, interface = _NEXT_HOP.unpack_from(data)
+        if length < _NEXT_HOP.size:
+            raise BadNetlink(f"a next hop of {length} bytes")
+        yield Hop(interface, _read_gateway(dict(attributes(data[:length], _NEXT_HOP.size))))
+        data = data[length:]
+
+
+def _read_gateway(values: dict[int, bytes]) -> bytes:
+    # RTA_VIA has a gateway of the other IP version, after two bytes for its family.
+    gateway = values.get(_RTA_GATEWAY) or values.get(_RTA_VIA, b"")[2:]
+    if len(gateway) not in (0, *_ADDRESS_SIZES.values()):
+        raise BadNetlink(f"a gateway of {len(gateway)} bytes")
+    return gateway
+
+
+def _read_number(value: bytes) -> int:
+    return int.from_bytes(value, sys.byteorder)

@@ -14,7 +14,6 @@ This code runs in the data plane's process, which must not import pyroute2 (docs
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import struct
 from contextlib import suppress
@@ -36,7 +35,6 @@ LOOPBACK: Final = 1
 _LINK: Final = struct.Struct("=BxHiII")
 _ADDRESS: Final = struct.Struct("=BBBBI")
 _U32: Final = struct.Struct("=I")
-_ERRNO: Final = struct.Struct("=i")
 
 # linux/rtnetlink.h, linux/if_addr.h, linux/if_link.h, linux/ip.h
 _SETLINK, _NEWADDR, _DELADDR = 19, 20, 21
@@ -117,9 +115,8 @@ def close_connections(address: Address) -> int:
             for message in found:
                 identity = _DIAG_SOCKET.unpack_from(message.body)[2]
                 query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, identity)
-                sock.send(netlink.encode(_DIAG_DESTROY, netlink.ACK, query))
                 with suppress(OSError):  # it has just ended
-                    check_ack(sock)
+                    netlink.confirm(sock, netlink.encode(_DIAG_DESTROY, netlink.ACK, query))
                     closed += 1
     return closed
 
@@ -143,12 +140,4 @@ def _read(sysctl: str, interface: str) -> int:
 
 def _request(kind: int, flags: int, body: bytes) -> None:
     with netlink.open_socket(netlink.ROUTING) as sock:
-        sock.send(netlink.encode(kind, flags | netlink.ACK, body))
-        check_ack(sock)
-
-
-def check_ack(sock: socket.socket) -> None:
-    """Read the kernel's netlink ACK for a request.  Raises OSError if the kernel has refused it."""
-    ack = next(netlink.messages(sock.recv(netlink.MAX_DATAGRAM)))
-    if number := -_ERRNO.unpack_from(ack.body)[0]:
-        raise OSError(number, os.strerror(number))
+        netlink.confirm(sock, netlink.encode(kind, flags | netlink.ACK, body))

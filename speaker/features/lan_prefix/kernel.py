@@ -13,7 +13,7 @@ from ipaddress import IPv6Network
 from typing import Final
 
 from crier.kube.model.address_ranges import PREFIX_LENGTH
-from crier.net import netlink
+from crier.net import netlink, rtnetlink
 from speaker.features.lan_prefix.evidence import (
     InterfaceAddress,
     InterfacePrefixes,
@@ -25,16 +25,7 @@ from speaker.ipc.messages import LanLink
 MAX_ENTRIES: Final = 1024
 """Limit for the addresses and for the routes that are read.  Any host can forge router advertisements."""
 
-_RTM_GETADDR, _RTM_GETROUTE = 22, 26
-_IFA_ADDRESS, _IFA_CACHEINFO = 1, 6
 _IFA_F_DADFAILED, _IFA_F_DEPRECATED, _IFA_F_PERMANENT = 0x08, 0x20, 0x80
-_IFADDRMSG: Final = struct.Struct("=BBBxI")
-"""The family, the length of the prefix, the flags, and the interface's index."""
-_UPDATED_AT: Final = struct.Struct("=12xI")
-"""The field `tstamp` of struct ifa_cacheinfo, in hundredths of a second since boot."""
-_RTMSG: Final = struct.Struct("=BB2xBB6x")
-"""The family, the length of the destination, the table, and the protocol."""
-_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_MULTIPATH = 1, 4, 5, 9
 _RTPROT_KERNEL, _RTPROT_RA = 2, 9
 _ALL_ROUTERS: Final = "ff02::2"
 _SOLICITATION: Final = struct.Struct("!B7xBB6s")
@@ -59,26 +50,24 @@ class PrefixReader:
         return find_prefixes(self._read_addresses(), self._routes)
 
     def _read_addresses(self) -> Iterator[InterfaceAddress]:
-        wanted = _IFADDRMSG.pack(socket.AF_INET6, 0, 0, self._index)
-        for message in netlink.read_table(netlink.ROUTING, _RTM_GETADDR, wanted, _is_ipv6, MAX_ENTRIES):
-            _, length, flags, _ = _IFADDRMSG.unpack_from(message.body)
-            attributes = dict(netlink.attributes(message.body, _IFADDRMSG.size))
-            yield InterfaceAddress(
-                IPv6Network((attributes[_IFA_ADDRESS], PREFIX_LENGTH), strict=False),
-                length,
-                is_preferred=not flags & (_IFA_F_DADFAILED | _IFA_F_DEPRECATED),
-                is_permanent=bool(flags & _IFA_F_PERMANENT),
-                updated_at=_UPDATED_AT.unpack(attributes[_IFA_CACHEINFO])[0] / 100,
-            )
+        wanted = rtnetlink.encode_address_filter(socket.AF_INET6, self._index)
+        for message in netlink.read_table(netlink.ROUTING, rtnetlink.GETADDR, wanted, _is_ipv6, MAX_ENTRIES):
+            if (seen := rtnetlink.decode_address(message.body)) is not None:
+                yield InterfaceAddress(
+                    IPv6Network((seen.peer or seen.address, PREFIX_LENGTH), strict=False),
+                    seen.prefix,
+                    is_preferred=not seen.flags & (_IFA_F_DADFAILED | _IFA_F_DEPRECATED),
+                    is_permanent=bool(seen.flags & _IFA_F_PERMANENT),
+                    updated_at=seen.updated_at,
+                )
 
     def _read_routes(self, protocol: int) -> Iterator[IPv6Network]:
         """Yield the on-link /64 routes of one protocol, from any table."""
-        wanted = _RTMSG.pack(socket.AF_INET6, 0, 0, protocol)
-        wanted += netlink.encode_attribute(_RTA_OIF, struct.pack("=I", self._index))
-        for message in netlink.read_table(netlink.ROUTING, _RTM_GETROUTE, wanted, _is_to_prefix, MAX_ENTRIES):
-            attributes = dict(netlink.attributes(message.body, _RTMSG.size))
-            if attributes.keys().isdisjoint((_RTA_GATEWAY, _RTA_MULTIPATH)):
-                yield IPv6Network((attributes[_RTA_DST], PREFIX_LENGTH))
+        wanted = rtnetlink.encode_route_filter(socket.AF_INET6, protocol=protocol, interface=self._index)
+        messages = netlink.read_table(netlink.ROUTING, rtnetlink.GETROUTE, wanted, _is_to_prefix, MAX_ENTRIES)
+        for message in messages:
+            if (route := rtnetlink.decode_route(message.body)) is not None and route.is_on_link:
+                yield IPv6Network((route.destination, PREFIX_LENGTH))
 
 
 def _is_ipv6(body: bytes) -> bool:
@@ -86,7 +75,7 @@ def _is_ipv6(body: bytes) -> bool:
 
 
 def _is_to_prefix(route: bytes) -> bool:
-    return _is_ipv6(route) and route[1] == PREFIX_LENGTH
+    return _is_ipv6(route) and route[1] == PREFIX_LENGTH  # `struct rtmsg` begins with these two
 
 
 def solicit_routers(link: LanLink) -> None:
