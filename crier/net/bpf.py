@@ -81,7 +81,7 @@ def arp(interface: int, addresses: Ranges, *, probe_replies: bool = False) -> by
         interface,
         [(LOAD_HALF, operation, (_ARP_REQUEST, _ARP_REPLY))],
         [(target, addresses), (sender, addresses)],
-        exception=probe_reply if probe_replies else (),
+        prelude=probe_reply if probe_replies else (),
     )
 
 
@@ -140,8 +140,8 @@ def attempts_to(interface: int, version: int, addresses: Ranges) -> bytes:
         (HAS_BIT, ACK, "drop", None),
         (HAS_BIT, SYN, "tests", "drop"),
     ]
-    exception = [*plain_ipv4, *syn_or_udp] if version == 4 else syn_or_udp
-    return _program(interface, [], [(destination, addresses)], exception)
+    prelude = [*plain_ipv4, *syn_or_udp] if version == 4 else syn_or_udp
+    return _program(interface, [], [(destination, addresses)], prelude)
 
 
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
@@ -174,7 +174,7 @@ def _program(
     interface: int,
     tests: Sequence[tuple[int, int, tuple[int, ...]]],
     words: Sequence[tuple[int, Ranges]],
-    exception: Sequence[Instruction] = (),
+    prelude: Sequence[Instruction] = (),
     *,
     outgoing: bool = False,
 ) -> bytes:
@@ -182,7 +182,7 @@ def _program(
 
     `tests`: for each test the load instruction, the offset and the allowed values.
     `words`: the offsets of 32-bit values, each with the ranges that it is compared with.
-    `exception`: code that runs before the tests.  It may jump to the labels "take", "drop" and "tests".
+    `prelude`: code that runs before the tests.  It may jump to the labels "take", "drop" and "tests".
     `outgoing`: whether the frames that this machine sends count, too.
 
     The program drops frames of other interfaces, because a socket also gets frames of VLAN and macvlan
@@ -195,7 +195,7 @@ def _program(
         (LOAD_WORD, _PACKET_TYPE, None, None),
         (EQUAL, _PACKET_OTHERHOST, "drop", None),
         *([] if outgoing else [(EQUAL, _PACKET_OUTGOING, "drop", None)]),
-        *exception,
+        *prelude,
     ]
     labels = {"tests": len(code)}
     for number, (load, offset, values) in enumerate(tests):

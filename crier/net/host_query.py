@@ -40,7 +40,7 @@ async def probe_host(
             receiver + ndp.solicit(own_mac, source, each.packed)[len(receiver) :] for each in addresses
         ]
         sock = bpf.open_socket(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, wanted))
-    found: set[IPv4Address | IPv6Address] = set()
+    replying: set[IPv4Address | IPv6Address] = set()
     with closing(sock):
         for request in requests:
             sock.send(request)
@@ -48,5 +48,5 @@ async def probe_host(
             while True:
                 frame = await receive(sock)
                 # `decode_owner` returns the MAC address that an ARP reply or an advertisement gives for it.
-                found.update(each for each in addresses if decode_owner(frame, each) == mac)
-    return found
+                replying.update(each for each in addresses if decode_owner(frame, each) == mac)
+    return replying

@@ -85,9 +85,9 @@ def change(request: int, flags: int, body: bytes) -> None:
         netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
 
 
-def decode(kind: Any, found: netlink.Message) -> Any:
+def decode(kind: Any, raw: netlink.Message) -> Any:
     """Decode a message of the kernel.  `kind` is its pyroute2 class."""
     with _CODEC:
-        message = kind(netlink.encode(found.kind, found.flags, found.body))
+        message = kind(netlink.encode(raw.kind, raw.flags, raw.body))
         message.decode()
         return message

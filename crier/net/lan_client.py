@@ -2,7 +2,7 @@
 
 A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
 sends raw frames instead: an ARP request or neighbor solicitation, and a TCP SYN to the MAC address that
-replied. `crier verify` and the tests for `crier why` use these classes.
+replied.  The commands `crier verify` and `crier why` use these classes.
 """
 
 from __future__ import annotations
@@ -232,14 +232,15 @@ def _close_in_background(sock: socket.socket) -> None:
 def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
     """Return the address of an interface for packets to `target`.  Raises OSError if it has none.
 
+    It prefers an address in the target's subnet, then one with global scope, then one that is not deprecated.
     The routing table is no help: kube-proxy can give `target` itself to another interface of this machine.
     """
     index = socket.if_nametoindex(interface)
-    found = [each for each in addresses() if (each.index, each.ip.version) == (index, target.version)]
-    if not found:
+    own = [each for each in addresses() if (each.index, each.ip.version) == (index, target.version)]
+    if not own:
         raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no IPv{target.version} address")
     best = max(
-        found,
+        own,
         key=lambda each: (
             target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
         ),

@@ -176,10 +176,9 @@ class DataPlane:
         # `lans`: the subnets that contain VIPs.  `texts` has the packed VIPs as its keys.
         self.l2.lans = state.lans
         self.l2.set_vips(state.texts)
-        # A running count of the decisions about VIPs.
-        decided = self.ownership.decided
+        decisions_before = self.ownership.decided
         await self._perform_in_batches(self.core.apply_desired_state(state, trio.current_time))
-        if self.ownership.decided - decided >= _FREEZE_THRESHOLD:
+        if self.ownership.decided - decisions_before >= _FREEZE_THRESHOLD:
             gc.freeze()  # a collection of 10,000 VIPs would stop the event loop for 50 ms
         if self.gossip is not None:
             # Gossip starts only after the first desired state.  Further calls have no effect.
@@ -203,10 +202,10 @@ class DataPlane:
         except BadPeerMessage as problem:
             log.debug("handover_message_unreadable", why=str(problem))
 
+    # Gossip calls the next five methods, as its `hooks`.
+
     def reconnecting(self, address: str) -> None:
-        """Refresh the kernel's neighbor entry of a silent peer.  This and the next four methods are the hooks
-        that gossip calls.
-        """
+        """Refresh the kernel's neighbor entry of a silent peer, to which gossip is about to send."""
         with contextlib.suppress(ValueError):
             self.l2.refresh_neighbour(pack(address), self._macs.macs(address))
 
@@ -289,6 +288,7 @@ class DataPlane:
         self._performed.set()
 
     def _perform_one(self, effect: Effect) -> None:
+        """Turn an effect into a call of layer 2, gossip or the reports.  Those of a failover come first."""
         match effect:
             case StartResponding():
                 self._start_responding(effect)

@@ -1,14 +1,16 @@
-"""The sans-I/O core of the data plane: gossip's events, away nodes, failover, self-checks and their timers.
+"""Makes all decisions of the data plane, the speaker's process that replies to ARP and NDP.  Does no I/O.
 
-`dataplane.py` drives it with sockets and the clock, and the tests' simulation with a virtual LAN.
+It connects `Peers` (which nodes work), `Ownership` (which speaker responds for a VIP) and `SelfChecks` (who
+really replies).  `dataplane.py` drives it with sockets and the clock, and the tests with a virtual LAN.
 
 A method that returns `Effects` is a generator, and does nothing until the driver iterates over it.  The
 driver performs each effect before it takes the next one.  So the gratuitous ARP of a failover leaves before
 the core does its bookkeeping.  After each input, the driver must read `next_deadline` again.
 
 When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_apply_member_changes`
-lets `Ownership` decide about the first batch of VIPs, and `_emit` yields `StartResponding` for each, followed
-by `Command.FLUSH_GRATUITOUS`.  Further ticks handle the remaining batches.
+lets `Ownership` decide about the first batch of VIPs.  `_emit` yields `StartResponding` and
+`AnnounceTakeover`, which queues the gratuitous ARP, for each VIP that this node takes.  Then
+`Command.FLUSH_GRATUITOUS` sends the queued frames.  Further ticks handle the remaining batches.
 
 Terms:
 - An *effect* is an instruction for I/O.  A *checkpoint* is the effect that lets other tasks run.
@@ -115,7 +117,7 @@ class DataPlaneCore:
         self.own = OwnState()
         self.desired = DecodedState()
         self.ownership = Ownership(
-            me, membership=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
+            me, has_gossip=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
         )
         self.peers = Peers(me, look_up or (lambda _: None), settings.stand_in_time, balances=settings.balance)
         self.peer_protocol = PeerProtocol(self.ownership, self.peers, rng)
@@ -132,8 +134,8 @@ class DataPlaneCore:
         )
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves.  `stop` sets it."""
-        self._seen = self.peers.view
-        """The view of the peers to which layer 2 and the reports have adapted."""
+        self._followed_view = self.peers.view
+        """The last view of the peers that `_follow_view` has handled."""
         self._pinged_nodes: frozenset[bytes] = frozenset()
         """The IP addresses of other nodes whose ARP replies the packet filter lets through."""
         self._next_generation = 0
@@ -209,10 +211,12 @@ class DataPlaneCore:
         keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
         speaker does not leave gossip, so that its peers treat it as after a crash.
         """
-        staying = self.peers.away_nodes.vips_can_stay and self._settings.node_name not in self.peers.leaving
-        self.own.stopping, self.leaves_gossip = staying, not staying
+        node_stays = (
+            self.peers.away_nodes.vips_can_stay and self._settings.node_name not in self.peers.leaving
+        )
+        self.own.stopping, self.leaves_gossip = node_stays, not node_stays
         yield from self._publish_metadata(now)
-        yield from self._emit(self.ownership.leave(now, staying=staying), now)
+        yield from self._emit(self.ownership.leave(now, node_stays=node_stays), now)
 
     # ------------------------------------------------------------------------ from the control plane
 
@@ -335,7 +339,9 @@ class DataPlaneCore:
             yield from self._reply_to_pending()
 
     def _reply_to_pending(self) -> Effects:
-        """Reply to the ARP requests that have arrived, before a peer's message makes this speaker stop."""
+        """Reply to the ARP requests that wait in the sockets, because a peer's message may make this speaker stop
+        responding.
+        """
         if self.ownership.is_responding:
             yield Command.REPLY_TO_PENDING
 
@@ -388,8 +394,8 @@ class DataPlaneCore:
             self.own.describe(now),
             failover_ms=self.failover.published,
             follows_placement=not self._settings.metallb_election,
-            unheard=self.self_checks.own_node.unheard,
-            cut_off=self.self_checks.own_node.cut_off,
+            unheard=self.self_checks.own_node.faulty_networks,
+            cut_off=self.self_checks.own_node.cut_off_networks,
         )
         if metadata != self.own.metadata:
             self.own.metadata = metadata
@@ -408,15 +414,15 @@ class DataPlaneCore:
 
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
-        if self.peers.view is not self._seen:
-            yield MarkNodesLost(self._seen.working - self.peers.view.working)
-            yield Snapshot.MEMBERS  # before the VIPs: the BPF program's maps depend on it
+        if self.peers.view is not self._followed_view:
+            yield MarkNodesLost(self._followed_view.working - self.peers.view.working)
+            yield Snapshot.MEMBERS  # before the VIPs, whose entries in the BPF maps refer to the members
         yield from self._report_decisions()
         if effects:
             yield from self._route(effects, now)
             yield Snapshot.VIPS
-        if self.peers.view is not self._seen:
-            yield from self._follow_peers(now)
+        if self.peers.view is not self._followed_view:
+            yield from self._follow_view(now)
 
     def _route(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Pass each effect to the driver or to the self-checks.  Frames leave before gossip messages do."""
@@ -426,9 +432,9 @@ class DataPlaneCore:
                     yield Command.FLUSH_GRATUITOUS
                     yield effect
                 case CheckVipReplies(address, speaker):
-                    yield from self.self_checks.handle_unheard(address, speaker, now)
+                    yield from self.self_checks.handle_peer_got_no_reply(address, speaker, now)
                 case NoteVipReply(address):
-                    self.self_checks.own_node.handle_heard(address)
+                    self.self_checks.own_node.handle_peer_got_reply(address)
                 case _:
                     yield effect
             if number == _FLUSH_FIRST:
@@ -446,22 +452,22 @@ class DataPlaneCore:
             self._reported_joined = True
             yield Snapshot.MEMBERS
 
-    def _follow_peers(self, now: float) -> Effects:
+    def _follow_view(self, now: float) -> Effects:
         """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after the gratuitous ARP."""
-        before, view = self._seen, self.peers.view
-        self._seen = view
+        before, view = self._followed_view, self.peers.view
+        self._followed_view = view
         self._update_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())
         yield from self._update_pinged_nodes()
         for name in sorted(view.away - before.away):
-            self.self_checks.check_stand_in(name, now)
+            self.self_checks.check_vip_of_away_node(name, now)
 
     def _update_pinged_nodes(self) -> Effects:
-        queried = self.peers.away_nodes.addresses | self.self_checks.control_addresses
-        if queried != self._pinged_nodes:
-            self._pinged_nodes = queried
-            yield SetPacketFilter(self.desired.blocks, queried)
+        pinged = self.peers.away_nodes.addresses | self.self_checks.control_addresses
+        if pinged != self._pinged_nodes:
+            self._pinged_nodes = pinged
+            yield SetPacketFilter(self.desired.blocks, pinged)
 
     def _update_failover_time(self) -> None:
         self.failover.update(self.peers.view)

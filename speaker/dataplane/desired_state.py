@@ -43,9 +43,7 @@ MAX_CANDIDATES: Final = 16384
 MAX_NAME: Final = 255
 
 VipsByNetwork: TypeAlias = dict[int, dict[int, Vip]]
-"""For each network ID, which identifies a set of interfaces: one example VIP for each address length in
-bytes.
-"""
+"""For each network ID, one example VIP of each IP version, by the address length in bytes."""
 
 
 class _Entry(NamedTuple):
@@ -92,7 +90,7 @@ class DecodedState:
     leaving: frozenset[str] = frozenset()
     """The nodes that are leaving the cluster."""
     claimed: tuple[str, ...] = ()
-    """The VIPs that are listed as addresses of other hosts, and must be verified by ARP."""
+    """The VIPs that another node lists as its own addresses.  ARP requests must verify that."""
     changed: tuple[str, ...] | None = None
     """The addresses in which this state differs from the previous one; None if any may differ."""
 
@@ -168,7 +166,7 @@ class DesiredStateDecoder:
         if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
             nodes, self._entry_cache = cluster.nodes, {}
         new_nodes = nodes - self._ranked_nodes
-        known: dict[bytes, _Entry] = {}
+        new_cache: dict[bytes, _Entry] = {}
         ranked_count = 0  # since the last `yield`
         for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
             key = bytes(encoded)
@@ -180,13 +178,13 @@ class DesiredStateDecoder:
             elif entry is None or not has_same_nodes:
                 entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)
                 ranked_count += len(nodes)
-            known[key] = entry
+            new_cache[key] = entry
             if entry.vip is not None:
                 state.add(entry.vip, entry.address, self._node)
             if number % BATCH_SIZE == 0 or ranked_count >= MAX_RANKED_PER_BATCH:
                 ranked_count = 0
                 yield
-        self._entry_cache, self._cluster, self._ranked_nodes = known, cluster, nodes
+        self._entry_cache, self._cluster, self._ranked_nodes = new_cache, cluster, nodes
 
     def decode_changes(
         self, message: DesiredStateChanges, previous: DecodedState, state: DecodedState
@@ -227,26 +225,26 @@ class DesiredStateDecoder:
 def _decode_grouped(
     encoded: msgspec.Raw,
     cluster: LazyGroupedVips,
-    known: _Entry | None,
+    cached: _Entry | None,
     nodes: frozenset[str],
     new_nodes: frozenset[str],
 ) -> _Entry:
     """Decode a VIP and find its candidates.
 
-    `known`: the result with the previous nodes and groups.  Its order lacks the `new_nodes`.
+    `cached`: the result with the previous nodes and groups.  Its order lacks the `new_nodes`.
     """
     vip = decode_grouped_vip(encoded)
     if not 0 <= vip.group < len(cluster.groups):
         raise MessageError(f"{vip.address}: there is no group {vip.group}")
-    if known is None:
+    if cached is None:
         # `hashed` is the address that is hashed with each node's name.
         order = rank(vip.hashed, nodes)
     else:
-        order = add_nodes(known.order, vip.hashed, new_nodes) if new_nodes else known.order
-    found = add_candidates(vip, cluster, order)
-    if known is not None and found == known.vip:
-        found = known.vip  # reuse the equal object that the failover code holds, to save memory
-    return _Entry(found, _pack(vip.address), order)
+        order = add_nodes(cached.order, vip.hashed, new_nodes) if new_nodes else cached.order
+    decoded = add_candidates(vip, cluster, order)
+    if cached is not None and decoded == cached.vip:
+        decoded = cached.vip  # reuse the equal object that the failover code holds, to save memory
+    return _Entry(decoded, _pack(vip.address), order)
 
 
 def _check_cluster(cluster: LazyGroupedVips) -> None:

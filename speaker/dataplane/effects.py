@@ -27,13 +27,15 @@ class Command(Enum):
     """The effects without arguments."""
 
     FLUSH_GRATUITOUS = auto()
-    """Send the gratuitous ARP and NDP frames that are due."""
+    """Send the frames that `AnnounceTakeover` and `RepeatGratuitous` have queued now, and not in the next turn
+    of the event loop.
+    """
     REPLY_TO_PENDING = auto()
     """Reply to the ARP and NDP requests that wait in the sockets."""
     READ_FRAME_COUNTER = auto()
     """Call `DataPlaneCore.handle_frame_count`."""
     READ_LINKS = auto()
-    """Call `DataPlaneCore.set_links`, because an interface has been up for long enough."""
+    """Call `DataPlaneCore.set_links`, because an interface that had failed has worked for long enough."""
     CHECKPOINT = auto()
     """Let other tasks run before the next effect."""
 

@@ -118,8 +118,8 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     """Ping the member over UDP, and if it replies, count how many of some more pings get lost.
 
     MetalLB's versions derive different *forms* of the key from one Secret, so the first pings try each form.
-    The sequence number of a ping is the random `first` plus a `number`.  The numbers below `SERIES_LENGTH`
-    belong to the series that measures the loss, and `SERIES_LENGTH + form` to the first pings.
+    The series that measures the loss then uses the form that got an ack.  An ack repeats the `number` of its
+    ping: 0 to 19 in the series, and 20 plus the form in the first pings.  On the wire, `first` is added.
     """
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
@@ -147,7 +147,6 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
 
     with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
         try:
-            # The ack's number shows which of MetalLB's variants (forms) of the key the member has.
             for _ in range(PING_ATTEMPTS):
                 forms = {
                     SERIES_LENGTH + form: form for form in wire.choose_forms(target, trio.current_time())

@@ -21,9 +21,7 @@ from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, 
 
 
 class OwnState:
-    """The local node's interfaces, addresses and abilities.  `DataPlaneCore` writes them; reports read
-    them.
-    """
+    """The local node's interfaces, addresses and abilities.  The core writes them, and reports read them."""
 
     def __init__(self) -> None:
         self.generation = 0
@@ -43,6 +41,7 @@ class OwnState:
         self.stopping = False
         """True if this speaker is about to stop and its node keeps its VIPs."""
         self.bid = MedBid()
+        """The MED of this node's BGP routes."""
         self.failover_time = FailoverTime()
         self.metadata = MemberMetadata()
         """The metadata that was published last."""

@@ -61,11 +61,11 @@ STOP_TIMEOUT: Final = 1.5
 """Seconds from SIGTERM to SIGKILL when the control plane is stopped."""
 
 
-class _Start:
+class _StartProgress:
     """Measures the work of a control plane until it sends its first message."""
 
     def __init__(self, pid: int) -> None:
-        # the ID of the process's CPU-time clock, as clock_getcpuclockid(3) makes it
+        # The ID of the process's CPU-time clock.  Python lacks clock_getcpuclockid(3), which has this formula.
         self._clock = ~pid << 3 | 2
         self._used = 0
         """Nanoseconds of CPU time at the last call."""
@@ -96,6 +96,7 @@ class Supervisor:
         """`handle` is called with each message of the control plane, and may raise MessageError.
 
         `start`: starts a control plane, or raises OSError.
+        `hello`: returns the first message for it, given the number of starts so far.
         `first`: the control plane that `__main__` has started.
         """
         self._start = start
@@ -143,7 +144,7 @@ class Supervisor:
             log.info("controlplane_started", pid=process.pid, starts=self.starts)
             # Four tasks run until the first returns a reason to end this control plane.
             causes: list[str] = []
-            start = _Start(process.pid)
+            start = _StartProgress(process.pid)
             try:
                 async with trio.open_nursery() as nursery:
 
@@ -160,7 +161,7 @@ class Supervisor:
                 await _end(process, terminate=not causes)
         return f"{causes[0]}; {_status(process)}"
 
-    async def _read_messages(self, stream: trio.abc.ReceiveStream, start: _Start) -> str:
+    async def _read_messages(self, stream: trio.abc.ReceiveStream, start: _StartProgress) -> str:
         frames = FrameReader(stream)
         try:
             while (body := await frames.read()) is not None:

@@ -105,10 +105,8 @@ class Availability:
         in_networks = {node for node, _ in (*self.unheard, *self.missing)}
         return in_networks | self.unable.keys() | set(self.without_kube_proxy)
 
-    def list_other_results(self, before: Availability) -> set[str]:
-        """Return the nodes whose results in the tests of kube-proxy or of the LAN differ from those in
-        `before`.
-        """
+    def list_changed_test_results(self, before: Availability) -> set[str]:
+        """Return the nodes whose tests of kube-proxy or of the LAN had another result in `before`."""
         pairs = (
             *(self.unheard ^ before.unheard),
             *(self.cut_off ^ before.cut_off),

@@ -105,11 +105,11 @@ class DataPlaneState:
         return None if serving is Serving.NO_SPEAKER else serving.verdict
 
     def has_metallb_election(self, nodes: Container[str]) -> bool:
-        """Return whether all speakers must elect owners as MetalLB does, because some speaker knows no other
-        way.
+        """Return whether all speakers must elect owners by MetalLB's hash, because some speaker knows no other
+        way.  Without gossip, that cannot be ruled out.
 
-        Without gossip, this speaker does not know its peers.  Members that are not `nodes` of the cluster do
-        not count: they are tools such as `memberlist join`, and would move most VIPs.
+        Members that are not `nodes` of the cluster do not count.  They are tools such as `memberlist join`,
+        and a change of the election would move most VIPs.
         """
         return not self.hello.membership or any(
             member.metallb_election and member.name in nodes for member in self.member_statuses

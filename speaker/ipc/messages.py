@@ -249,8 +249,10 @@ class Successors(_Message, frozen=True):
 
 
 class MedBid(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A speaker's state in BGP failover by gossip.  It is a part of the gossip metadata, so add new fields at
-    the end.  The defaults describe a speaker that sends no MED.
+    """The MED of a speaker's BGP routes.  When a node dies, the others lower theirs, so that its routes lose.
+
+    It is a part of the gossip metadata, so add new fields at the end.  The defaults describe a speaker that
+    sends no MED.
     """
 
     peers: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0

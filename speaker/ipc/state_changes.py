@@ -1,4 +1,9 @@
-"""Shortens a desired state to its changes, so that one VIP of 10,000 costs the data plane little work."""
+"""Shortens a message to the speaker's data plane process to the VIPs that have changed.
+
+The control plane process sends the *desired state*, which lists all VIPs.  If one of 10,000 has changed, the
+data plane should not have to decode them all.  Only `grouped.vips` can be shortened: the VIPs that share
+their candidate nodes with others.  If anything else differs, such as the nodes, the whole state is sent.
+"""
 
 from __future__ import annotations
 

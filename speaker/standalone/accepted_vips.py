@@ -56,7 +56,7 @@ class AcceptedVips:
         self._owned.add(address)
         if old_owner is not None and old_owner.version == address.version and address not in self._forwarding:
             self._forward(address, old_owner)
-        self._accept(address)
+        self._add_or_extend(address)
         self._wakeup.set()
 
     def release(self, address: Address) -> None:
@@ -65,7 +65,7 @@ class AcceptedVips:
             self._owned.discard(address)
             # The VIP stays for that time, so its lifetime is extended once more.
             self._released[address] = trio.current_time() + (DRAIN_TIME if self._stopping else LINGER)
-            self._accept(address)
+            self._add_or_extend(address)
             self._wakeup.set()
 
     async def run(self) -> None:
@@ -82,7 +82,7 @@ class AcceptedVips:
             elif now >= extend_at:
                 extend_at = now + EXTEND_INTERVAL
                 for address in self._owned:
-                    self._accept(address)
+                    self._add_or_extend(address)
                 self._silence_arp()
             for address in [address for address, (at, _) in self._forwarding.items() if now >= at]:
                 self._forwarding.pop(address)[1].close()
@@ -139,7 +139,7 @@ class AcceptedVips:
             self._forwarding[address] = trio.current_time() + DRAIN_TIME - LINGER, forwarding
 
     @staticmethod
-    def _accept(address: Address) -> None:
+    def _add_or_extend(address: Address) -> None:
         """Add the address to `lo`, or extend its lifetime."""
         try:
             kernel.accept(address)

@@ -113,9 +113,9 @@ class Standalone:
         self._failures: dict[Address, str] = {vip.address: "not checked yet" for vip in vips if vip.check}
         """The reason why each failing check fails."""
         self._generation = 0
-        self._sent: tuple[Vip, ...] | None = None
-        self._reported = ""
-        """The text that `_report_obstacle` has logged last; "" if there is no obstacle."""
+        self._sent_vips: tuple[Vip, ...] | None = None
+        self._logged_obstacle = ""
+        """Why this machine can own no VIP, as it was logged last; "" if it can."""
         self._wakeup = Wakeup()
         self.metrics = Metrics(
             self._node, self._state, announced=self._announced, more=process_metrics.families()
@@ -186,7 +186,7 @@ class Standalone:
     def _find_stopped_owner(self, vip: Address) -> Address | None:
         """Return the machine that had the VIP until now if it works, and only its speaker stops."""
         assert self.dataplane.gossip is not None
-        owner = next((sent.candidates[0] for sent in self._sent or () if sent.address == str(vip)), "")
+        owner = next((sent.candidates[0] for sent in self._sent_vips or () if sent.address == str(vip)), "")
         for node in self.dataplane.gossip.nodes():
             if node.name == owner and node.state is State.LEFT:
                 address = ip_address(node.address)
@@ -229,8 +229,8 @@ class Standalone:
         self.dataplane.set_minimum_members(election.minimum)
         self.dataplane.set_ranks(election.ranks)
         vips = election.candidates(machines, (self._interface,))
-        if vips != self._sent:
-            self._sent = vips
+        if vips != self._sent_vips:
+            self._sent_vips = vips
             self._generation += 1
             await self._send(DesiredState(self._generation, vips))
 
@@ -256,12 +256,12 @@ class Standalone:
             count = len(self._settings.peers)
             text = f"{election.reachable} of {count} peers reachable, {election.minimum} needed"
             remedy = f"for a new cluster with this machine alone, remove {self._majority_file} and restart"
-        if text != self._reported:
+        if text != self._logged_obstacle:
             if text:
                 log.warning("not_a_candidate", why=text, remedy=remedy)
             else:
-                log.info("candidate_again", why=f"no longer: {self._reported}")
-            self._reported = text
+                log.info("candidate_again", why=f"no longer: {self._logged_obstacle}")
+            self._logged_obstacle = text
 
     async def _send(self, message: ControlPlaneMessage) -> None:
         """Pass a message to the data plane, in the partly decoded form that it would read from a socket."""
@@ -282,7 +282,7 @@ class Standalone:
 
     def _status(self) -> StandaloneDocument:
         states = {vip.address: vip for vip in self._state.vip_statuses}
-        candidates = {vip.address: vip.candidates for vip in self._sent or ()}
+        candidates = {vip.address: vip.candidates for vip in self._sent_vips or ()}
         return StandaloneDocument(
             node=self._node,
             version=__version__,

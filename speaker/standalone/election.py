@@ -8,6 +8,12 @@ A common cause, such as an etcd without a leader, can make the checks of all mac
 The VIP then stays with the machine whose check failed last.  For that, a machine whose check begins to fail
 takes a rank of `FAILING` or more.  Such ranks count only while no reachable machine has a lower one.
 
+    event                         rank of A   rank of B   owner
+    A's check succeeds, then B's  1           2           A
+    A's check fails               2**32 - 1   2           B
+    A's check succeeds again      3           2           B
+    A's check fails, then B's     2**32 - 1   2**32 - 2   B
+
 If a majority is required, a machine that does not reach one is no candidate.  There is one exception: as long
 as a machine has never seen a majority, it may be the first machine of a new cluster.
 """

@@ -109,10 +109,10 @@ def close_connections(address: Address) -> int:
     with netlink.open_socket(netlink.SOCK_DIAG) as sock:
         for family in (socket.AF_INET, socket.AF_INET6):
             query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, _ALL_BUT_LISTENING, bytes(48))
-            found = netlink.dump(sock, _DIAG_BY_FAMILY, query, is_wanted)  # a server may have very many
-            if found:
+            connections = netlink.dump(sock, _DIAG_BY_FAMILY, query, is_wanted)  # a server may have very many
+            if connections:
                 accept(address)  # the kernel sends the resets from it
-            for message in found:
+            for message in connections:
                 identity = _DIAG_SOCKET.unpack_from(message.body)[2]
                 query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, identity)
                 with suppress(OSError):  # it has just ended

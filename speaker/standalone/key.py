@@ -19,7 +19,7 @@ def derive(content: bytes) -> SuccessorKey:
     """
     secret = "\n".join(text_lines(content)).encode(errors="surrogateescape")
     key = SuccessorKey(hashlib.sha256(secret).digest())
-    key.second_form = bytes(metallb_key(content))
+    key.second_form = bytes(metallb_key(content))  # the fallback: the first 32 bytes
     return key
 
 

@@ -52,11 +52,11 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         log.warning("gossip_not_encrypted", why="no --key-file: any host on the LAN can move the VIPs")
     async with trio.open_nursery() as program:
         asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without handovers
-        found = await _find_own_address(settings.peers, asked_to_stop)
-        if found is None:
+        own = await _find_own_address(settings.peers, asked_to_stop)
+        if own is None:
             program.cancel_scope.cancel()
             return False
-        me, interface = found[0], settings.interface or found[1]
+        me, interface = own[0], settings.interface or own[1]
         _check_subnets(vips, interface)
         if settings.failover_time < DEFAULT_FAILOVER_TIME:
             log.warning(

@@ -73,7 +73,7 @@ def member(
 
     `abilities`: those of the other speakers.
     """
-    announcer = Ownership(me, membership=True, policy=policy)
+    announcer = Ownership(me, has_gossip=True, policy=policy)
     announcer.handle_gossip_start(now - 1.0)
     sees(announcer, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
     announcer.handle_first_contact(now - 1.0)

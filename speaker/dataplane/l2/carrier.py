@@ -1,4 +1,6 @@
-"""Detects interfaces that have stopped working: removed, down or without carrier.
+"""Detects interfaces that have stopped working: removed, down or without carrier.  Does no I/O.
+
+The speaker tells its peers about such interfaces, so that they take over the VIPs that need them.
 
 For IPv6, an interface also needs a link-local address.  Without one, the node cannot send neighbor messages.
 
@@ -81,11 +83,13 @@ class CarrierMonitor:
         `interfaces` None means all, but not those of pods, and tunnels only if nothing else exists.
         Both keep their carrier when the cable is pulled.
         """
-        known = [name for name, each in self._works_since if each == size and is_selected(name, interfaces)]
+        selected = [
+            name for name, length in self._works_since if length == size and is_selected(name, interfaces)
+        ]
         if interfaces is None:
-            cables = [name for name in known if self._reaches[name] == Reach.LAN]
-            known = cables or [name for name in known if self._reaches[name] == Reach.TUNNEL]
-        return bool(known) and not any(self.works(name, now, size) for name in known)
+            cables = [name for name in selected if self._reaches[name] == Reach.LAN]
+            selected = cables or [name for name in selected if self._reaches[name] == Reach.TUNNEL]
+        return bool(selected) and not any(self.works(name, now, size) for name in selected)
 
     def next_deadline(self) -> float:
         """Return the time at which the next interface has worked long enough, or infinity.

@@ -432,8 +432,8 @@ class Layer2Driver:
         for effect in effects:
             match effect:
                 case OpenLink(link):
-                    known = link.index in self._sockets
-                    if self._open(link) and not known:
+                    was_open = link.index in self._sockets
+                    if self._open(link) and not was_open:
                         self._on_link_event("interface_added", link)
                 case CloseLink(link):
                     self._close(link.index)

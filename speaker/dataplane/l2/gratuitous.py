@@ -38,7 +38,7 @@ class _Run(Struct):
     """Number of rounds that are still to be sent."""
     due_at: float
     ticket: int
-    """Number of the valid queue entry.  Older entries of the same key are ignored."""
+    """Identifies the key's valid entry in the queues.  Entries are never removed, but get outdated by this."""
     sent_at: float = -float("inf")
 
 
@@ -98,7 +98,7 @@ class GratuitousSchedule(Generic[Key]):
             del self._runs[key]
             return
         # Count from the planned time, so that delays do not add up, but keep half of the gap.
-        # `GAPS` is indexed from its end, so a short run has only the long gaps.
+        # `GAPS` is indexed from its end: two rounds are 1.1 s apart, like the last two of a takeover.
         gap = GAPS[-run.left]
         run.due_at = max(run.due_at + gap, now + gap / 2)
         heapq.heappush(self._repeats, (run.due_at, ticket, key))

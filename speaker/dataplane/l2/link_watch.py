@@ -1,4 +1,7 @@
-"""Watches the interfaces, addresses and routes of this node with netlink."""
+"""Watches the interfaces, addresses and routes of this node with netlink.
+
+So the speaker responds for VIPs on a new interface at once, and gives them up when an interface fails.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ class LinkFollower:
         return self._sequence > 0 and not asked and not self.has_lost_events
 
     def lose_events(self) -> None:
-        """Record that events were lost.  Answers to earlier requests do not matter any more."""
+        """Note that events were lost.  Answers to earlier requests do not matter any more."""
         self.has_lost_events = True
         self._link_dump_sequence = self._address_dump_sequence = 0
 
@@ -67,7 +70,7 @@ class LinkFollower:
         """Return the request that starts a new dump."""
         self._table.begin_dump()
         self.has_lost_events = self._interrupted = False
-        self._link_dump_sequence, self._address_dump_sequence = self._next(), 0
+        self._link_dump_sequence, self._address_dump_sequence = self._next_sequence(), 0
         return netlink.encode_link_dump(self._link_dump_sequence)
 
     def handle(self, datagram: bytes) -> bytes | None:
@@ -81,7 +84,7 @@ class LinkFollower:
                 case DumpInterrupted(sequence) if self._is_pending(sequence):
                     self._interrupted = True
                 case DumpDone(sequence, intact) if self._is_pending(sequence):
-                    request = self._done(intact and not self._interrupted)
+                    request = self._handle_end_of_dump(intact and not self._interrupted)
                 case _:
                     self._table.handle(message)
         return request
@@ -89,18 +92,18 @@ class LinkFollower:
     def _is_pending(self, sequence: int) -> bool:
         return sequence > 0 and sequence in (self._link_dump_sequence, self._address_dump_sequence)
 
-    def _done(self, intact: bool) -> bytes | None:
+    def _handle_end_of_dump(self, intact: bool) -> bytes | None:
         """Handle the end of one part of a dump.  Return the next request, or start again if not `intact`."""
         if not intact:
             return self.ask()
         if self._link_dump_sequence:
-            self._link_dump_sequence, self._address_dump_sequence = 0, self._next()
+            self._link_dump_sequence, self._address_dump_sequence = 0, self._next_sequence()
             return netlink.encode_address_dump(self._address_dump_sequence)
         self._address_dump_sequence = 0
         self._table.end_dump()
         return None
 
-    def _next(self) -> int:
+    def _next_sequence(self) -> int:
         self._sequence += 1
         return self._sequence
 
@@ -120,17 +123,17 @@ async def watch_links(
         sock.bind((0, _GROUPS))
         sock.send(follower.ask())
         # The table's version at the last call of `changed`; 0 before the first call.
-        reported = 0
+        reported_version = 0
         while True:
             await trio.lowlevel.wait_readable(sock)
             began = trio.current_time()
             read_messages(sock, follower)
             # Later dumps only repeat what may have got lost, so do not wait for their end.
-            if (reported or follower.synced) and table.version != reported:
+            if (reported_version or follower.synced) and table.version != reported_version:
                 changed()
-                if not reported:
+                if not reported_version:
                     task_status.started()
-                reported = table.version
+                reported_version = table.version
             await yield_after(began)
 
 

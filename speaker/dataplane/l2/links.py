@@ -36,7 +36,9 @@ Interfaces: TypeAlias = frozenset[str] | None
 
 @dataclass(frozen=True, slots=True, order=True)
 class Link:
-    """An interface on which VIPs are announced.  They are announced again if a compared field changes."""
+    """An interface on which VIPs are announced.  If it becomes unequal to its former value, for example by a new
+    MAC address, its sockets are opened again, and it sends gratuitous ARP.
+    """
 
     index: int
     name: str
@@ -137,8 +139,8 @@ class LinkTable:
     def __init__(self, excluded: Excluded) -> None:
         self._excluded = excluded
         self._links: dict[int, LinkSeen] = {}
-        self._candidates: set[int] = set()
-        """Interfaces that are not excluded by name."""
+        self._not_excluded: set[int] = set()
+        """The indexes of the interfaces that are not excluded by name."""
         self._addresses: dict[int, dict[_Key, AddressSeen]] = {}
         """The addresses of each interface.  Omits permanent addresses of loopback and dummy interfaces,
         because kube-proxy may put thousands of VIPs on one.  An address with a limited lifetime is different:
@@ -162,7 +164,7 @@ class LinkTable:
                 return self._set_link(message)
             case LinkGone(index):
                 self._links.pop(index, None)
-                self._candidates.discard(index)
+                self._not_excluded.discard(index)
                 self._addresses.pop(index, None)
                 self._had_subnet.discard(index)
             case AddressSeen():
@@ -186,9 +188,9 @@ class LinkTable:
             return False
         self._links[link.index] = link
         if link.name in self._excluded:  # a rename can exclude it
-            self._candidates.discard(link.index)
+            self._not_excluded.discard(link.index)
         else:
-            self._candidates.add(link.index)
+            self._not_excluded.add(link.index)
         if _holds_vips(link):  # its addresses may have been reported before it
             addresses = self._addresses.get(link.index, {}).items()
             self._addresses[link.index] = {
@@ -217,13 +219,13 @@ class LinkTable:
         self._dumped = set()
 
     def end_dump(self) -> None:
-        seen, self._dumped = self._dumped or set(), None
+        dumped, self._dumped = self._dumped or set(), None
         self.version += 1
-        self._links = {index: link for index, link in self._links.items() if (index, None) in seen}
-        self._candidates &= self._links.keys()
+        self._links = {index: link for index, link in self._links.items() if (index, None) in dumped}
+        self._not_excluded &= self._links.keys()
         self._had_subnet &= self._links.keys()
         self._addresses = {
-            index: {key: found for key, found in addresses.items() if (index, key) in seen}
+            index: {key: seen for key, seen in addresses.items() if (index, key) in dumped}
             for index, addresses in self._addresses.items()
             if index in self._links
         }
@@ -236,7 +238,7 @@ class LinkTable:
     def qualified(self, routes: Mapping[int, AbstractSet[Subnet]] = NO_ROUTES) -> tuple[Link, ...]:
         """Return the interfaces on which VIPs are announced, sorted by index.  `routes`: see `subnets`."""
         topology = self._find_topology(routes)
-        links = (self._qualify(self._links[index], topology) for index in sorted(self._candidates))
+        links = (self._qualify(self._links[index], topology) for index in sorted(self._not_excluded))
         return tuple(link for link in links if link is not None)
 
     def addresses(self) -> dict[str, str]:
@@ -254,16 +256,16 @@ class LinkTable:
         Only interfaces that can announce VIPs on a LAN count, but also while they are down.  `routes`: for
         the index of each interface, the subnets to which the kernel sends packets without a gateway.
         """
-        found: dict[Subnet, dict[str, None]] = {}
+        names_by_subnet: dict[Subnet, dict[str, None]] = {}
         topology = self._find_topology(routes)
-        for index in sorted(self._candidates):
+        for index in sorted(self._not_excluded):
             link = self._links[index]
             if _can_announce(link) and topology.reach(link) != Reach.PODS:
                 of_addresses = map(_subnet, self._addresses.get(index, {}).values())
                 for subnet in (*of_addresses, *sorted(routes.get(index, ()))):
                     if subnet.can_have_vips:
-                        found.setdefault(subnet, {})[link.name] = None
-        return {subnet: tuple(names) for subnet, names in found.items()}
+                        names_by_subnet.setdefault(subnet, {})[link.name] = None
+        return {subnet: tuple(names) for subnet, names in names_by_subnet.items()}
 
     def _find_topology(self, routes: Mapping[int, AbstractSet[Subnet]]) -> Topology:
         routed = {index for index, subnets in routes.items() if any(each.can_have_vips for each in subnets)}

@@ -1,12 +1,11 @@
-"""Chooses the interfaces that answer for a VIP.
+"""Chooses the interfaces that respond to ARP and NDP for a VIP, and says whether they work.  Does no I/O.
 
-The interfaces that an L2Advertisement names all answer.  Without names, only one interface answers in the
-VIP's subnet.  Several would answer with different MAC addresses, and clients would choose one of
-them.  But the kernel may drop packets that do not arrive on the interface through which it sends the answers
-(`rp_filter`).
+If an L2Advertisement names interfaces, all of them respond.  Otherwise only one interface in the VIP's subnet
+does.  For example, eth0 and eth1 are both in 192.0.2.0/24.  If both responded for 192.0.2.10, a client might
+choose eth1, while the kernel routes the replies through eth0.  `rp_filter` would then drop its packets.
 
 If no other node reports the subnet, it may be one that only this node has, such as a container network.  Then
-interfaces in other subnets answer, too.
+interfaces in other subnets respond, too.
 """
 
 from __future__ import annotations
@@ -115,9 +114,9 @@ class Subnets:
     def works(self, address: bytes, interfaces: Interfaces, lan: Sequence[Subnet] = ()) -> bool:
         """Return whether an interface in the VIP's subnet works.  `interfaces`, `lan`: see `select`.
 
-        The best subnet in which this node has an interface decides, by its preferred interface.  If the node
-        has lost a better subnet, a later one counts only on an interface that was in the lost one: any other
-        interface may lead to another LAN.
+        The first of the VIP's subnets in which this node has an interface decides, by its preferred interface.
+        For example, the VIP is in 192.0.2.0/24 and in 192.0.0.0/16, and eth0 has lost its address in the
+        first.  Then the second counts only on eth0, because any other interface may lead to another LAN.
         """
         before: tuple[str, ...] | None = None
         for subnet, names in self._list(address, lan, interfaces):

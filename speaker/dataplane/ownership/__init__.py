@@ -1,67 +1,49 @@
 """Layer 2 failover: decides which speaker responds to ARP and NDP for each VIP.  Does no I/O.
 
-Read `decision` first: it has the theory of operation, and the rules for one VIP.  `core` applies the rules to
-all VIPs, and `docs/ownership.md` has the map.  In this package, "gratuitous ARP" includes the unsolicited
-neighbor advertisement of IPv6, and "ARP request" includes the neighbor solicitation.
+Theory of operation
+-------------------
 
-From a node's death to the gratuitous ARP:
+Exactly one node must get the packets for a VIP, and that node must work.  The speakers agree on it by gossip,
+without the API server and without a quorum, so that even the last working node can take all VIPs.
 
-    PeerProtocol.apply_member_changes   gossip has reported the node as unreachable
-    Ownership.update_members            queues the node's VIPs
-    machine.advance                     collects the facts about one VIP, and gets `Result.RESPOND`
-    Actions.start_responding            requests the effect `StartResponding`, which schedules gratuitous ARP
-    Command.FLUSH_GRATUITOUS            sends the frames, before any gossip message
+For each VIP they share a *record* of three values: a version; the *owner*, which is the node that gets the
+packets; and the *responder*, which is the speaker that replies to ARP.  A speaker writes the next version
+when it starts to respond, and stops when it learns of a higher one.  If the responder fails, the next of the
+VIP's *candidates* steps in.  These are the nodes that may own the VIP, in an order that all speakers know.
 
-Start-up.  A starting speaker responds for no VIP until it has reached a peer and has had 0.2 s to get the
-ownership records.  If it reaches no peer, it waits for 3 s.  So a node that returns does not take its VIPs
-back.  In a large cluster, it needs a peer's whole list of members, and waits for 10 s.
+Any host can forge ARP, so no frame makes a speaker stop responding.  Only gossip does, which is encrypted.
 
-Provisional takeovers.  A new owner that has no majority, or receives no frame from the LAN, may itself be the
-node that is cut off (`provisional`).  It hands the VIP over to the first candidate when that candidate
-returns.  The takeover becomes final after the first frame, with a delay as long as the silence was: at least
-0.5 s, at most 3 s.  A silence that ends at the moment of the takeover is too short for this rule, so the VIP
-can move then.
+A worked case
+-------------
 
-Records.  All speakers learn all records.  A speaker sends a record:
+The VIP 192.0.2.10 has the candidates node-1, node-2 and node-3.
 
-- to all peers when it has written the record: three times within 0.3 s, because datagrams can be lost,
-- to a peer that joins gossip or returns, that sends gratuitous ARP for a local VIP, or that sends a lower
-  record,
-- twice a second to a peer that must respond or hand over.  Only the ten witnesses of the VIP do that.
+    version  owner   responder
+    1        node-1  node-1    The VIP is new.  Its first candidate probes the address, and responds.
+    2        node-1  node-2    node-1's speaker is restarted.  Its kernel still forwards packets, so node-1 is
+                               only *away*.  node-2 *stands in*: its ARP replies name node-1's MAC address.
+    3        node-1  node-1    node-1's speaker is back.  In a *handover*, node-2 asks it to respond, and goes
+                               on until version 3 arrives.  So no request is left without a reply.
+    4        node-2  node-2    node-1 loses power.  node-2 takes over, and sends gratuitous ARP.  If it had
+                               not done so within 0.5 s, node-3 would have.
+    4        node-2  node-2    node-1 boots, and gets version 4 from its peers.  It leaves the VIP where it
+                               is, because a move can reset connections.
 
-A speaker that must stop while no peer responds *releases* the VIP: it writes a record without a responder.  A
-speaker that finds its own name in a record responds if its node is a candidate, and releases the VIP
-otherwise.
+Suppose that node-1 had only lost its cable.  It would have gone on responding with version 3, because it
+cannot tell its own fault from that of its peers.  When the cable is back, it learns of version 4, and stops.
+Had it been on the larger side of the partition, it would have written version 5, and kept the VIP.
 
-Split brain.  The losing owner broadcasts the winner's record, and the winner then repeats its gratuitous ARP.
-No other VIP gets gratuitous ARP when a speaker returns.
+Where to read
+-------------
 
-Handovers.  The successor is the first candidate whose speaker runs.  If the successor hangs, the next
-candidate is queried, and keeps the VIP.  When the hung speaker wakes, it ignores the old query, provided that
-the new record reaches it within 10 ms.  Otherwise both respond until they have compared their records.  A
-starting speaker accepts a handover only when its BPF program can find the open connections.  A handover has
-one of six reasons:
+Start with `decision.py`, which has the rules for one VIP.  `docs/ownership.md` has all special cases, and
+`tests/speaker/scenarios` more stories.  Version 4 comes about like this:
 
-- The owner is no longer a candidate.
-- The owner cannot serve the VIP, and another candidate can (`Availability.judge`).
-- Another node has become the first candidate, or a node of a better tier works again.
-- The VIP had no record, and its first candidate runs now.  When a whole cluster boots, the first speaker
-  takes all VIPs.
-- The owner's speaker is back, so its stand-in (which does proxy ARP for it) returns the VIP.
-- The responder stops.  It waits for a second at most, even if it is alone: a peer may just be starting, and
-  must learn which node has the VIPs.
+    peer_protocol.py   `apply_member_changes`: gossip has reported node-1 as unreachable
+    all_vips.py        `Ownership.update_members` queues the VIPs of node-1
+    decision.py        `decide` returns `Result.RESPOND` on node-2
+    machine.py         its table turns that into the effects `StartResponding` and `AnnounceTakeover`
 
-Address conflicts.  If another host replies to an ARP probe, the node reports the conflict; with
-`--conflict-policy=yield` it also leaves the address to that host.  By default, an owner defends its VIP
-against foreign gratuitous ARP, at most every 10 s (`conflicts`).  An address counts as a node's own if the
-kubelet reports it, or if one speaker publishes it and a second speaker sees that node reply for it.  One
-speaker's word is not enough, because a stolen token could then silence any VIP.
-
-`tests/speaker/scenarios` has short examples.
-
-The terms: A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the
-packets, and its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that
-may own it, best first.  A *tier* is a group of equally preferred candidates.  A VIP's *witnesses* are its
-first ten candidates whose speaker runs.  In a *handover*, a running speaker passes a VIP to a peer, its
-*successor*.
+In this package, "gratuitous ARP" includes the unsolicited neighbor advertisement of IPv6, and "ARP request"
+includes the neighbor solicitation.
 """

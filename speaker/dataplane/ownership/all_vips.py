@@ -1,26 +1,21 @@
-"""Decides for which VIPs this speaker responds to ARP and NDP, and when it sends gratuitous ARP.
+"""Decides for which VIPs this speaker responds to ARP and NDP, by running the state machine of each VIP.
 
-`Ownership` does no I/O: it receives the desired state, the gossip members, frames and the time, and returns
-effects.  `decision` has the rules for one VIP.
+The data plane calls `Ownership` with each change of the VIPs or of the gossip members, with each message of
+a peer and each foreign ARP frame, and at `next_deadline`.  `Ownership` finds the VIPs that the event
+concerns, and returns *effects*: instructions for I/O, such as `StartResponding`.  It does no I/O itself.
 
-A failover can affect 10,000 VIPs.  Each call decides about at most `BATCH_SIZE` of them.  The caller calls
-`tick` for the remaining VIPs until `busy` is False, and can do other work between the calls.
+The speakers share a *record* for each VIP, of which the highest version wins.  `Record(4, "node-1",
+"node-2")` says in version 4 that node-1 is the *owner*, which gets the packets, and that node-2's speaker is
+the *responder*, which replies to ARP.  Here both differ because node-1 is *away*: it works, but its speaker
+is down.
 
-A gossip message or a frame causes decisions only about the VIPs that it names.  Hundreds of messages are read
-in a row, and the acks for the failure detector's pings wait meanwhile.
+The *desired state* is the list of VIPs from the speaker's control plane process.  Each *entry* (`Vip`) has an
+address and its *candidates*: the nodes that may own it, best first.  An address has several entries if
+Services with different candidates share it.
 
-Terms:
-- The *desired state* is the list of VIPs that the speaker's control plane process sends.  An *entry* is one
-  `Vip` of the desired state; an address has several if Services with different candidates share it.
-- A VIP's *candidates* are the nodes that may own it, best first.  A VIP's *witnesses* are its first ten
-  candidates whose speaker runs.
-- A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-  its *responder*, the speaker that replies to ARP for it.  The highest record wins.  A *released* record
-  names neither.
-- A node is *away* if it works while its speaker is down; a peer then *stands in* for it with proxy ARP.
-- An *ownership query* asks a peer by gossip whether it responds for a VIP.
-- An *effect* is an instruction for I/O that the caller performs.
-- The *BPF program* of connection persistence keeps connections alive when a VIP moves.
+A dead node may have had 10,000 VIPs, and ARP requests and gossip's pings must get replies meanwhile.  So each
+call decides about at most `BATCH_SIZE` VIPs, and `tick` continues with the rest.  For the same reason, a
+message or a frame causes decisions only about the VIPs that it names.
 """
 
 from __future__ import annotations
@@ -67,7 +62,9 @@ millisecond.
 SUCCESSOR_SAMPLE_SIZE: Final = 128
 """Largest number of VIPs whose next owners are determined in advance.  All of 10,000 would take 25 ms."""
 BPF_READY_TIMEOUT: Final = 5.0
-"""Longest time in seconds that a starting speaker waits for the BPF program of connection persistence."""
+"""Longest time in seconds that a starting speaker waits for the BPF program that keeps connections alive
+when a VIP moves.
+"""
 RECORD_SYNC_TIME: Final = 0.2
 """Seconds after the first contact with a peer in which a speaker waits for records.  If two speakers start at
 the same time, they may know only each other, and not yet the owner of a VIP.
@@ -77,24 +74,24 @@ the same time, they may know only each other, and not yet the owner of a VIP.
 class Ownership:
     """Runs the failover state machine of every VIP on this node.
 
-    `membership`: False if gossip is disabled.  Then every candidate counts as reachable.  `probe_time`:
-    seconds for all ARP probes of a new address; 0 disables them.
+    Without gossip, every candidate counts as reachable.  `probe_time`: seconds for all ARP probes of a new
+    address; 0 disables them.
     """
 
     def __init__(
         self,
         me: str,
         *,
-        membership: bool,
+        has_gossip: bool,
         policy: ConflictPolicy = ConflictPolicy.DEFEND,
         probe_time: float = 0.0,
     ) -> None:
         self.me = me
         self._vips: dict[str, VipState] = {}
-        self._election = OwnerElection(me, membership=membership)
+        self._election = OwnerElection(me, has_gossip=has_gossip)
         self._new_addresses = NewAddresses(probe_time)
         self._context = Context(self._election, policy, self._new_addresses.interval)
-        self._may_respond_at = NEVER if membership else AT_ONCE
+        self._may_respond_at = NEVER if has_gossip else AT_ONCE
         """When this starting speaker stops waiting for peers or for the BPF program."""
         self._join_timeout = JOIN_TIMEOUT
         self._waits_for_bpf_program = False
@@ -127,7 +124,7 @@ class Ownership:
 
     def _join(self, now: float, why: str) -> list[Effect]:
         self._context.may_respond = True
-        self._context.listens_until = now + RECORD_SYNC_TIME
+        self._context.awaits_records_until = now + RECORD_SYNC_TIME
         return self._decide_all(now, why)
 
     def apply_changes(
@@ -162,14 +159,14 @@ class Ownership:
         # speakers that were only restarted: they get all records when they join gossip, and one packet from
         # each owner would flood them.
         returned = frozenset(change.returned - was_away if peers.connectivity.is_large else change.returned)
-        # `worse`: the nodes that may have lost their VIPs.  `unsettled`: the VIPs without a responder.
-        if change.worse:
-            concerned = self._context.unsettled | self._list_vips_of(change.worse)
+        # `worse`: the nodes that may have lost their VIPs.  `without_responder`: the VIPs without a responder.
+        if change.may_have_lost_vips:
+            concerned = self._context.without_responder | self._list_vips_of(change.may_have_lost_vips)
         # Skip the VIPs that are queued already: after a partition, hundreds of members return while thousands
         # of VIPs wait.
         else:
             concerned = dict.fromkeys(
-                filterfalse(self._undecided.keys().__contains__, self._context.unsettled)
+                filterfalse(self._undecided.keys().__contains__, self._context.without_responder)
             )
         # This node's own VIPs come last, because the other VIPs may have no responder.
         self._decide_later(concerned | self._context.responding, Cause(change.why, returned=returned))
@@ -186,20 +183,24 @@ class Ownership:
     def handle_records(
         self, records: Iterable[tuple[str, Record]], now: float, speaker: str | None = None
     ) -> list[Effect]:
-        """Handle records from peers.  `speaker`: the sender, if it should get a reply."""
+        """Handle records from a peer, each with its VIP.
+
+        `speaker`: the peer.  None if the records come from gossip's exchange of the full state, which needs
+        no reply.
+        """
         changed: list[str] = []
         effects: list[Effect] = []
         for address, record in records:
             if (vip := self._vips.get(address)) is None:
                 effects += self._keep_for_unknown_vip(address, record, speaker, now)
-            elif self._adopt(vip, record, speaker, now):
+            elif self._accept_record(vip, record, speaker, now):
                 changed.append(address)
             elif speaker is not None:
-                effects += self._reply_to_old(vip, record, speaker, now)
+                effects += self._handle_old_record(vip, record, speaker, now)
         if changed:
             self._decide_later(changed, Cause("there is a new record"))
         for address in changed[:BATCH_SIZE]:
-            self._decide_if_pending(address, now, effects)
+            self._decide_now_if_queued(address, now, effects)
         return effects
 
     def _keep_for_unknown_vip(
@@ -207,45 +208,51 @@ class Ownership:
     ) -> list[Effect]:
         """Keep the record of a VIP that is not in the desired state."""
         if record.speaker == self.me and sender is not None:
-            # The sender waits for this speaker.  Without a release, no speaker would respond.
+            # The record names this speaker, so the sender relies on it.  But it cannot respond for a VIP that
+            # it does not know.  Send a record without a responder, so that another speaker steps in.
             self._unknown_vip_records.put(address, record.release(), now)
             return [SendRecord(address, sender)]
         self._unknown_vip_records.put(address, record, now)
         return []
 
-    def _adopt(self, vip: VipState, record: Record, sender: str | None, now: float) -> bool:
-        """Store a record and return True if it is higher than the known one, or shows that its responder is
-        back.
+    def _accept_record(self, vip: VipState, record: Record, sender: str | None, now: float) -> bool:
+        """Store a record if it is higher than the known one.  Return True if the VIP needs a decision.
+
+        A record can also prove that its responder runs.  After a partition, node-2 may send "node-2 responds"
+        while gossip still lists node-2 as unreachable.  This speaker must not take the VIP then.  The proof
+        also counts if the record is not new, because node-3 has passed it on a moment earlier.
         """
-        # After a partition, a responder's record can arrive before gossip reaches the responder.  The
-        # responder must not count as dead.
-        shows_return = sender == record.speaker and not self.peers.is_reachable(record.speaker)
-        # The same record may have come from a third speaker first, which showed no return.
-        if record > (vip.record or NO_RECORD) or (shows_return and record == vip.record):
-            vip.replace(record)
-            vip.self_reported_at = now if shows_return else LONG_AGO
+        proves_responder_runs = sender == record.speaker and not self.peers.is_reachable(record.speaker)
+        if record > (vip.record or NO_RECORD) or (proves_responder_runs and record == vip.record):
+            vip.set_record(record)
+            vip.responder_spoke_at = now if proves_responder_runs else LONG_AGO
             return True
         return False
 
-    def _reply_to_old(self, vip: VipState, record: Record, sender: str, now: float) -> list[Effect]:
+    def _handle_old_record(self, vip: VipState, record: Record, sender: str, now: float) -> list[Effect]:
         """Handle a record that is not higher than the known one."""
-        # After a split brain, the loser sends its own record when it returns, and the winner's when it stops.
-        # Without gratuitous ARP, the hosts near the loser would keep the loser's MAC address.
+        # During a partition, the sender may have responded for this node's VIP, too.  Then it first sends its
+        # own record, and after it has stopped, this speaker's.  The hosts on its side still have its MAC
+        # address, so repeat the gratuitous ARP.
         interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
         if record.speaker in (sender, self.me) and self._election.has_returned(sender, now, interfaces):
             self._context.schedule_gratuitous(vip, now)
         # The sender may still respond, because it has missed the newer record.
         is_outdated = record < (vip.record or NO_RECORD)
-        return [SendRecord(vip.address, sender)] if is_outdated and self._corrects(vip, record) else []
+        return [SendRecord(vip.address, sender)] if is_outdated and self._must_correct(vip, record) else []
 
-    def _corrects(self, vip: VipState, old: Record) -> bool:
-        """Return whether this speaker corrects an outdated record.  In a large cluster, only a few speakers
-        do.
+    def _must_correct(self, vip: VipState, old: Record) -> bool:
+        """Return whether this speaker replies to an outdated record with the newest one.
 
-        A returning speaker broadcasts its records.  A reply from every peer would flood it.
+        A speaker that returns sends its old records to all peers, and hundreds of replies would flood it.  So
+        in a large cluster, only the old and the new responder reply, and the VIP's first ten candidates.
         """
-        is_named = self.me in (old.speaker, self.record(vip.address).speaker)
-        return is_named or not self.peers.connectivity.is_large or self._election.is_witness(vip.entry)
+        is_old_or_new_responder = self.me in (old.speaker, self.record(vip.address).speaker)
+        return (
+            is_old_or_new_responder
+            or not self.peers.connectivity.is_large
+            or self._election.is_witness(vip.entry)
+        )
 
     def update_node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself, each with its interface.
@@ -266,9 +273,9 @@ class Ownership:
         if subnets == self._context.subnets:
             return []
         self._context.subnets = subnets
-        unsettled = (self._vips[address] for address in self._context.unsettled)
-        used = [vip.address for vip in unsettled if not isinstance(vip.phase, Idle)]
-        self._decide_later((*used, *self._context.responding), Cause("subnets changed"))
+        without_responder = (self._vips[address] for address in self._context.without_responder)
+        starting = [vip.address for vip in without_responder if not isinstance(vip.phase, Idle)]
+        self._decide_later((*starting, *self._context.responding), Cause("subnets changed"))
         return self._decide_batch(now)
 
     def handle_frame(
@@ -279,10 +286,10 @@ class Ownership:
         `probing`: True if the frame is only an ARP probe (RFC 5227 section 2.1.1).
         """
         effects: list[Effect] = []
-        if (vip := self._decide_if_pending(address, now, effects)) is not None:
+        if (vip := self._decide_now_if_queued(address, now, effects)) is not None:
             was_probing = isinstance(vip.phase, Probing)
             self._handle(vip, ForeignFrame(sender, probing), now, effects)
-            if was_probing and self._election.membership and not (sender.speaker or sender.is_other_host):
+            if was_probing and self._election.has_gossip and not (sender.speaker or sender.is_other_host):
                 # The sender may be a speaker with an unknown MAC address, so the first call has ended the
                 # probes without a report.  Handle the frame again in the new phase: as the owner, this node
                 # reports the sender and defends the VIP.
@@ -290,20 +297,21 @@ class Ownership:
         return effects
 
     def handle_query(
-        self, addresses: Iterable[str], speaker: str, now: float, *, takes_over: bool
+        self, addresses: Iterable[str], speaker: str, now: float, *, wants_to_start: bool
     ) -> tuple[list[str] | None, list[Effect]]:
-        """Handle a peer's ownership query.  Return the VIPs for which this speaker responds, and the effects.
+        """Handle a peer's question whether this speaker responds for these VIPs.  The peer asks before it
+        starts to respond, or before it stops.
 
-        Return None instead of the VIPs if this speaker has just started, and may not know their owners.
-        `takes_over`: False if the peer wants to stop responding, True if it wants to start.
+        Return the VIPs for which the answer is yes, and the effects.  Return None instead of the VIPs if this
+        speaker has just started, and may not know their owners.
         """
-        if takes_over and now < self._context.listens_until:
+        if wants_to_start and now < self._context.awaits_records_until:
             return None, []  # a wrong "no" would cause a split brain
-        query = QueryReceived(speaker, takes_over)
+        query = QueryReceived(speaker, wants_to_start)
         confirmed: list[str] = []
         effects: list[Effect] = []
         for address in addresses:
-            if (vip := self._decide_if_pending(address, now, effects)) is not None:
+            if (vip := self._decide_now_if_queued(address, now, effects)) is not None:
                 self._handle(vip, query, now, effects)
                 if Inputs(self._context, now, effects).confirms(vip, query):
                     confirmed.append(address)
@@ -312,15 +320,18 @@ class Ownership:
     def handle_reply(
         self, addresses: Iterable[str], speaker: str, now: float, *, responds: bool
     ) -> list[Effect]:
-        """Handle a peer's ownership reply.  `responds`: whether the peer responds for these VIPs."""
+        """Handle a peer's answer to this speaker's question whether the peer responds for these VIPs."""
         effects: list[Effect] = []
         for address in addresses:
-            if (vip := self._decide_if_pending(address, now, effects)) is not None:
+            if (vip := self._decide_now_if_queued(address, now, effects)) is not None:
                 self._handle(vip, ReplyReceived(speaker, responds), now, effects)
         return effects
 
     def handle_frame_count(self, frames: int, now: float) -> None:
-        """Handle a reading of the number of frames that this node has received from the LAN."""
+        """Handle a reading of the number of frames that this node has received from the LAN.
+
+        After the loss of a peer, a number that does not grow suggests that this node itself is cut off.
+        """
         election = self._election
         if now >= election.provisional.due_at:
             election.provisional.count(frames, now, has_majority=election.had_majority(now))
@@ -331,12 +342,12 @@ class Ownership:
         """Set the node to which `leave` hands each of these VIPs over, if that node can take it."""
         self._election.preferred_successors = nodes
 
-    def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
+    def leave(self, now: float, *, node_stays: bool = False) -> list[Effect]:
         """Hand all VIPs over to peers, and stop responding for the VIPs that no peer can take.
 
-        `staying`: True if this node remains the owner, and peers only stand in for its speaker.
+        `node_stays`: True if this node remains the owner, and peers only reply to ARP in place of its speaker.
         """
-        self._election.leave(staying=staying)
+        self._election.leave(node_stays=node_stays)
         return self._decide_all(now, "leaving")
 
     def tick(self, now: float) -> list[Effect]:
@@ -352,7 +363,7 @@ class Ownership:
         for address, reason in self._context.timers.due(now, BATCH_SIZE):
             self._handle(self._vips[address], reason, now, effects)
         self._context.retransmitter.tick(now, effects, BATCH_SIZE)
-        if not effects:  # this is less urgent
+        if not effects:  # repeated gratuitous ARP is less urgent than all of the above
             again = self._context.repeat_gratuitous.due(now, BATCH_SIZE)
             effects += [RepeatGratuitous(address, None) for address in again if self.owns(address)]
         return effects
@@ -364,7 +375,7 @@ class Ownership:
         first = self._context.next_deadline()
         return first if self.may_respond else min(first, self._may_respond_at)
 
-    # ----------------------------------------------------------------------------------------- queries
+    # ----------------------------------------------------------------------------------------- results
 
     @property
     def frame_count_due_at(self) -> float:
@@ -378,7 +389,7 @@ class Ownership:
 
     @property
     def may_respond(self) -> bool:
-        """True once this speaker has reached a peer, or has waited for `JOIN_TIMEOUT`."""
+        """True once this speaker has reached a peer, or has waited long enough for one."""
         return self._context.may_respond
 
     @property
@@ -388,9 +399,9 @@ class Ownership:
 
     @property
     def awaits_preferred_successor(self) -> bool:
-        """True while this speaker still responds for a VIP that has a preferred successor.
+        """True while this speaker still responds for a VIP of `prefer_successors`.
 
-        A stopping speaker must not leave gossip before: the first candidate would take the VIP over.
+        If it left gossip now, the first candidate would take the VIP, and not the preferred node.
         """
         vips = map(self.vip, self._election.preferred_successors)
         return any(vip is not None and vip.is_responding for vip in vips)
@@ -406,7 +417,7 @@ class Ownership:
 
     @property
     def decided(self) -> int:
-        """Number of decisions until now.  It also grows if only the name of an owner changes."""
+        """Number of decisions until now.  If it has grown, the state of a VIP may have changed."""
         return self._context.decided
 
     @property
@@ -466,7 +477,7 @@ class Ownership:
         }
 
     def is_witness(self, address: str) -> bool:
-        """Return whether this speaker is one of the few that check a VIP after an event."""
+        """Return whether this speaker is among a VIP's first ten running candidates, which check the VIP."""
         vip = self._vips.get(address)
         return vip is None or self._election.is_witness(vip.entry)
 
@@ -491,12 +502,12 @@ class Ownership:
         if not self._undecided:
             self._undecided.put_all(addresses, cause)
             return
-        # A VIP that is already queued gets the new cause, but keeps the returned peers of its old one.  The
-        # cache lets most VIPs share one object.
-        add = cache(lambda returned: replace(cause, returned=cause.returned | returned))
+        # A VIP that is already queued gets the new cause.  But the peers in its old cause still need its
+        # record, so they are added.  The cache lets thousands of VIPs share one `Cause`.
+        add_returned = cache(lambda returned: replace(cause, returned=cause.returned | returned))
         for address in addresses:
             before = self._undecided.get(address)
-            self._undecided.put(address, cause if before is None else add(before.returned))
+            self._undecided.put(address, cause if before is None else add_returned(before.returned))
 
     def _decide_batch(self, now: float) -> list[Effect]:
         """Decide about at most `BATCH_SIZE` VIPs.
@@ -512,7 +523,7 @@ class Ownership:
             self._apply_entries(address, entries, now, effects)
         return effects
 
-    def _decide_if_pending(self, address: str, now: float, effects: list[Effect]) -> VipState | None:
+    def _decide_now_if_queued(self, address: str, now: float, effects: list[Effect]) -> VipState | None:
         """Decide about a VIP at once if it is still queued.  Return its state."""
         if (cause := self._undecided.pop(address)) is not None:
             self._advance(self._vips[address], cause, now, effects)
@@ -542,7 +553,7 @@ class Ownership:
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
             if (record := self._unknown_vip_records.pop(address, now)) is not None and record != NO_RECORD:
-                vip.replace(record)
+                vip.set_record(record)
         vip.entries = entries
         trigger = Trigger.NEW_ADDRESS if is_new else Trigger.CHANGE
         self._advance(vip, Cause("the eligible nodes changed", trigger), now, effects)

@@ -5,16 +5,13 @@ to 9 seconds, because a switch port may still be blocked by the spanning tree, a
 Here the interfaces have been up for a long time, hosts on a LAN reply within milliseconds, and the user waits
 for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
 
-The node probes addresses that appear after the first desired state.  After a restart or a failover, it probes
-only untried addresses (`Vip.untried`) that have no record yet, because no client uses those.
+The node probes the address of a Service that is created while its speaker runs.  After a restart or a
+failover, clients are waiting, so it does not.  The exception is an address that the controller has just
+chosen, and for which no speaker has responded yet.
 
 Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
 gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
 can forge gratuitous ARP (RFC 5227 section 2.4, rule c).
-
-The *desired state* is the list of VIPs that the speaker's control plane process sends.  An address is
-*untried* if the controller has just chosen it, and will replace it if another host has it.  A VIP's *record*
-names its owner in gossip; without one, no speaker has responded for it.
 """
 
 from __future__ import annotations
@@ -40,9 +37,7 @@ _GROUP_INTERVAL: Final = 0.02
 
 
 class NewAddresses:
-    """Remembers the addresses that have been in the desired state, because only new addresses need ARP
-    probes.
-    """
+    """Remembers all VIPs that this speaker has seen, because only new addresses need ARP probes."""
 
     def __init__(self, duration: float) -> None:
         """Spread the probes of an address over `duration` seconds; 0 disables them."""
@@ -50,7 +45,7 @@ class NewAddresses:
         self._known: set[str] = set()
 
     def remember(self, address: str) -> bool:
-        """Record an address of the desired state.  Return whether it is new and needs probes."""
+        """Note the address of a VIP.  Return whether it is new and needs probes."""
         if address in self._known or len(self._known) >= MAX_KNOWN:
             return False
         self._known.add(address)
@@ -84,4 +79,4 @@ def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Eff
         mac = f", MAC address {sender.mac}," if sender.mac else ""
         yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
     if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
-        yield RepeatGratuitous(address, 1)
+        yield RepeatGratuitous(address, rounds=1)

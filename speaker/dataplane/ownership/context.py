@@ -1,9 +1,10 @@
-"""The state that the failover state machines of all VIPs share, and that lasts from one input to the next.
+"""The state that the failover state machines of all VIPs share, and that lasts from one event to the next.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  A VIP's *candidates* are the nodes that may own it,
-best first.  An *entry* is one `Vip` of the desired state; an address has several if Services with different
-candidates share it.  In a *split brain*, two nodes own one VIP, until one of them loses.
+`Ownership` creates one `Context`, and passes it to each decision about a VIP.
+
+A VIP's *record* is a versioned value in gossip that names its owner, and the speaker that replies to ARP for
+it.  An *entry* is one `Vip` from the control plane: an address with its *candidates*, the nodes that may own
+it.  An address has several entries if Services with different candidates share it.
 """
 
 from __future__ import annotations
@@ -33,11 +34,9 @@ class Context:
         self.policy = policy
         self.probe_interval = probe_interval
         """Seconds between two ARP probes for a new VIP."""
-        self.may_respond = not election.membership
-        """False while this speaker starts: until it has reached a peer, or has waited long enough.  Without
-        gossip (`membership` False), there is nothing to wait for.
-        """
-        self.listens_until = NEVER if election.membership else LONG_AGO
+        self.may_respond = not election.has_gossip
+        """False while this speaker starts: until it has reached a peer, or has waited long enough."""
+        self.awaits_records_until = NEVER if election.has_gossip else LONG_AGO
         """Until when peers may still send their records to this speaker, which has just started."""
         self.subnets = Subnets()
         self.node_addresses: Mapping[str, str] = {}
@@ -48,10 +47,10 @@ class Context:
         """For each VIP that had a split brain, the time of the next gratuitous ARP."""
         self.responding: dict[str, None] = {}
         """The VIPs for which this speaker responds, as an ordered set."""
-        self.unsettled: dict[str, None] = {}
-        """The VIPs that have no responder.  Each change of the members can affect them."""
+        self.without_responder: dict[str, None] = {}
+        """The VIPs for which no running speaker responds.  Each change of the members can affect them."""
         self.decided = 0
-        """Number of decisions until now.  It also grows if only the name of an owner changes."""
+        """Number of decisions until now.  If it has grown, the state of a VIP may have changed."""
 
     def next_deadline(self) -> float:
         return min(self.timers.next(), self.retransmitter.due.next(), self.repeat_gratuitous.next())

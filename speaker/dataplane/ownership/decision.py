@@ -1,41 +1,24 @@
-"""Decides whether this speaker responds to ARP and NDP for a VIP.  `table` turns the result into a new phase.
+"""Decides whether this speaker responds to ARP and NDP for one VIP.  Changes nothing, and does no I/O.
 
-Theory of operation
--------------------
+After each event that concerns the VIP, `machine.py` calls `collect_facts` and then `decide`, and acts on the
+result.  The rules assume that all speakers keep records; `legacy_speakers.py` adapts them to MetalLB's.
 
-Each VIP has an ownership *record*: the *owner*, which is the node that gets the packets; the *responder*,
-which is the speaker that replies to ARP requests; and a version.  A speaker writes the next version when it
-starts to respond, and broadcasts it.  The highest record wins.  There is no quorum, so the last working node
-can still take all VIPs.
+The VIP's *record*, which the speakers share by gossip, names its *owner*, the node that gets the packets, and
+its *responder*, the speaker that replies to ARP.  The highest version wins.  The *candidates* are the nodes
+that may own the VIP, best first.  With the candidates node-1, node-2 and node-3, and node-1 in the record:
 
-    the owner             the responder   what happens
-    works                 runs            The responder continues, or hands the VIP over.  Its peers follow.
-    works                 is down         The first running candidate stands in for the owner (proxy ARP).
-    has failed, or none                   Failover: the first running candidate takes the VIP over.
+    node-1                           node-2 decides   node-3 decides
+    responds                         FOLLOW           FOLLOW
+    is *away*: its speaker is down   STAND_IN         AWAIT_TURN
+    has failed                       RESPOND          AWAIT_TURN; after 0.5 s without a new record, RESPOND
+    hands the VIP over to node-2     RESPOND          FOLLOW
 
-Speakers may disagree about the order of the candidates.  So each candidate has a *turn*: if the first does
-not respond in time, the second does, and so on.  In a handover, the old responder continues until the
-successor has written its record.  So two speakers may respond for a moment, but there is no gap.
+node-3 waits for its *turn* and not forever, because node-2 may know another order of the candidates, and wait
+for node-3.
 
-A speaker cannot tell a partition from a failure, so each side gets an owner.  When the partition ends, the
-split brain is resolved: the owner with the lower record stops.  But if its side has won the partition, it
+A speaker cannot tell a partition from a failure, so each side gets an owner.  Afterwards, each of the two has
+a *rival*.  The one with the lower record stops, unless its side has won (`_wins_partition`).  Then it
 *reasserts* its ownership with a record above both.
-
-Any host can forge ARP and NDP messages.  So no frame makes a speaker stop responding: only gossip does.
-
-A VIP's *candidates* are the nodes that may own it, best first.  A node is *away* if only its speaker
-is down.  An address is *untried* if the controller has just chosen it, and awaits the result of ARP probes.
-
-After each event, `machine` takes three steps:
-
-1. `facts` collects what this speaker knows about its peers.
-2. `decide` says what this speaker should do.  It changes nothing.
-3. `table` gives the next phase, and the actions that lead there.  `actions` performs them.
-
-`inputs` decides which frames, ownership queries and timers count as an event.
-
-These rules assume that all speakers keep records.  `legacy_speakers` is the adapter for speakers without
-them.
 """
 
 from __future__ import annotations
@@ -74,7 +57,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     me: str
     has_joined: bool
     """False until this speaker knows its peers."""
-    listens_until: float = LONG_AGO
+    awaits_records_until: float = LONG_AGO
     """Until when peers may still send their records to this speaker, which has just started."""
     stays_out_until: float
     """The time before which this speaker takes no VIP, because it reaches too few peers."""
@@ -83,7 +66,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     can_send: bool
     """False if this node has no interface for the VIP, or if its kernel responds because it has the address.
     """
-    is_leaving: bool
+    is_stopping: bool
     """True if this speaker is about to stop."""
     node_stays: bool
     """True if this speaker is about to stop, and its node keeps the VIPs."""
@@ -91,8 +74,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     record: Record
     """The highest record.  Its version is 0 if there is none."""
     is_untried: bool = False
-    """True if no speaker has responded for the VIP yet, and the controller waits for the result of ARP
-    probes.
+    """True if the controller has just chosen the address, and will replace it if ARP probes find another host
+    with it.  No client uses it yet.
     """
     owner_works: bool
     """True if the owner in the record can get the packets."""
@@ -101,7 +84,9 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     responder_runs: bool
     """True if the responder in the record is a peer, and can respond."""
     responder_runs_until: float = NEVER
-    """When `responder_runs` expires, if it rests only on the responder's own message and not on gossip."""
+    """Until when `responder_runs` holds.  It is finite if the responder has sent a message, but gossip still
+    lists it as unreachable.
+    """
 
     desired_node: str | None = None
     """The node that should have the VIP."""
@@ -117,7 +102,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The peer to which this speaker can hand the VIP over."""
 
     side: Side = Side.MAJORITY
-    """The side of a partition on which this speaker is, or was until a moment ago."""
+    """The size of this speaker's side of a partition, which may have ended a moment ago."""
     is_alone: bool = False
     """True if this speaker is alone, or was a moment ago, in a cluster of at least three.  Of two nodes, both
     are equally alone.
@@ -143,8 +128,8 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         stays_out_until=election.stays_out_until(vip.entry) if context.may_respond or owner_works else NEVER,
         may_start=context.may_start(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
-        is_leaving=election.leaving,
-        node_stays=election.staying and election.membership,
+        is_stopping=election.is_stopping,
+        node_stays=election.node_stays and election.has_gossip,
         record=record,
         is_untried=context.is_untried(vip),
         owner_works=owner_works,
@@ -152,16 +137,18 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         # In a record, the speaker "" means that there is no responder.
         responder_runs=record.speaker not in ("", me) and peers.can_respond(record.speaker, network_id),
     )
-    if record.speaker not in ("", me) and now < vip.self_reported_at + TURN_TIMEOUT:
+    if record.speaker not in ("", me) and now < vip.responder_spoke_at + TURN_TIMEOUT:
         # After a partition, the responder's record can arrive before gossip knows that the responder is back.
-        facts.responder_runs, facts.responder_runs_until = True, vip.self_reported_at + TURN_TIMEOUT
-    # A speaker that stays out reaches few peers, so each election would have to skip nearly all candidates.
+        facts.responder_runs, facts.responder_runs_until = True, vip.responder_spoke_at + TURN_TIMEOUT
+    # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
+    # for a working candidate would be slow.
     if vip.is_responding or record.speaker == me or now >= facts.stays_out_until:
         _add_election(facts, context, vip, election.find_desired_node(vip))
         if vip.is_responding or (facts.may_start and not facts.responder_runs):
             _add_partition(facts, context, vip, now)
-    if facts.may_start and now < context.listens_until and any(election.list_speakers(vip.entry, me)):
-        facts.listens_until = context.listens_until
+    # A speaker that has just started waits for records, if another candidate runs that could send one.
+    if facts.may_start and now < context.awaits_records_until and any(election.list_speakers(vip.entry, me)):
+        facts.awaits_records_until = context.awaits_records_until
     return facts
 
 
@@ -176,9 +163,9 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
         facts.desired_node_is_on_lan = election.reaches(desired_node, vip.entry, context.select_own(vip))
     desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
     facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
-    if election.membership:
+    if election.has_gossip:
         # The node of a leaving speaker may keep the VIP.  Then the successor is a stand-in on another node.
-        facts.successor = election.find_successor(vip.entry) if election.leaving else desired_node
+        facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
     if (
         facts.may_start
         and facts.first_speaker != facts.me
@@ -189,10 +176,10 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
     """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
-    witnesses = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
-    # Speakers beyond the witnesses also wait for the turns of failed candidates, so they need not check each
-    # one.
-    queue = witnesses if election.me in witnesses else vip.entry.candidates
+    running = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
+    # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first few running
+    # ones counts all candidates before it, also the failed ones.
+    queue = running if election.me in running else vip.entry.candidates
     return 1 + queue.index(election.me)
 
 
@@ -202,21 +189,22 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     """
     election, speaker = context.election, facts.record.speaker
     rival = speaker if vip.is_responding and speaker not in ("", facts.me) else None
-    # Peers return one by one.  A record that this speaker writes meanwhile must keep the mark `was_alone`.
+    # After a partition, peers return one by one.  A speaker that was alone must go on saying so in the records
+    # that it writes meanwhile.
     was_alone = facts.record.was_alone and speaker == facts.me
     # Without a rival, and with a reachable peer, no partition matters.  `reachable` includes this speaker.
     if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
         return
     interfaces = vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own(vip)
-    # The keys of `abilities` are all known speakers.  `former.known` counts both sides of the partition.
-    former = election.history.count_side(election.peers.abilities, rival, interfaces, now)
-    facts.side = former.side
-    facts.is_alone = former.side is Side.ALONE and former.known > 2
+    # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
+    sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
+    facts.side = sides.side
+    facts.is_alone = sides.side is Side.ALONE and sides.known > 2
     if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
         facts.partitioned_at = gap.began
         # Of two speakers, each was alone.
-        facts.rival_was_alone = facts.record.was_alone or former.known == 2
-        # `gap` is the time without the rival.  `proven_at` must lie in it: by then, frames had arrived.
+        facts.rival_was_alone = facts.record.was_alone or sides.known == 2
+        # Frames from the LAN count only if they arrived while the rival was missing.
         facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)
 
 
@@ -266,7 +254,7 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     """Return what this speaker should do about a VIP."""
     if not vip.is_responding:
         return _decide_while_not_responding(vip, facts, cause, now)
-    # LET_GO: a handover ends without the successor's record, after a timeout or with a legacy speaker.
+    # A handover ends without the successor's record: it has timed out, or the successor is MetalLB's speaker.
     if cause.trigger is Trigger.LET_GO:
         return Decision(Result.FOLLOW, facts.record.node if facts.responder_runs else vip.owner, cause.why)
     # This speaker responds, but the highest record says something else.
@@ -277,7 +265,7 @@ def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
 
 def _decide_while_not_responding(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     record, why = facts.record, cause.why
-    # OFFER: the responder hands the VIP over to this speaker.
+    # The responder hands the VIP over to this speaker.
     if cause.trigger is Trigger.OFFER and facts.may_start:
         return Decision(Result.RESPOND, facts.me, why)
     if facts.responder_runs:
@@ -305,8 +293,9 @@ def _resume(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
     The speaker has restarted, or the VIP had vanished.  Its peers wait for it.
     """
     if not facts.may_start:
-        # A starting speaker may respond in a moment.  The node of a stopping speaker may keep the VIP.
-        releases = facts.has_joined and not facts.is_leaving
+        # Tell the peers to stop waiting.  But not while this speaker starts, because it may respond in a
+        # moment; nor while it stops, because its node may keep the VIP.
+        releases = facts.has_joined and not facts.is_stopping
         return Decision(Result.RELEASE if releases else Result.STAY_OUT, facts.desired_node, cause.why)
     if facts.record.node != facts.me and facts.owner_runs:
         # This speaker was a stand-in, and the owner's speaker is back.  Responding would move the VIP
@@ -327,9 +316,9 @@ def _take_turn(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decisio
         return Decision(Result.YIELD, respond.owner, cause.why)
     if isinstance(vip.phase, Probing):
         return Decision(Result.PROBE, respond.owner, cause.why)
-    if now < facts.listens_until and facts.record.node != facts.me:
+    if now < facts.awaits_records_until and facts.record.node != facts.me:
         # This speaker has just started.  The owner in the record may work, or a record may be on its way.
-        return Decision(Result.AWAIT_RECORD, respond.owner, cause.why, facts.listens_until)
+        return Decision(Result.AWAIT_RECORD, respond.owner, cause.why, facts.awaits_records_until)
     # No client waits for an untried address, so there is time even after a start or a failure.
     return Decision(Result.PROBE, respond.owner, cause.why) if facts.is_untried else respond
 
@@ -349,11 +338,12 @@ def _decide_while_responding(vip: VipState, facts: Facts, why: str) -> Decision:
         return Decision(Result.RESPOND, facts.me, why)  # at once, because no node gets the packets now
     if not facts.can_send:
         return Decision(Result.RELEASE, facts.desired_node, why)  # a handover would only delay the successor
-    if not facts.is_leaving and (facts.desired_node == facts.me or facts.desired_node_is_away):
+    if not facts.is_stopping and (facts.desired_node == facts.me or facts.desired_node_is_away):
         return _respond_or_stand_in(facts, why)
     if facts.node_stays:
-        # An ownership query would move the VIP.  The peers know that this speaker stops, and one will stand
-        # in.  If no peer runs, one may just be starting, and must learn that this node keeps the VIP.
+        # This speaker stops, and its node keeps the VIP.  Query no successor, because that would move the VIP.
+        # The peers see by gossip that this speaker stops, and one will stand in.  Wait even if no peer runs:
+        # one may just be starting, and must learn that this node keeps the VIP.
         return Decision(Result.HAND_OVER, facts.desired_node, why)
     if facts.successor is None:
         return Decision(Result.RELEASE, facts.desired_node, why)  # no peer could confirm a handover
@@ -373,7 +363,7 @@ def _resolve_split_brain(vip: VipState, facts: Facts, now: float) -> Decision:
             return Decision(Result.AWAIT_TURN, vip.owner, f"{rival} may return", turn_at)
         return Decision(Result.REASSERT, node, f"{rival} does not run")
     # A speaker that wanted to give the VIP away does not fight for it.
-    has_offered = facts.is_leaving or (isinstance(vip.phase, HandingOver) and vip.phase.successor == rival)
+    has_offered = facts.is_stopping or (isinstance(vip.phase, HandingOver) and vip.phase.successor == rival)
     if not has_offered and _wins_partition(vip, facts, now):
         return Decision(Result.REASSERT, node, f"{rival} was cut off")
     return Decision(Result.FOLLOW, facts.record.node, f"{rival} answers", facts.responder_runs_until)
@@ -383,18 +373,17 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     """Return whether a partition separated the record's responder from this speaker, and this side keeps the
     VIP.
     """
-    # `partitioned_at`: when this speaker lost the rival; None if it noticed no partition.  `side`: the share
-    # of the speakers that it reached meanwhile.
     was_owner_before = facts.partitioned_at is not None and vip.written_at < facts.partitioned_at
     if facts.side is Side.ALONE:
-        # Without frames from the LAN, this node has probably lost its cable, and its clients with it.
+        # A lone node wins only against another lone node.  And if no frame has reached it, it has probably
+        # lost its cable, and its clients with it.
         return was_owner_before and facts.rival_was_alone and facts.had_lan_traffic
     if facts.record.was_alone:
-        return True  # also if the partition was too short for this speaker to notice it
+        return True  # the rival was alone; this speaker need not even have noticed the partition
     if facts.partitioned_at is None:
-        return False  # this speaker has stalled, or the rival stands in for it
+        return False  # it has never missed the rival: it has hung itself, or the rival stands in for it
     if now < vip.reasserted_at + CONVERGENCE_TIME:
-        return False  # if both sides count a majority, they would outbid each other forever
+        return False  # it has just reasserted; two sides that both count a majority would do so forever
     if facts.side is Side.HALF:
         return was_owner_before  # the former owner has served without interruption
     return facts.side is Side.MAJORITY
@@ -405,4 +394,4 @@ def _find_turn(vip: VipState, turn: int, now: float) -> float:
 
     `turn`: the number of peers that get `TURN_TIMEOUT` each to act first, counted from the start of the wait.
     """
-    return (now if vip.missed_since is None else vip.missed_since) + turn * TURN_TIMEOUT
+    return (now if vip.awaits_turn_since is None else vip.awaits_turn_since) + turn * TURN_TIMEOUT

@@ -71,7 +71,9 @@ class SendProbe(Struct, frozen=True):
 
 
 class ResolveVip(Struct, frozen=True):
-    """Send an ARP request for the VIP, because its successor never confirms the handover by gossip."""
+    """Send an ARP request for the VIP, to see whether its successor responds.  MetalLB's speaker never says so
+    by gossip.
+    """
 
     address: str
     interfaces: Interfaces
@@ -114,7 +116,7 @@ class CheckVipReplies(Struct, frozen=True):
 
 
 class NoteVipReply(Struct, frozen=True):
-    """Note that a peer gets ARP replies for the VIP, as evidence in the test whether this node is cut off."""
+    """Note that a peer gets ARP replies for the VIP.  If this node gets none, it may be cut off from the LAN."""
 
     address: str
 

@@ -1,11 +1,23 @@
-"""Tracks which speakers and nodes work, and elects the node that should own a VIP.
+"""Tracks which speakers and nodes work, and elects the node that should own a VIP.  Does no I/O.
 
-A VIP's *candidates* are the nodes that may own it, best first.  A *tier* is a group of equally preferred
-candidates.  A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the
-packets, and its *responder*, the speaker that replies to ARP for it.  A node is *away* if its kernel still
-replies to ARP while its speaker is down; it keeps its VIPs then.  A takeover is *provisional* while this node
-may itself be the one that is cut off.  A *network ID* is a hash of the interfaces and subnets that a VIP
-uses, so it identifies the VIP's LAN.
+`Ownership` passes each new view of the gossip members to `update`, which says what has changed.  Each
+decision about a VIP then asks `find_desired_node` and `find_speaker`.  No vote is needed: speakers with the
+same view get the same result.
+
+For example, 192.0.2.10 has the *candidates* node-1, node-2 and node-3: the nodes that may own it, best first.
+Its *record*, which the speakers share by gossip, names node-1 as the owner.
+
+    node-1                                        desired node   speaker that replies to ARP
+    works                                         node-1         node-1
+    is *away*: its kernel runs, its speaker not   node-1         node-2, with node-1's MAC address
+    has failed                                    node-2         node-2
+    returns after node-2 has taken over           node-2         node-2
+
+The last line changes if node-1 is in a better *tier*, which is a group of equally preferred candidates, or if
+the speakers elect as MetalLB does, without tiers.  Then node-1 gets the VIP back.
+
+A VIP's `network_id` identifies its LAN.  An argument `interfaces` has this node's interfaces on that LAN;
+None means all.
 """
 
 from __future__ import annotations
@@ -32,7 +44,8 @@ from speaker.ipc.connectivity import Connectivity, Side
 from speaker.ipc.messages import Vip
 
 WITNESSES: Final = 10
-"""Number of speakers that look after a VIP: they check it after a move, and remind the speaker that must act.
+"""Number of running candidates that look after a VIP: they test its ARP replies, and remind the speaker that
+must act.  If all speakers of a large cluster did, they would flood the LAN and that speaker.
 """
 
 
@@ -40,18 +53,22 @@ class MembershipChange(Struct, frozen=True):
     """The difference between two states of the gossip members, as sets of names."""
 
     lost: AbstractSet[str]
+    """Speakers that are no longer reachable."""
     returned: AbstractSet[str]
-    other_interfaces: AbstractSet[str]
+    """Speakers that have become reachable."""
+    interfaces_changed: AbstractSet[str]
     """Nodes whose working interfaces have changed."""
-    silent: AbstractSet[str]
+    kernel_silent: AbstractSet[str]
     """Away nodes whose kernel has stopped replying, so that they lose their VIPs."""
-    other_results: AbstractSet[str] = frozenset()
+    test_results_changed: AbstractSet[str] = frozenset()
     """Nodes whose tests of kube-proxy or of the LAN have changed their result."""
     forgotten: AbstractSet[str] = frozenset()
-    """Dead members that gossip has removed, if this speaker no longer counts as cut off without them."""
+    """Dead members that gossip has removed.  They are listed only if this speaker reached too few of the
+    cluster to take VIPs over, and reaches enough of the smaller cluster now.
+    """
 
     def __bool__(self) -> bool:
-        return bool(self.worse or self.returned or self.other_results or self.forgotten)
+        return bool(self.may_have_lost_vips or self.returned or self.test_results_changed or self.forgotten)
 
     @property
     def why(self) -> str:
@@ -59,9 +76,9 @@ class MembershipChange(Struct, frozen=True):
         for text, names in (
             ("no answer from {}", self.lost),
             ("the speaker of {} is reachable", self.returned),
-            ("no answer from the kernel of {}", self.silent),
-            ("{} lost or gained an interface", self.other_interfaces),
-            ("{} failed or passed a test of kube-proxy or of the LAN", self.other_results),
+            ("no answer from the kernel of {}", self.kernel_silent),
+            ("{} lost or gained an interface", self.interfaces_changed),
+            ("{} failed or passed a test of kube-proxy or of the LAN", self.test_results_changed),
             ("gossip has removed {}", self.forgotten),
         ):
             if names:
@@ -69,36 +86,34 @@ class MembershipChange(Struct, frozen=True):
         return "nothing has changed"
 
     @property
-    def worse(self) -> AbstractSet[str]:
-        """The nodes that may have lost their VIPs."""
-        return self.lost | self.silent | self.other_interfaces
+    def may_have_lost_vips(self) -> AbstractSet[str]:
+        return self.lost | self.kernel_silent | self.interfaces_changed
 
 
 class OwnerElection:
     """Holds this speaker's view of its peers, and finds the owner and the responder of a VIP in that view."""
 
-    def __init__(self, me: str, *, membership: bool) -> None:
-        """Start without peers.  If `membership` is False, gossip is disabled, and every candidate counts as
-        reachable.
-        """
+    def __init__(self, me: str, *, has_gossip: bool) -> None:
+        """Start without peers.  Without gossip, every candidate counts as reachable."""
         self.me = me
-        self.membership = membership
-        self.leaving = False
+        self.has_gossip = has_gossip
+        self.is_stopping = False
         """True if this speaker is about to stop.  Then it takes no further VIP."""
-        self.staying = False
-        """True if this node keeps its VIPs while `leaving` is True."""
+        self.node_stays = False
+        """True if this node keeps its VIPs although its speaker stops, as in an update."""
         self.preferred_successors: Mapping[str, str] = {}
         """For some VIPs, the node on which the controller would place them next, such as that of the pods."""
         self.provisional = ProvisionalTakeovers()
+        """The VIPs that this node has taken over, although it may itself be the node that is cut off."""
         self.lan_activity = LanActivity()
         """Shows whether frames still arrive while this speaker reaches no peer."""
-        self.peers = PeerView(frozenset({me}) if membership else None)
+        self.peers = PeerView(frozenset({me}) if has_gossip else None)
         self.history = NodeHistory(me)
         """When this speaker lost and regained each node."""
         self._last_takeover: tuple[str | None, Interfaces] = None, None
         """The node from which this node last took a VIP over, and the interfaces of that VIP."""
-        self._isolated_until = LONG_AGO
-        """See `stays_out_until`."""
+        self._takes_no_vip_until = LONG_AGO
+        """Infinity while this speaker is alone in a large cluster, and a time just after its peers' return."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store a new view of the peers, and return how it differs from the last view."""
@@ -110,48 +125,48 @@ class OwnerElection:
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
         # `away_macs` has the local interfaces on which each away node replies.  Here they have changed.
-        other_lans = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
-        for name in lost | returned | (was_away - away) | other_lans:
+        moved_to_other_lans = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
+        for name in lost | returned | (was_away - away) | moved_to_other_lans:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
-        self._update_isolation(peers.connectivity, now, has_grown=bool(returned))
-        self._set(peers)
+        self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(returned))
+        self._store_view(peers)
         # This speaker has just lost its last peer.
         if (lost or was_away - away) and peers.reachable == {self.me}:
             self.lan_activity.start(now)
         # Without a new decision, no speaker would respond for the VIPs that this speaker has stayed out of.
-        may_take_more = _is_cut_off(before.connectivity) and not _is_cut_off(peers.connectivity)
+        may_take_more = _reaches_few_peers(before.connectivity) and not _reaches_few_peers(peers.connectivity)
         return MembershipChange(
             lost=lost,
             returned=returned,
             # `unable` has the network IDs for which each node has no working interface.
-            other_interfaces={name for name, _ in before.unable.items() ^ peers.unable.items()},
-            silent=was_away - away - returned,
-            other_results=peers.list_other_results(before),
+            interfaces_changed={name for name, _ in before.unable.items() ^ peers.unable.items()},
+            kernel_silent=was_away - away - returned,
+            test_results_changed=peers.list_changed_test_results(before),
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
 
-    def _update_isolation(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
+    def _block_takeovers_while_alone(
+        self, connectivity: Connectivity, now: float, *, has_grown: bool
+    ) -> None:
         """Block takeovers while this speaker is alone in a large cluster, and while its peers return."""
         if connectivity.is_large and connectivity.side is Side.ALONE:
-            self._isolated_until = NEVER
-        elif now < self._isolated_until and (has_grown or not connectivity.is_large):
+            self._takes_no_vip_until = NEVER
+        elif now < self._takes_no_vip_until and (has_grown or not connectivity.is_large):
             # Peers return one by one.  This speaker must not take the VIPs of the peers that are still
             # missing.
-            self._isolated_until = now + CONVERGENCE_TIME
+            self._takes_no_vip_until = now + CONVERGENCE_TIME
 
-    def leave(self, *, staying: bool) -> None:
-        """Let this speaker take no further VIP.  `staying`: True if its node keeps its VIPs."""
-        self.leaving, self.staying = True, staying
-        self._set(self.peers)
+    def leave(self, *, node_stays: bool) -> None:
+        """Let this speaker take no further VIP.  `node_stays`: True if its node keeps its VIPs."""
+        self.is_stopping, self.node_stays = True, node_stays
+        self._store_view(self.peers)
 
-    def _set(self, peers: PeerView) -> None:
-        """Store the view.  If this speaker is leaving, it appears there as stopping, and its node perhaps as
-        away.
-        """
-        if self.leaving:
+    def _store_view(self, peers: PeerView) -> None:
+        """Store the view.  A stopping speaker marks itself in it, so that it elects as its peers will."""
+        if self.is_stopping:
             peers = replace(
-                peers, stopping=self.me, away=peers.away | {self.me} if self.staying else peers.away
+                peers, stopping=self.me, away=peers.away | {self.me} if self.node_stays else peers.away
             )
         self.peers = peers
 
@@ -161,15 +176,15 @@ class OwnerElection:
         self.provisional.add(address, now)
 
     def had_majority(self, now: float) -> bool:
-        """Return whether this speaker is on the larger side, if a partition has caused its last takeover."""
+        """Return whether this speaker still reached most nodes when it last took a VIP over."""
         node, interfaces = self._last_takeover
         return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
 
-    def can(self, speaker: str, ability: Ability) -> bool:
+    def has_ability(self, speaker: str, ability: Ability) -> bool:
         return ability in self.peers.abilities.get(speaker, Ability(0))
 
     def has_returned(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
-        """Return whether a node has come back on these interfaces only a moment ago, or does not work."""
+        """Return whether a node was missing on these interfaces until a moment ago, or still is."""
         return self.history.find_gap(node, interfaces).is_recent(now)
 
     def can_respond(self, speaker: str, vip: Vip) -> bool:
@@ -183,7 +198,7 @@ class OwnerElection:
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
 
     def choose_entry(self, entries: tuple[Vip, ...]) -> Vip:
-        """Return the entry whose candidates count.  Services that share a VIP may differ in them.
+        """Return the `Vip` whose candidates count, if Services with different candidates share an address.
 
         The first entry for which some speaker can respond is chosen.
         """
@@ -200,16 +215,19 @@ class OwnerElection:
         return (name for name in vip.candidates if name != without and self.can_respond(name, vip))
 
     def stays_out_until(self, vip: Vip) -> float:
-        """Return the time before which this speaker must not take a VIP, because it is cut off from a large
-        cluster.
+        """Return the time before which this speaker must not take a VIP over.  Normally it is in the past.
 
-        After the partition, each VIP that it took would have a split brain, and cost a broadcast.  While this
-        speaker reaches less than a tenth of the cluster, it takes only the VIPs for which it is among the
-        first `WITNESSES` candidates.  While it reaches no peer, it takes no VIP, until a moment after the
-        last peer has returned.
+        A node that is cut off from 1,000 others sees them all fail.  If it took their VIPs, each would have
+        two owners after the partition, and cost a broadcast.  So in a large cluster:
+
+        - a speaker that reaches less than a tenth of the nodes takes only the VIPs of which it is one of the
+          first `WITNESSES` candidates,
+        - a speaker that reaches no peer takes no VIP, until a moment after the last peer has returned.
         """
-        is_left_out = _is_cut_off(self.peers.connectivity) and self.me not in vip.candidates[:WITNESSES]
-        return NEVER if is_left_out else self._isolated_until
+        is_left_out = (
+            _reaches_few_peers(self.peers.connectivity) and self.me not in vip.candidates[:WITNESSES]
+        )
+        return NEVER if is_left_out else self._takes_no_vip_until
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
@@ -248,6 +266,6 @@ class OwnerElection:
         )
 
 
-def _is_cut_off(connectivity: Connectivity) -> bool:
+def _reaches_few_peers(connectivity: Connectivity) -> bool:
     """Return whether this node reaches so few of a large cluster that the fault is probably its own."""
     return connectivity.is_large and connectivity.side in (Side.FEW, Side.ALONE)

@@ -1,17 +1,16 @@
-"""The timing of a handover, which moves a VIP without an outage while the old responder still runs.
+"""The timeouts of a speaker's start, and of a *handover*, which moves a VIP without an outage.
 
-The old responder sends ownership queries to the successor, and responds until the successor confirms.  It
-queries at once, and then with exponential backoff.  The successor may disagree for a long time: if the API
-server fails during a change, only some speakers know the new order of the candidates.
+For example, 192.0.2.10 must move from node-1 to node-2, its *successor*.  node-1 goes on responding to ARP,
+and sends node-2 *ownership queries* by gossip: "do you respond for 192.0.2.10?"  node-2 takes that as an
+offer, starts to respond, and says so.  Only then does node-1 stop.
 
-A handover has a timeout if the old responder is about to exit, or if the successor cannot confirm, like
-MetalLB's speakers and the oldest of Crier (`Ability`).  Gratuitous ARP from such a successor ends the
-handover before the timeout.  The successor may have sent it before gossip knew of the successor, so this node
-also sends one ARP request.  A forged frame has the same effect, but then the successor is only late, and the
-old responder would have stopped within `RETURN_TIMEOUT` anyway.
+node-1 repeats its query with exponential backoff, and normally without a timeout.  If the API server fails
+during the change, node-2 may not know for a long time that it should get the VIP.
 
-An *ownership query* is a gossip message that asks a peer whether it responds for a VIP.  The *candidates* are
-the nodes that may own the VIP, and the *successor* is the one that gets it.
+There is a timeout if node-1's speaker is about to exit, or if node-2 runs a speaker that never replies to
+queries, such as MetalLB's.  Gratuitous ARP from such a successor ends the handover earlier.  That frame may
+have come before gossip knew of node-2, so node-1 also sends one ARP request.  A forged frame does little
+harm, because node-1 would have stopped within `RETURN_TIMEOUT` anyway.
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ HANDOVER_TIMEOUT: Final = 1.0
 NO_TIMEOUT: Final = float("inf")
 
 OFFER_DELAY: Final = 0.01
-"""Seconds from an ownership query until the successor starts to respond.  If the successor has just stalled,
-the next message in its socket may say that the old responder keeps the VIP.
+"""Seconds from an ownership query until the successor starts to respond.  If the successor has just hung for
+a while, the query may be outdated, and the next message in its socket may say so.
 """
 
 JOIN_TIMEOUT: Final = 3.0
@@ -57,7 +56,7 @@ class PendingQueries:
     """When this speaker gives up."""
     sent: int = 0
 
-    def count(self, now: float) -> float:
+    def note_sent(self, now: float) -> float:
         """Count a query that is sent now.  Return the time of the next query, or of the timeout."""
         self.sent += 1
         # The limit of 9 only keeps the power from overflowing in a handover that lasts long.

@@ -1,6 +1,9 @@
 """Handles the frames, ownership queries, ownership replies and timers of one VIP.
 
-An input never changes the VIP's phase.  It causes a message or a frame, or returns a `Cause` for `decision`.
+`Ownership` calls `Inputs.handle` for each.  An input never changes the VIP's *phase*, such as `Probing` or
+`Owned`.  It appends a message or a frame to `effects`, or returns a `Cause`, with which the caller runs the
+VIP's state machine.  For example, node-3 sends gratuitous ARP for a VIP that this node owns.  The frame could
+be forged, so this speaker only sends node-3 its record.  The speaker with the lower record then stops.
 
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
@@ -83,10 +86,7 @@ class Inputs:
         return None
 
     def confirms(self, vip: VipState, query: QueryReceived) -> bool:
-        """Return whether the ownership reply says that this speaker responds for the VIP.
-
-        `query.takes_over` is True if the peer wants to start responding, and False if it wants to stop.
-        """
+        """Return whether the reply to a peer's query says that this speaker responds for the VIP."""
         # The node has the address itself, so its kernel responds.
         if vip.address in self._context.node_addresses:
             return True
@@ -94,7 +94,7 @@ class Inputs:
         # the peer wants to stop too, one of both must respond until a third speaker does: the first by name.
         if isinstance(vip.phase, HandingOver):
             speaker = query.speaker
-            return vip.phase.successor != speaker if query.takes_over else self._election.me < speaker
+            return vip.phase.successor != speaker if query.wants_to_start else self._election.me < speaker
         return vip.is_responding
 
     # ------------------------------------------------------------------------------------------- frames
@@ -111,14 +111,14 @@ class Inputs:
             return None
         if isinstance(phase, Owned):
             self._plan_defence(vip, phase, sender)
-        if not (isinstance(phase, HandingOver) and self._legacy.is_successor(vip, phase, sender)):
+        if not (isinstance(phase, HandingOver) and self._legacy.end_handover_on_frame(vip, phase, sender)):
             self._resolve_split_brain(vip, phase, sender.speaker)
         return None
 
     def _handle_frame_while_probing(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender = frame.sender
         # Without gossip, all speakers agree on the owner of a new VIP, so no other one uses it.
-        if not (sender.is_other_host or (sender.speaker is None and not self._election.membership)):
+        if not (sender.is_other_host or (sender.speaker is None and not self._election.has_gossip)):
             # A peer is no address conflict.  The records decide which speaker continues.
             return None if frame.probing else Cause("another speaker has it", Trigger.PROBES_ENDED)
         how = "also probes for it" if frame.probing else "has it already"
@@ -169,14 +169,13 @@ class Inputs:
         election = self._election
         if vip.is_responding:
             if not is_legacy(election, query.speaker):
-                self._actions.send_record(
-                    vip, query.speaker
-                )  # the peer has missed the record, and would repeat its query forever
+                # The peer has missed the record, and would repeat its query forever.
+                self._actions.send_record(vip, query.speaker)
             return
-        if query.takes_over or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
+        if query.wants_to_start or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
             return
-        # Both speakers must agree.  If they know different candidates, the VIP would move back and forth.
-        # But a node that is about to go may choose any successor that stays.
+        # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would move
+        # back and forth.  But a node that is cordoned or shuts down may choose any successor that is not.
         may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
         if may_choose or election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))

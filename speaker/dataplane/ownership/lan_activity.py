@@ -1,10 +1,11 @@
-"""Finds out whether the LAN still reaches this node after its speaker has lost all peers.
+"""Finds out whether the LAN still reaches this node after its speaker has lost all peers.  Does no I/O.
 
-If both owners in a split brain were alone, counting the sides cannot tell which owner was cut off.  The frame
-counter can: a node behind a blocked switch port receives nothing until the partition ends.
+After a partition, a VIP has two owners, and usually the one whose side had more speakers keeps it.  But in a
+cluster of node-1 and node-2, each was alone.  The counter of received frames decides then: if node-1's switch
+port was blocked, its counter stood still until the partition ended, while that of node-2 grew.
 
-A *split brain* is a VIP with two owners after a partition, and the *rival* is the other owner.  Usually the
-owner whose side had more speakers keeps the VIP.
+The data plane calls `start` when it loses its last peer, and then `count` at each `due_at`.  The *rival* is
+the other owner.
 """
 
 from __future__ import annotations

@@ -30,8 +30,8 @@ from speaker.dataplane.ownership.state import (
 from speaker.dataplane.peers.sender import Sender
 
 YIELD_TIMEOUT: Final = 2.0
-"""Seconds in which a legacy speaker yields to an owner that comes first by name.  It sends its query after a
-second.
+"""Seconds in which a legacy speaker stops responding if this speaker responds too, and comes first by name.
+It needs over a second to find that out.
 """
 
 
@@ -43,16 +43,13 @@ class LegacyReplies:
     """Reacts to one ownership reply or frame of a legacy speaker, which arrives at the time `now`."""
 
     def __init__(self, context: Context, actions: Actions, now: float) -> None:
-        self._election, self._timers, self._actions, self._now = (
-            context.election,
-            context.timers,
-            actions,
-            now,
-        )
+        self._election, self._timers = context.election, context.timers
+        self._actions, self._now = actions, now
 
-    def is_successor(self, vip: VipState, phase: HandingOver, sender: Sender) -> bool:
-        """Return whether a frame probably comes from a successor that cannot confirm.  If so, end the
-        handover soon.
+    def end_handover_on_frame(self, vip: VipState, phase: HandingOver, sender: Sender) -> bool:
+        """End a handover soon if a frame seems to come from a successor that replies to no query.
+
+        Return whether it does.
         """
         # The sender is the successor, or has an unknown MAC address that may be the successor's.
         may_be_successor = not sender.is_other_host and sender.speaker in (phase.successor, None)
@@ -84,7 +81,7 @@ class LegacyReplies:
         if isinstance(vip.phase, Waiting):
             if reply.responds:
                 # No record exists yet.  Note locally, as version 1, that the peer is owner and responder.
-                vip.replace(Record(1, speaker, speaker))
+                vip.set_record(Record(1, speaker, speaker))
                 return Cause(f"{speaker} answers")
             return None if queries.speakers else Cause("no other speaker has it")
         if reply.responds and isinstance(vip.phase, Responding):
@@ -106,6 +103,6 @@ class LegacyReplies:
         """Write the record on behalf of the peer that responds now.  Return the cause that stops this
         speaker.
         """
-        if speaker and not self._election.leaving:
+        if speaker and not self._election.is_stopping:
             self._actions.write(vip, speaker, speaker)
         return Cause(why, Trigger.LET_GO)

@@ -1,8 +1,9 @@
 """The adapter for legacy speakers, which keep no ownership records: MetalLB's, and the first of Crier.
 
-It wraps `decide`, which knows no legacy speakers.  This speaker writes the records on their behalf.  Crier's
-legacy speakers reply to ownership queries (`legacy_replies`).  MetalLB's ignore them, so only their frames
-and timeouts show what they do.
+During an update, they share a cluster with this speaker.  `machine.py` calls `adapt_facts` before each
+decision about a VIP, and `adapt_decision` after it.  This speaker writes the records on their behalf.
+Crier's legacy speakers reply to ownership queries (`legacy_replies.py`).  MetalLB's ignore them, so only
+their frames and timeouts show what they do.
 
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
@@ -22,12 +23,12 @@ from speaker.dataplane.peers.metadata import Ability
 
 def is_legacy(election: OwnerElection, speaker: str) -> bool:
     """Return whether a speaker keeps no records."""
-    return not election.can(speaker, Ability.KEEPS_RECORDS)
+    return not election.has_ability(speaker, Ability.KEEPS_RECORDS)
 
 
 def ignores_queries(election: OwnerElection, speaker: str) -> bool:
     """Return whether a speaker replies to no ownership query."""
-    return not election.can(speaker, Ability.HANDS_OVER)
+    return not election.has_ability(speaker, Ability.HANDS_OVER)
 
 
 def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
@@ -43,10 +44,10 @@ def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float
     if facts.node_stays and facts.successor is not None and is_legacy(election, facts.successor):
         facts.node_stays = False  # a legacy speaker stands in only after a query
     # This speaker has just started, and waits for its peers' records.
-    if now < facts.listens_until:
+    if now < facts.awaits_records_until:
         others = election.list_speakers(vip.entry, without=facts.me)
         if all(is_legacy(election, name) for name in others):
-            facts.listens_until = LONG_AGO  # no record will come
+            facts.awaits_records_until = LONG_AGO  # no record will come
     return facts
 
 

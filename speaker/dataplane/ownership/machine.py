@@ -1,10 +1,21 @@
-"""Runs the state machine of one VIP: collects the facts, decides, and follows `table`.
+"""The state machine of one VIP on this node: `advance` runs it, `TABLE` has its transitions, and `Actions`
+what they do.  Does no I/O, but appends *effects*, which are instructions for I/O, to a list.
 
-A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
-its *responder*, the speaker that replies to ARP for it.  A *stand-in* responds with proxy ARP for an owner
-whose speaker is down.  To *reassert* is to keep a VIP by writing a higher record.  A *legacy speaker* is one
-of MetalLB, or of an early Crier, and keeps no records.  `Facts` is what this speaker knows about its peers,
-and `effects` collects instructions for I/O.
+`Ownership` calls `advance` after each event that concerns the VIP.  `decide` says what this speaker should
+do, and the row of `TABLE` for that result and the present *phase* has the next phase and the actions.  For
+example, the owner of 192.0.2.10 has died, and this node is the next of its *candidates*, the nodes that may
+own it.  Then `Idle` and `RESPOND` lead to `Owned`.  The actions start the ARP replies, send the gratuitous
+ARP, and write the VIP's *record*: the versioned value in gossip that names the owner and the responding
+speaker.
+
+This speaker replies to ARP in three phases:
+
+    Owned         with this node's MAC address
+    StandingIn    with that of the owner, whose speaker is down (proxy ARP)
+    HandingOver   until a peer, the *successor*, does; an *ownership query* by gossip asks it to
+
+It does not in `Idle`, `Waiting` (for a record), `Probing` (for another host with the address), and `InUse`
+(by such a host).  A *legacy speaker* is one of MetalLB, or of an early Crier, and keeps no records.
 """
 
 from __future__ import annotations
@@ -52,8 +63,8 @@ from speaker.dataplane.ownership.state import (
 from speaker.dataplane.ownership.timers import NEVER
 
 MAX_STEPS: Final = 3
-"""Number of decisions for one event.  A stand-in may reassert, take over from the owner, and hand the VIP
-over.
+"""Largest number of decisions for one event.  The longest chain: a stand-in outbids another speaker's record,
+takes the VIP from its failed owner, and hands it over to a better candidate.
 """
 
 
@@ -82,8 +93,8 @@ def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: 
     # Send the record regularly to the peer that must act next, if there is one.
     context.retransmitter.wait_for(vip.address, _find_awaited(context, vip, facts), now)
     is_followed = facts.responder_runs and isinstance(vip.phase, Idle)
-    _set_membership(context.responding, vip.address, vip.is_responding)
-    _set_membership(context.unsettled, vip.address, not (vip.is_responding or is_followed))
+    _include(context.responding, vip.address, vip.is_responding)
+    _include(context.without_responder, vip.address, not (vip.is_responding or is_followed))
     # Peers that have become reachable again may lack the record.  If one of them has responded meanwhile,
     # gratuitous ARP wins its clients back.
     if returned and vip.is_responding:
@@ -97,7 +108,7 @@ def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -
     context.decided += 1
     context.retransmitter.stop(vip.address)
     context.responding.pop(vip.address, None)
-    context.unsettled.pop(vip.address, None)
+    context.without_responder.pop(vip.address, None)
     Actions(context, now, effects).remove(vip)
 
 
@@ -106,12 +117,13 @@ def _remember(step: Step, now: float) -> None:
     vip = step.vip
     vip.owner = step.decision.owner
     if step.decision.result is not Result.AWAIT_TURN:
-        vip.missed_since = None
-    elif vip.missed_since is None:
-        vip.missed_since = now
+        vip.awaits_turn_since = None
+    elif vip.awaits_turn_since is None:
+        vip.awaits_turn_since = now
 
 
-def _set_membership(addresses: dict[str, None], address: str, belongs: bool) -> None:
+def _include(addresses: dict[str, None], address: str, belongs: bool) -> None:
+    """Add an address to an ordered set if it `belongs` there, and remove it otherwise."""
     if belongs:
         addresses[address] = None
     else:
@@ -119,13 +131,15 @@ def _set_membership(addresses: dict[str, None], address: str, belongs: bool) -> 
 
 
 def _may_have_responded(context: Context, vip: VipState, returned: frozenset[str]) -> bool:
-    """Return whether a returned peer may have responded during a partition, and will not report it."""
+    """Return whether a returned peer may have responded during a partition: the former owner, or a candidate
+    that keeps no records.
+    """
     legacy = {name for name in returned if legacy_speakers.is_legacy(context.election, name)}
     return vip.taken_from in returned or not legacy.isdisjoint(vip.entry.candidates)
 
 
 def _needs_another_step(facts: Facts, decision: Decision, *, has_new_record: bool) -> bool:
-    """Return whether a step has only corrected the record, so that the VIP may have to move on."""
+    """Return whether a step has written a record after which the VIP may still be on the wrong node."""
     if decision.result is Result.RESPOND:
         return has_new_record and decision.owner != facts.desired_node
     return decision.result in (Result.REASSERT, Result.ASSIGN)
@@ -141,7 +155,7 @@ def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
         speaker = facts.record.speaker if facts.desired_node == facts.me else None
     else:
         # The next responder may have missed the last record.  Reminders from all speakers would flood it.
-        # So only the witnesses remind it: the first ten candidates whose speaker runs.
+        # So only the first ten running candidates remind it.
         speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
     if speaker is None or speaker == facts.me or legacy_speakers.is_legacy(election, speaker):
         return None
@@ -260,7 +274,7 @@ class Actions:
 
     def query_successor(self, step: Step) -> None:
         """Offer the VIP to the successor with an ownership query, unless such a query is already open."""
-        vip, phase, leaving = step.vip, step.vip.phase, self._election.leaving
+        vip, phase, leaving = step.vip, step.vip.phase, self._election.is_stopping
         assert isinstance(phase, HandingOver)
         successor = next(iter(step.decision.queried), None)
         # A speaker that must stop now needs a timeout, also for a handover that began earlier.
@@ -283,7 +297,7 @@ class Actions:
 
     def send_queries(self, vip: VipState, queries: PendingQueries) -> None:
         """Send an ownership query to each of the peers, and set the timer for the next query."""
-        self._timers.set(vip.address, queries.count(self._now), NextQuery())
+        self._timers.set(vip.address, queries.note_sent(self._now), NextQuery())
         query = QuerySuccessor if isinstance(vip.phase, HandingOver) else QueryPredecessor
         self._effects.extend(query(vip.address, speaker) for speaker in sorted(queries.speakers))
 
@@ -303,11 +317,11 @@ class Actions:
             self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
     def note_placement(self, step: Step) -> None:
-        """Note that the owner is now the first candidate.
+        """Note that the controller has made the present owner the first candidate.
 
-        A VIP moves when the first candidate differs from `first_candidate_at_takeover`.  After a failover,
-        that is still the failed node.  Without this update, the VIP would not move if the controller later
-        placed it on that node again.
+        A VIP moves when its first candidate differs from `first_candidate_at_takeover`.  After a failover from
+        node-1 to node-2, that is node-1.  The controller soon makes node-2 the first candidate.  Without this
+        note, a later placement on node-1 would look like no change, and the VIP would stay.
         """
         if step.vip.owner == step.vip.entry.candidates[0]:
             step.vip.first_candidate_at_takeover = step.vip.owner
@@ -328,7 +342,7 @@ class Actions:
     def mark_record_alone(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost its last peer only now."""
         if _is_lone_owner(step):
-            step.vip.replace(Record(step.facts.record.version, self._me, self._me, was_alone=True))
+            step.vip.set_record(Record(step.facts.record.version, self._me, self._me, was_alone=True))
 
     def release_record(self, step: Step) -> None:
         """Write a record without a responder, unless this node's kernel responds because it has the address.
@@ -345,21 +359,21 @@ class Actions:
         self.write(step.vip, step.decision.owner, step.decision.owner)
 
     def broadcast_record(self, step: Step) -> None:
-        """Send the record to all peers.  Its responder must repeat its gratuitous ARP, or may have forgotten
-        the VIP.
+        """Send the record to all peers, as the loser of a split brain.  The winner then repeats its
+        gratuitous ARP.
         """
         self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
 
     def write(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
         """Replace the record by the next version, and broadcast it."""
         is_first = vip.record is None
-        vip.replace(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
-        # The VIP is new, so a better candidate has not failed, but may start later.  With the writer noted as
-        # first candidate, the real one counts as a change, and gets the VIP then.
+        vip.set_record(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
+        # When a cluster boots, node-2 may write the first record because the first candidate, node-1, has not
+        # started yet.  Pretend that node-2 was first.  Then node-1 counts as a new first candidate, and gets
+        # the VIP when it runs.
         if is_first:
             vip.first_candidate_at_takeover = node
-        # `membership` is False if gossip is disabled.
-        if self._election.membership:
+        if self._election.has_gossip:
             vip.written_at = self._now
             self._context.retransmitter.broadcast(vip.address, self._now, self._effects)
 
@@ -383,7 +397,12 @@ def _is_lone_owner(step: Step) -> bool:
 
 
 class Row(NamedTuple):
-    """A transition: in one of `phases`, one of `results` leads to `next_phase`, and runs `actions`."""
+    """A transition: in one of `phases`, one of `results` leads to `next_phase`, and runs `actions`.
+
+    The less obvious results: FOLLOW, a peer responds; AWAIT_TURN, a peer should, and gets more time; RELEASE,
+    write a record without a responder; ASSIGN, write it for a peer; REASSERT, outbid the record of a second
+    responder; YIELD, leave the address to another host.
+    """
 
     phases: tuple[type[Phase], ...]
     results: tuple[Result, ...]
@@ -391,7 +410,7 @@ class Row(NamedTuple):
     """None: the phase and its timers stay."""
     actions: tuple[Callable[[Actions, Step], None], ...]
     prevents: str
-    """The failure that this row prevents."""
+    """The failure that this row prevents.  `test_table.py` has a test for each."""
 
 
 _NOT_RESPONDING: Final = (Idle, Waiting, Probing, InUse)

@@ -50,8 +50,8 @@ class OwnershipQuery(msgspec.Struct, frozen=True, array_like=True, tag=1):
     sender: str
     """Member name of the sender."""
     addresses: _Addresses
-    takes_over: bool = False
-    """False if the sender responds for the VIPs and wants to stop; True if it wants to start."""
+    wants_to_start: bool = False
+    """False if the sender responds for the VIPs, and wants to stop."""
 
 
 class OwnershipReply(msgspec.Struct, frozen=True, array_like=True, tag=2):

@@ -1,13 +1,15 @@
 """Remembers when this speaker lost and regained each node, and counts its side of a partition.  Does no I/O.
 
-When a partition has ended, both sides reach all speakers again.  So only the history shows which side was
-larger, and wins the split brain.
+A partition leaves a VIP with an owner on each side, and the larger side keeps it.  But the two owners meet
+only when the partition is over, and both reach all speakers again.  So each counts from its history.
 
-The count is about the LAN of one VIP.  A node whose speaker is down counts as reached, but only if its kernel
-replies to ARP on that LAN.  A node that has lost its cable may still reach all kernels on a second LAN.
+For example, of five nodes, node-5 has been dead for a minute when a switch separates node-1 and node-2 from
+node-3 and node-4.  `count_side` on node-1 returns 2 of 4, because node-5 belongs to neither side.
 
-A *split brain* is a VIP with an owner on each side.  An argument `interfaces` selects the local interfaces on
-the VIP's LAN; None means all.  `LONG_AGO` and `NEVER` are minus and plus infinity.
+The count is about the LAN of one VIP.  A node whose speaker is down counts as reached only if its kernel
+replies to ARP on that LAN, because a node that has lost its cable may still reach all kernels on a second
+LAN.  An argument `interfaces` selects the local interfaces on the VIP's LAN; None means all.  `LONG_AGO` and
+`NEVER` are minus and plus infinity.
 """
 
 from __future__ import annotations
@@ -86,8 +88,8 @@ class NodeHistory:
     ) -> Connectivity:
         """Count this speaker's side, among the nodes that were alive when the partition began.
 
-        The partition began with the loss of `rival`, which was on the other side; if that is None, with the
-        last loss.  A node that had failed before belongs to no side.  If it counted, both halves would be
+        The partition began with the loss of `rival`, the VIP's owner on the other side; if that is None, with
+        the last loss.  A node that had failed before belongs to no side.  If it counted, both halves would be
         minorities.
         """
         gaps = {name: self.find_gap(name, interfaces) for name in speakers if name not in (self._me, rival)}
@@ -95,8 +97,8 @@ class NodeHistory:
         if rival is None:
             began = max((gap.began for gap in missed), default=now)
         else:
-            parted = self.find_gap(rival, interfaces)
-            began = parted.began if parted.is_recent(now) else now
+            rival_gap = self.find_gap(rival, interfaces)
+            began = rival_gap.began if rival_gap.is_recent(now) else now
         # This speaker, and all nodes that it has not missed recently.
         own_side = 1 + len(gaps) - len(missed)
         # A missed node was on the other side if it has returned, or was lost when the partition began or

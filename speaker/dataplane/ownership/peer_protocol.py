@@ -1,6 +1,7 @@
 """The protocol between speakers: exchanges ownership records and ownership queries by gossip.  Does no I/O.
 
-It passes the peers' messages to `Ownership`, and turns the effects of `Ownership` into messages.
+It passes the peers' messages to `Ownership`, which decides who responds to ARP for each VIP, and turns the
+effects of `Ownership` into messages.
 
 A VIP's *record* is a versioned value in gossip that names its *owner*, the node that gets the packets, and
 its *responder*, the speaker that replies to ARP for it.  An *ownership query* asks a peer by gossip whether
@@ -55,7 +56,7 @@ class PeerProtocol:
     def __init__(self, ownership: Ownership, peers: Peers, rng: random.Random) -> None:
         self._me, self._ownership, self._peers, self._rng = ownership.me, ownership, peers, rng
         self.texts: Mapping[bytes, str] = {}
-        """The VIPs of the desired state, by their bytes."""
+        """The text of each VIP, by its packed address.  The caller replaces it when the VIPs change."""
         self._queries: dict[int, _SentQuery] = {}
         """The queries that wait for a reply, by their number, the oldest first."""
 
@@ -69,9 +70,8 @@ class PeerProtocol:
         """
         match event:
             case UserMessage(payload):
-                # After a partition, all members return and send a message.  A new view for each would take
-                # seconds in a large cluster.  So a message counts as if it had arrived before the pending
-                # changes of the members.
+                # Do not apply the pending changes of the members first.  After a partition, each of 1,000 members
+                # returns and sends a message, and a new view of the peers for each would take seconds.
                 return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
                 # A member has missed pings, and may be declared dead soon.  This node and those that would
@@ -104,9 +104,11 @@ class PeerProtocol:
                 # That costs a new view of the peers, so it happens only if the message names some.
                 effects = self._handle_away_nodes(message, now) if message.away else []
                 return effects + self._handle_records(ungroup(groups, unix_time), sender or None, now)
-            case messages.OwnershipQuery(number, sender, addresses, takes_over):
+            case messages.OwnershipQuery(number, sender, addresses, wants_to_start):
                 vips = self._to_texts(addresses)
-                confirmed, effects = self._ownership.handle_query(vips, sender, now, takes_over=takes_over)
+                confirmed, effects = self._ownership.handle_query(
+                    vips, sender, now, wants_to_start=wants_to_start
+                )
                 # None: this speaker has just started, and sends no reply, because it may not know the owners.
                 if confirmed is not None:
                     effects.append(
@@ -117,7 +119,7 @@ class PeerProtocol:
                 return self._handle_reply(message, now)
             # A peer has found that this away node's VIPs get no ARP replies, so the node loses them.
             case messages.AwayNodeUnreachable(owner):
-                self._peers.give_up(owner)
+                self._peers.mark_failed(owner)
             case messages.SilentSpeaker(name):
                 self._peers.away_nodes.handle_silent_speaker(name, now)
             case messages.VipRepliesMissing(sender, address):
@@ -133,9 +135,9 @@ class PeerProtocol:
             return []
         speaker, queried, _ = query
         confirmed = self._to_texts(address for address in queried if address in reply.addresses)
-        others = self._to_texts(address for address in queried if address not in reply.addresses)
+        denied = self._to_texts(address for address in queried if address not in reply.addresses)
         effects = self._ownership.handle_reply(confirmed, speaker, now, responds=True)
-        return effects + self._ownership.handle_reply(others, speaker, now, responds=False)
+        return effects + self._ownership.handle_reply(denied, speaker, now, responds=False)
 
     def _handle_away_nodes(self, message: messages.Records, now: float) -> list[Effect]:
         self._peers.handle_away_reports(
@@ -150,7 +152,7 @@ class PeerProtocol:
         return self._ownership.handle_records(named, now, sender)
 
     def _to_texts(self, addresses: Iterable[bytes]) -> list[str]:
-        """Return the VIPs as texts, without those that are not in the desired state."""
+        """Return the VIPs as texts, without those that this speaker does not know."""
         return [self.texts[address] for address in addresses if address in self.texts]
 
     # ------------------------------------------------------------------------------------- push/pull
@@ -185,11 +187,11 @@ class PeerProtocol:
 
     def route_effects(self, effects: Sequence[Effect], now: float) -> Iterator[Effect]:
         """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
-        # The VIPs to query, by peer and `takes_over`: True if this speaker wants to start, False to stop.
+        # The VIPs to query, by peer and by whether this speaker wants to start responding or to stop.
         queries: dict[tuple[str, bool], list[bytes]] = {}
         # The records by receiver.  None means all peers that keep records.
         records_to_send: dict[str | None, dict[bytes, Record]] = {}
-        others: list[Effect] = []
+        encoded_messages: list[Effect] = []
         for effect in effects:
             match effect:
                 case QuerySuccessor(address, speaker):
@@ -199,7 +201,7 @@ class PeerProtocol:
                 case SendRecord(address, speaker):
                     records_to_send.setdefault(speaker, {})[pack(address)] = self._ownership.record(address)
                 case SendGossip():
-                    others.append(effect)
+                    encoded_messages.append(effect)
                 case StartResponding(_, _, away) if away:
                     # This speaker does proxy ARP for the away node, so it pings that node at the full rate.
                     self._peers.away_nodes.stand_in(away, now)
@@ -210,9 +212,9 @@ class PeerProtocol:
             yield from self._build_record_messages(
                 [speaker] if speaker else sorted(self._peers.view.record_keepers), records
             )
-        for (speaker, takes_over), addresses in queries.items():
-            yield self._build_query(speaker, tuple(addresses), now, takes_over=takes_over)
-        yield from others
+        for (speaker, wants_to_start), addresses in queries.items():
+            yield self._build_query(speaker, tuple(addresses), now, wants_to_start=wants_to_start)
+        yield from encoded_messages
 
     def _build_record_messages(
         self, speakers: Collection[str], records: Mapping[bytes, Record]
@@ -223,7 +225,7 @@ class PeerProtocol:
             yield _send(speakers, messages.Records(self._me, group(part), away))
 
     def _build_query(
-        self, speaker: str, addresses: tuple[bytes, ...], now: float, *, takes_over: bool
+        self, speaker: str, addresses: tuple[bytes, ...], now: float, *, wants_to_start: bool
     ) -> SendGossip:
         for number, (_, _, at) in tuple(self._queries.items()):
             if now - at < REPLY_TIMEOUT:
@@ -231,13 +233,13 @@ class PeerProtocol:
             del self._queries[number]
         number = self._rng.getrandbits(63)
         self._queries[number] = _SentQuery(speaker, addresses, now)
-        return _send([speaker], messages.OwnershipQuery(number, self._me, addresses, takes_over))
+        return _send([speaker], messages.OwnershipQuery(number, self._me, addresses, wants_to_start))
 
-    def report_unreachable(self, owner: str) -> list[Effect]:
-        """Make all speakers fail an away node's VIPs over, because ARP requests for them get no reply."""
+    def fail_away_node(self, owner: str) -> list[Effect]:
+        """Make all speakers treat an away node as failed, because its VIPs are not reachable on the LAN."""
         if owner not in self._peers.view.away:
             return []
-        self._peers.give_up(owner)
+        self._peers.mark_failed(owner)
         return [
             _send(sorted(self._peers.away_nodes.present - {self._me}), messages.AwayNodeUnreachable(owner))
         ]

@@ -1,9 +1,12 @@
-"""Decides whether a takeover is provisional, because this node may itself be cut off.
+"""Decides whether a takeover is provisional, because this node may itself be cut off.  Does no I/O.
 
-A speaker that loses the owner of a VIP cannot tell whether the owner or its own link has failed.  It must
-respond at once, because a quiet LAN sends nothing before the gratuitous ARP.  But if no frame arrives
-afterwards, no client has used this node.  Such a takeover is *provisional*: the VIP goes back to its most
-preferred node, normally the former owner, when that node returns.  A final takeover keeps the VIP here.
+For example, node-2's switch port is blocked for two seconds.  Its speaker sees node-1 fail, and takes over
+node-1's VIP.  It cannot first wait for a sign that its own link works, because a quiet LAN sends nothing
+before the gratuitous ARP.  But afterwards it reads its counter of received frames.  The counter stands still,
+so no client has used node-2, and the takeover is *provisional*: the VIP goes back when node-1 is reachable
+again.  Had node-1 really died, frames would have arrived, and the VIP would stay on node-2 for good.
+
+The data plane calls `add` for each takeover, and then `count` at each `due_at`.
 """
 
 from __future__ import annotations

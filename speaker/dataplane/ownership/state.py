@@ -108,7 +108,7 @@ class Trigger(Enum):
     OFFER = auto()
     """The responder offers the VIP to this speaker in a handover."""
     LET_GO = auto()
-    """This speaker cannot wait for the next record: it must exit, or the successor writes no records."""
+    """A handover ends without the successor's record: this speaker must exit, or the successor writes none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class QueryReceived(Struct, frozen=True):
     """A peer's ownership query: does this speaker respond for the VIP?"""
 
     speaker: str
-    takes_over: bool
+    wants_to_start: bool
     """False if the peer wants to stop responding, True if it wants to start."""
 
 
@@ -188,27 +188,28 @@ class VipState:
     record: Record | None = None
     """The highest record that this speaker knows."""
     first_candidate_at_takeover: str | None = None
-    """The first candidate when the owner got the VIP.  If the controller makes another node the first
-    candidate, the VIP moves there.
+    """The first candidate when the owner got the VIP.  The VIP moves only if the controller makes another node
+    the first candidate.  So a failed node that returns, and is still first, gets nothing back.
     """
     written_at: float = LONG_AGO
     """When this speaker last wrote the record."""
     reasserted_at: float = LONG_AGO
-    """When this speaker last outbid a peer's record to keep the VIP."""
-    self_reported_at: float = LONG_AGO
+    """When this speaker last kept the VIP against a second owner, by writing a higher record."""
+    responder_spoke_at: float = LONG_AGO
     """When the responder itself sent the record, while gossip still counted the responder as unreachable."""
     owner: str | None = None
     """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""
-    missed_since: float | None = None
+    awaits_turn_since: float | None = None
     """Since when this speaker has waited for the peer that should respond."""
     taken_from: str | None = None
     """The failed node from which this node has taken the VIP over."""
     claimed_by: str = ""
     """MAC address of the last other host that used the address."""
     claimed_at: float = LONG_AGO
+    """When that host used it."""
     phase: Phase = IDLE
 
-    def replace(self, record: Record) -> None:
+    def set_record(self, record: Record) -> None:
         """Replace the record, and note the first candidate if the owner changes."""
         if self.record is None or self.record.node != record.node:
             self.first_candidate_at_takeover = self.entry.candidates[0]

@@ -1,4 +1,8 @@
-"""Queues from which the caller takes a limited amount of work at a time, so that other tasks can run."""
+"""The timers and work queues of the failover logic.  Their keys are VIPs, of which there may be 10,000.
+
+So the caller takes a limited amount of work at a time, and other tasks can run in between.  Nothing here
+reads a clock or calls back: the caller asks for the `next` time, and then for what is `due`.
+"""
 
 from __future__ import annotations
 

@@ -5,23 +5,23 @@ peer stands in for its speaker with proxy ARP.  All speakers send it ARP pings (
 counts as failed if
 
 - its kernel is silent for 0.1 s,
-- the stand-in time is over.  Each speaker counts from when it learned that the node is away, so a second
-  stand-in does not restart the time, unless that stand-in has started later,
+- `--stand-in-time` is over.  Each speaker counts from when it learned that the node is away,
 - it leaves the cluster: it is cordoned, not ready, shutting down or deleted, or the DaemonSet creates no new
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),
-- with `--balance`: another node dies, because only a running speaker can take the dead node out of the
-  shares,
+- with `--balance`: another node dies.  Without its speaker, the away node would go on passing new connections
+  to the dead one,
 - it replies only in gossip's network, although other nodes reach each other on the LAN of the VIP,
 - or the stand-in's ARP replies do not arrive.  Some switches drop an ARP reply whose sender address differs
   from the frame's source.  Speakers regularly send ARP requests for each VIP (`self_check`), and two requests
   in a row without a reply show the fault.
 
 A host on the LAN can forge the ARP replies of a dead node.  That delays the failover until Kubernetes reports
-the node as not ready, or the stand-in time is over.
+the node as not ready, or `--stand-in-time` is over.
 
 A speaker that stops says so in its gossip metadata, and does not leave gossip.  If the metadata gets lost,
 its peers detect that it is away, as after a crash.
 
-A starting speaker learns of the away nodes together with the ownership records.  The metadata names no away
-nodes, because each change of the metadata goes to all members.
+A starting speaker learns of the away nodes from its peers, in the messages that name the owners of VIPs.
+
+Start with `view.py`, which combines `gossip.py`, the members' `metadata.py` and `away_nodes.py`.
 """

@@ -50,9 +50,9 @@ loses 3 % of the frames, this happens to a working node once in eight days witho
 MAX_EARLY_PINGS: Final = 25
 """Largest number of ARP pings to a node while gossip only suspects that its speaker has failed."""
 MAX_PINGERS: Final = 32
-"""In a larger cluster, only the stand-ins keep `ArpPingTimes.interval`, and all other speakers together send
-as many pings as 32 stand-ins.  A node that is only suspected is then pinged by its watchers and successors
-alone.
+"""Number of speakers that may all ping one node at the full rate.  In a larger cluster, only the stand-ins
+do.  The other speakers ping less often, so that together they send as many pings as 32 would.  A node that is
+only suspected is then pinged by its watchers and successors alone.
 """
 AWAY_REPORT_TTL: Final = 1.0
 """Seconds for which a peer's report that a node is away counts."""
@@ -75,7 +75,7 @@ class ArpPingTimes(Struct, frozen=True):
     interval: float = 0.03
     """Time between two pings to a node that replies."""
     late: float = 0.02
-    """If this process is late by more than this, it reads the waiting frames before it decides."""
+    """If this process is late by more than this, replies may wait in the socket, and it reads them first."""
     read_time: float = 0.002
     """Time for which it reads these frames."""
 
@@ -123,8 +123,10 @@ class Peer:
         )
 
     @property
-    def is_unusual(self) -> bool:
-        """True if each update must look at this speaker, even if gossip has no news about it."""
+    def needs_each_update(self) -> bool:
+        """True if each update must look at this speaker, even if gossip has no news about it: it is suspected,
+        stops, or is of an earlier release.
+        """
         if self.reachable:
             return self.suspected or bool(self.away_nodes) or not self.stands_in
         return self.stopping
@@ -242,21 +244,24 @@ class AwayNodes:
         # Indexes of `_nodes`, so that no event needs a loop over the whole cluster.
         self._pinged: dict[str, _Suspected | _Away] = {}
         self._failed: set[str] = set()
-        self._unusual: dict[str, Peer] = {}
-        """The peers for which `Peer.is_unusual` holds."""
-        self._speakers = frozenset({me})
+        self._checked_in_each_update: dict[str, Peer] = {}
+        """The peers for which `Peer.needs_each_update` holds."""
+        self._running_speakers = frozenset({me})
         """The speakers that run."""
 
     # -- results -------------------------------------------------------------------------------------------
 
     @property
     def present(self) -> frozenset[str]:
-        """The speakers that are reachable, and the speakers whose loss has no effect yet.
+        """The speakers that count as running.
 
-        If gossip loses a speaker, its node first has time to reply to some ARP pings.
+        A speaker that gossip has just lost still counts, until the first ARP pings have shown whether its node
+        is away or has failed.
         """
         waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
-        return self._speakers if waiting <= self._speakers else self._speakers | waiting
+        return (
+            self._running_speakers if waiting <= self._running_speakers else self._running_speakers | waiting
+        )
 
     @property
     def nodes(self) -> Mapping[str, Mapping[str, bytes]]:
@@ -293,21 +298,21 @@ class AwayNodes:
             self._store(peer)
         self._count_speakers(peers)
         # One speaker that takes VIPs over while its peers stand in would cause a split brain.
-        all_stand_in = all(peer.stands_in for peer in self._unusual.values() if peer.reachable)
+        all_stand_in = all(peer.stands_in for peer in self._checked_in_each_update.values() if peer.reachable)
         self.vips_can_stay = self._stand_in_time > 0 and all_stand_in
         self._reports = {name: report for name, report in self._reports.items() if now < report.until}
         if self.vips_can_stay:
             self._adopt_reports(now)
-        for name in sorted({*peers, *self._unusual, *self._pinged}):
+        for name in sorted({*peers, *self._checked_in_each_update, *self._pinged}):
             node = self._nodes[name]
-            if name in self._speakers:
+            if name in self._running_speakers:
                 self._speaker_runs(node, self._may_keep_vips(node, leaving), now)
             else:
                 self._speaker_gone(node, self._may_keep_vips(node, leaving), now)
 
     def forget(self, name: str) -> None:
         """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
-        self._unusual.pop(name, None)
+        self._checked_in_each_update.pop(name, None)
         if (node := self._nodes.get(name)) is not None:
             node.peer = None
             self._drop_if_unused(node)
@@ -325,19 +330,19 @@ class AwayNodes:
         return True
 
     def _store(self, peer: Peer) -> None:
-        self._find(peer.name).peer = peer
-        if peer.is_unusual:
-            self._unusual[peer.name] = peer
+        self._find_or_add(peer.name).peer = peer
+        if peer.needs_each_update:
+            self._checked_in_each_update[peer.name] = peer
         else:
-            self._unusual.pop(peer.name, None)
+            self._checked_in_each_update.pop(peer.name, None)
 
     def _count_speakers(self, changed: Mapping[str, Peer]) -> None:
         """Note which speakers run."""
         running = {name for name, peer in changed.items() if peer.reachable}
-        returned = running - self._speakers
-        lost = self._speakers.intersection(changed) - running
+        returned = running - self._running_speakers
+        lost = self._running_speakers.intersection(changed) - running
         if returned or lost:
-            self._speakers = (self._speakers | returned) - lost
+            self._running_speakers = (self._running_speakers | returned) - lost
         if returned:
             # A partition may have ended.  A node that this side saw fail may be away on the other side, with
             # a stand-in.  Without new pings, the two sides would disagree about the owner of its VIPs.
@@ -355,7 +360,7 @@ class AwayNodes:
 
     def handle_away_report(self, name: str, target: Target, now: float) -> bool:
         """Note that a peer reports a node as away.  Return True if `update` must be called."""
-        if name in self._speakers:
+        if name in self._running_speakers:
             return False
         if name in self._reports or len(self._reports) < MAX_AWAY_REPORTS:
             # The report is kept even if this speaker has its own result, which may expire in the next moment.
@@ -367,24 +372,24 @@ class AwayNodes:
 
         Otherwise a speaker that has just started would take over the VIPs of working nodes.
         """
-        for peer in self._unusual.values():
+        for peer in self._checked_in_each_update.values():
             if peer.stopping and peer.targets:
                 # A stopping speaker reports its own node.
                 self._adopt_report(peer.name, peer.targets, now)
         for name, report in self._reports.items():
             self._adopt_report(name, (report.target,), now)
-        for peer in self._unusual.values():
+        for peer in self._checked_in_each_update.values():
             for name, target in peer.away_nodes:
                 self._adopt_report(name, (target,), now)
 
     def _adopt_report(self, name: str, targets: tuple[Target, ...], now: float) -> None:
         # A node that has failed stays so.  Otherwise two speakers could keep it alive by telling each other.
         if self._is_unknown(name):
-            self._enter(self._find(name), _Away(_ArpPinger(targets, now), now))
+            self._enter(self._find_or_add(name), _Away(_ArpPinger(targets, now), now))
 
     def _is_unknown(self, name: str) -> bool:
         node = self._nodes.get(name)
-        return name not in self._speakers and (node is None or isinstance(node.state, _Unknown))
+        return name not in self._running_speakers and (node is None or isinstance(node.state, _Unknown))
 
     # -- ARP pings -----------------------------------------------------------------------------------------
 
@@ -395,12 +400,12 @@ class AwayNodes:
             state.pinger.due_at = min(state.pinger.due_at, now + self.times.interval)
 
     def handle_arp_reply(self, target: Target, interface: str) -> None:
-        """Record that a node has replied to an ARP ping on a local interface."""
+        """Note that a node has replied to an ARP ping on a local interface."""
         for state in self._pinged.values():
             if target in state.pinger.targets:
                 state.pinger.replies.setdefault(interface, {})[target.mac] = state.pinger.pings
 
-    def give_up(self, name: str) -> None:
+    def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, although it may still work.
 
         A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.
@@ -442,7 +447,7 @@ class AwayNodes:
         if pinger.has_stand_in or isinstance(state, _Suspected):
             return now + times.interval
         # All speakers ping this node.  In a large cluster they would flood it.
-        return now + times.interval * max(1, len(self._speakers) / MAX_PINGERS)
+        return now + times.interval * max(1, len(self._running_speakers) / MAX_PINGERS)
 
     # -- transitions ---------------------------------------------------------------------------------------
 
@@ -452,8 +457,7 @@ class AwayNodes:
         state = node.state
         # In this first case, gossip has no doubt about the speaker.  In the others, it suspects the speaker.
         if node.peer is not None and not node.peer.suspected:
-            # ARP pings that a watcher has requested continue.  A watcher notices a silence before gossip
-            # does.
+            # A watcher notices a silence before gossip does, so the ARP pings that it has requested go on.
             if not isinstance(state, _Suspected):
                 self._enter(node, _Running())
         elif not may_keep_vips:
@@ -463,7 +467,7 @@ class AwayNodes:
         else:
             self._enter(node, _Running())
             # In a large cluster, one lost gossip ping would make all speakers send ARP pings.
-            if len(self._speakers) <= MAX_PINGERS:
+            if len(self._running_speakers) <= MAX_PINGERS:
                 self._suspect(node, now)
 
     def _suspect(self, node: _Node, now: float) -> None:
@@ -515,7 +519,7 @@ class AwayNodes:
             self._failed.discard(node.name)
         self._drop_if_unused(node)
 
-    def _find(self, name: str) -> _Node:
+    def _find_or_add(self, name: str) -> _Node:
         """Return a node.  Add it if it is new."""
         if name not in self._nodes:
             self._nodes[name] = _Node(name)

@@ -2,12 +2,11 @@
 
 Gossip derives all timeouts of its failure detector from the result (`memberlist/failover_time.py`).
 
-1. Each speaker publishes its `--failover-time`.  Between two speakers the longer time applies, so a noisy
-   node gets its time from all its watchers, and a rolling change needs no order.
+1. Each speaker publishes its `--failover-time`.  Between two speakers the longer time applies.  So if only a
+   node with long pauses is set to 1 s, all its watchers give it 1 s.
 2. A time below the default causes more false alarms.  So it applies only while every running speaker has
    connection persistence: then a needless failover ends no connection, whichever node takes the VIP.
-3. A short time also costs CPU.  So it applies only to nodes that own VIPs.  Each speaker watches about three
-   peers, in a cluster of any size.
+3. A short time also costs CPU.  So it applies only to nodes that own VIPs.
 
 *Connection persistence* is the BPF feature that keeps connections alive when a VIP moves.  A node's
 *watchers* are the peers that ping it, and *vote* on whether it is dead.  A node is *away* if it works while

@@ -39,12 +39,15 @@ REOPEN_INTERVAL: Final = 0.5
 ADDRESS_TIMEOUT: Final = 10.0
 """Seconds for which gossip waits for its address at the start.  The node may just be getting it."""
 SETTLE_TIME: Final = 0.02
-"""Seconds in which the kernel reports the loss of all addresses of an interface, one after another."""
+"""Seconds until a lost address is believed.  If an interface goes down, the kernel reports the loss of its
+addresses one by one, and those that are still left must not look like replacements.
+"""
 
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
-"""Seconds from the first contact with another member after which gossip reports it, also without a list of
-members.  None comes if all seeds have become members before this speaker has connected to one."""
+"""Seconds from the first contact with a peer until gossip reports `joined` without a list of all members.  The
+list comes only when this speaker connects to a seed.  It never does if all seeds have contacted it first.
+"""
 MAX_STATES: Final = 16
 """Largest number of lists of records that wait to be read."""
 UPDATE_TIMEOUT: Final = 0.1
@@ -103,7 +106,7 @@ class _GossipDelegate(Delegate):
         return self._hooks.get_state(join=join)
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:  # noqa: ARG002
-        # later, because gossip must not wait for decisions about thousands of VIPs
+        # Only queue the state, because gossip must not wait for decisions about thousands of VIPs
         if state not in self._states:
             self._states.append(state)
             self._got_state.set()
@@ -132,7 +135,8 @@ class Gossip:
         hooks: Hooks,
         failed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_event` is called for each event of memberlist, and `failed` when there is another `problem`.
+        """`on_event` is called for each event of memberlist, `opened` when the port is open, and `failed` when
+        `problem` has a new text.
 
         `joined` is called with True when another member has sent its list of members.  If that takes longer
         than `LIST_TIMEOUT`, it is called with False before.
@@ -147,7 +151,7 @@ class Gossip:
         self._address_lost = Wakeup()
         self._config = config
         self._opened, self._joined, self._on_event = opened, joined, on_event
-        self._wanted = trio.Event()
+        self._may_open = trio.Event()
         self._member: Member | None = None
         self._seeds: tuple[str, ...] = ()
         self._members_changed = Wakeup()
@@ -158,7 +162,7 @@ class Gossip:
 
     def open(self) -> None:
         """Let `run` join the cluster.  Further calls have no effect."""
-        self._wanted.set()
+        self._may_open.set()
 
     def set_seeds(self, addresses: tuple[str, ...]) -> None:
         """Stay connected with the speakers at these addresses (`ip` or `ip:port`)."""
@@ -230,7 +234,7 @@ class Gossip:
 
     async def run(self) -> None:
         """Wait for `open`, then be a member until cancelled.  Retry while another program has the port."""
-        await self._wanted.wait()
+        await self._may_open.wait()
         began = trio.current_time()
         while True:
             try:

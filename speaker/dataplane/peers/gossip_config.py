@@ -56,7 +56,7 @@ def make(settings: Settings) -> Config:
     Raises SettingsError if a value is invalid.  The text names the setting or the file.
     """
     assert settings.ml_bind_addr is not None
-    ours: dict[str, Any] = {
+    from_flags: dict[str, Any] = {
         "name": settings.node_name,
         "bind": (str(settings.ml_bind_addr), settings.ml_bind_port),
         "keyring": _keyring(settings),
@@ -65,12 +65,12 @@ def make(settings: Settings) -> Config:
         "ping_hosts": settings.ml_watch,
     }
     if settings.ml_bind_addr.is_unspecified:
-        ours["advertise"] = (settings.host, settings.ml_bind_port)
+        from_flags["advertise"] = (settings.host, settings.ml_bind_port)
     timings = _timings(settings.ml_config_file)
     # The file takes precedence over the flag, and changes the LAN profile.
     profile = Config.wan if settings.ml_wan_config and timings is None else Config.lan
     try:
-        return profile(**{**(timings or {}), **ours})
+        return profile(**{**(timings or {}), **from_flags})
     except ConfigError as problem:
         where = f"{settings.ml_config_file}: " if timings is not None else ""
         raise SettingsError(f"{where}{problem}") from None
@@ -95,13 +95,13 @@ def _keyring(settings: Settings) -> Keyring | None:
 
 def _timings(file: Path) -> dict[str, Any] | None:
     """Read MetalLB's file of timings, and return settings of memberlist; None if the file does not exist."""
-    given = _read_timings(file)
-    if given is None:
+    values = _read_timings(file)
+    if values is None:
         return None
     # A missing number is zero, and a missing switch is false, as in MetalLB.
-    durations = {field: _seconds(file, key, given.get(key)) for key, field in _DURATIONS.items()}
-    numbers = {field: _number(file, key, given.get(key, 0)) for key, field in _NUMBERS.items()}
-    switches = {field: _is_enabled(file, key, given.get(key, False)) for key, field in _SWITCHES.items()}
+    durations = {field: _seconds(file, key, values.get(key)) for key, field in _DURATIONS.items()}
+    numbers = {field: _number(file, key, values.get(key, 0)) for key, field in _NUMBERS.items()}
+    switches = {field: _is_enabled(file, key, values.get(key, False)) for key, field in _SWITCHES.items()}
     settings = [*durations.items(), *numbers.items(), *switches.items()]
     return {field: value for field, value in settings if field is not None}
 

@@ -24,8 +24,10 @@ READ_INTERVAL: Final = 10.0
 WAIT_INTERVAL: Final = 0.5
 """Seconds between two attempts to read the key file before it exists."""
 USE_AFTER: Final = 180.0
-"""Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  It is
-twice that time, because a node may miss a key that is replaced soon, and could not decrypt the packets."""
+"""Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  If the
+Secret changes again within that time, a slow node never sees this key.  With twice the time, this node sees
+the next key first, and skips this one.
+"""
 FORGET_AFTER: Final = 720.0
 """Seconds for which a replaced key is still accepted."""
 MAX_RETIRED: Final = 8
@@ -119,10 +121,10 @@ async def follow(keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] 
     reported = ""
     while True:
         await trio.sleep(READ_INTERVAL)
-        secret, wrong = _read(file)
-        if wrong and wrong != reported:
-            log.warning("gossip_key_unreadable", file=str(file), why=wrong, keys="as they were")
-        reported = wrong
+        secret, problem_text = _read(file)
+        if problem_text and problem_text != reported:
+            log.warning("gossip_key_unreadable", file=str(file), why=problem_text, keys="as they were")
+        reported = problem_text
         now = trio.current_time()
         if secret and rotation.seen(derive(secret), now):
             log.info("gossip_key_seen", file=str(file), accepted="now", used_after=USE_AFTER)

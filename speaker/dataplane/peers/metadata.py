@@ -32,7 +32,7 @@ MAX_UNABLE: Final = 64
 MAX_AWAY_NODES: Final = 16
 MAX_RANKS: Final = 32
 MAX_PASSED_OVER: Final = 32
-MAX_UNHEARD: Final = 4
+MAX_FAULTY_NETWORKS: Final = 4
 MAX_MISSING: Final = 32
 
 _MAGIC: Final = b"\xc1crier\x01"
@@ -54,7 +54,7 @@ class Ability(enum.IntFlag):
     """It stands in, with proxy ARP, for a speaker that is down while its node works."""
     ALL_KEY_FORMS = 4
     """It can decrypt both forms of the gossip key (`memberlist.wire.keyring.MetallbKey`)."""
-    # 8 and 32 belong to earlier speakers that exchange lists of flows.  They must send none to this speaker.
+    # Never set 8 and 32.  Earlier releases would then send lists of connections, which this one cannot read.
     READS_NODE_FACTS = 16
     """It reads the facts about other nodes from Leases (`crier/kube/model/node_facts.py`)."""
     KEEPS_RECORDS = 64
@@ -149,11 +149,13 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(IMPLIED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
     unheard: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
+        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...],
+        msgspec.Meta(max_length=MAX_FAULTY_NETWORKS),
     ] = ()
     """The network IDs for which peers get no ARP replies from this node (`self_check`)."""
     cut_off: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
+        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...],
+        msgspec.Meta(max_length=MAX_FAULTY_NETWORKS),
     ] = ()
     """The values in `unheard` for which this node gets no ARP replies from its peers either
     (`self_check.cut_off`).

@@ -1,4 +1,8 @@
-"""The sender of a message about a VIP."""
+"""Says who has sent an ARP or NDP frame about a VIP: another speaker, or a foreign host.
+
+`MacTable` identifies the sender by its MAC address.  With a speaker, gossip settles which of the two keeps
+the VIP.  A foreign host is reported as an address conflict.
+"""
 
 from __future__ import annotations
 

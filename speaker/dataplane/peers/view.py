@@ -97,12 +97,14 @@ class Peers:
         self._speakers_by_ability: dict[Ability, set[str]] = {
             ability: set() for ability in _INDEXED_ABILITIES
         }
-        # From each node's metadata, the network IDs in which: no interface works, peers get no ARP replies
-        # from it, it gets none either, and it lacks the named interfaces.
         self._unable: dict[str, frozenset[int]] = {}
+        """For each node, the network IDs in which none of its interfaces works."""
         self._unheard: dict[str, tuple[int, ...]] = {}
+        """Those in which its peers get no ARP replies from it."""
         self._cut_off: dict[str, tuple[int, ...]] = {}
+        """Those in which it gets none from them either."""
         self._missing: dict[str, tuple[int, ...]] = {}
+        """Those for which it lacks the interfaces that the L2Advertisements name."""
         self._with_outdated_shares: AbstractSet[str] = frozenset()
         """With `--balance`, a VIP's owner gives a *share* of the new connections to each of some nodes.  Only
         its speaker can update the shares, so an away node goes on forwarding to a node that fails meanwhile.
@@ -124,9 +126,9 @@ class Peers:
         for name, target in away:
             self.is_outdated |= self.away_nodes.handle_away_report(name, target, now)
 
-    def give_up(self, name: str) -> None:
+    def mark_failed(self, name: str) -> None:
         """Let an away node lose its VIPs, because ARP requests for them get no reply."""
-        self.away_nodes.give_up(name)
+        self.away_nodes.mark_failed(name)
         self.is_outdated = True
 
     def tick(self, now: float) -> list[Target]:
@@ -137,8 +139,10 @@ class Peers:
         )
         return pings
 
-    def is_only_assumed(self, name: str, interfaces: Interfaces) -> bool:
-        """Return whether an away node replies on none of `interfaces`, but `_assume_macs` counts it there."""
+    def replies_only_on_other_lans(self, name: str, interfaces: Interfaces) -> bool:
+        """Return whether an away node's kernel is silent on `interfaces`, and counts as present there only
+        because of `_assume_macs`.
+        """
         present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
         return bool(present) and present.isdisjoint(self._replying_macs[name])
 
@@ -158,7 +162,7 @@ class Peers:
         node = self._look_up(name)
         if node is not None and node == self._members.get(name):
             return None
-        _put(self._members, name, node)
+        _set_or_remove(self._members, name, node)
         if name == self._me:
             return None
         if node is not None and node.state in (State.DEAD, State.LEFT):
@@ -184,11 +188,11 @@ class Peers:
         """Index a member's metadata.  `abilities` None: it is not one of Crier's speakers, or gossip forgot
         it.
         """
-        _put(self._abilities, name, abilities)
-        _put(self._unable, name, frozenset(metadata.unable) or None)
-        _put(self._unheard, name, metadata.unheard or None)
-        _put(self._cut_off, name, metadata.cut_off or None)
-        _put(self._missing, name, metadata.missing or None)
+        _set_or_remove(self._abilities, name, abilities)
+        _set_or_remove(self._unable, name, frozenset(metadata.unable) or None)
+        _set_or_remove(self._unheard, name, metadata.unheard or None)
+        _set_or_remove(self._cut_off, name, metadata.cut_off or None)
+        _set_or_remove(self._missing, name, metadata.missing or None)
         for ability, names in self._speakers_by_ability.items():
             if abilities is not None and ability in abilities:
                 names.add(name)
@@ -218,10 +222,11 @@ class Peers:
         return frozenset(name for name in lacking if name in running or name in away)
 
     def _assume_macs(self, name: str) -> dict[str, bytes]:
-        """Return the MAC addresses of an away node on all LANs on which both nodes have an address.
+        """Return the MAC addresses that an away node has published, by this node's interface on the same LAN.
 
-        If its kernel replies in gossip's network, only its speaker has failed.  Silence on another LAN proves
-        nothing then, because the switch may isolate the nodes' ports from each other (`self_check.control`).
+        For example, gossip uses eth1, and the VIPs are on eth0, where the switch isolates the nodes' ports from
+        each other.  The node's kernel replies only on eth1, but clients still reach it on eth0.  So a node that
+        replies in gossip's network counts as present on all its LANs.  For any other node, return {}.
         """
         own = self._members.get(self._me)
         if own is None or self.find_interface(pack(own.address)) not in self._replying_macs[name]:
@@ -265,8 +270,7 @@ class Peers:
         )
 
 
-def _put(values: dict[str, Value], name: str, value: Value | None) -> None:
-    """Set the value of a name, or remove the name if the value is None."""
+def _set_or_remove(values: dict[str, Value], name: str, value: Value | None) -> None:
     if value is None:
         values.pop(name, None)
     else:

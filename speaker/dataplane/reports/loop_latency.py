@@ -25,13 +25,13 @@ class LoopLatency(trio.abc.Instrument):
         self._turn_began = self._timer_at = now
 
     def before_io_wait(self, timeout: float) -> None:
-        """Record the turn that ends now: an event that came at its start had to wait until now."""
+        """Note the turn that ends now: an event that came at its start had to wait until now."""
         now = time.perf_counter()
-        self._record(now, now - self._turn_began)
+        self._note_delay(now, now - self._turn_began)
         self._timer_at = now + timeout
 
     def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - given by trio
-        """Record the start of a turn.  If a timer has fired late, the turn should have started earlier."""
+        """Note the start of a turn.  If a timer has fired late, the turn should have started earlier."""
         self._turn_began = min(time.perf_counter(), self._timer_at)
 
     def take_worst(self) -> float:
@@ -47,7 +47,7 @@ class LoopLatency(trio.abc.Instrument):
         rank = round(WINDOW / PERIOD / 100)
         return delays[rank] if len(delays) > rank else 0.0
 
-    def _record(self, now: float, delay: float) -> None:
+    def _note_delay(self, now: float, delay: float) -> None:
         """Note a delay: as the maximum of the running period, or in a new period."""
         self._worst = max(self._worst, delay)
         recent = self._recent

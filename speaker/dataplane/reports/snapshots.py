@@ -99,8 +99,10 @@ class VipReport:
             if vip is None:
                 continue  # removed during the checkpoint, or not decided yet
             status = self._status(vip)
-            known = self._encoded.get(address)
-            encoded[address] = known if known and known[0] == status else (status, encode_vip_status(status))
+            cached = self._encoded.get(address)
+            encoded[address] = (
+                cached if cached and cached[0] == status else (status, encode_vip_status(status))
+            )
         self._encoded = encoded
         return EncodedVipStatuses(generation=generation, vips=tuple(raw for _, raw in encoded.values()))
 

@@ -26,9 +26,9 @@ from msgspec import Struct
 
 from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.all_vips import Ownership
-from speaker.dataplane.peers.metadata import MAX_UNHEARD
+from speaker.dataplane.peers.metadata import MAX_FAULTY_NETWORKS
+from speaker.dataplane.self_check.lost_replies import MAX_PEERS_CONSULTED, SUSPICION_TIMEOUT, may_give_up
 from speaker.dataplane.self_check.monitor import VipMonitor
-from speaker.dataplane.self_check.unheard import MAX_PEERS_CONSULTED, SUSPICION_TIMEOUT, may_give_up
 
 EVIDENCE_TIME: Final = 3.0
 """Seconds in which the replies for further VIPs, and the replies of other speakers, can arrive."""
@@ -48,7 +48,7 @@ class _Suspicion(Struct):
     """The VIP for which this node gets no reply."""
     own_vip: str | None
     """A VIP of this node on the same LAN."""
-    compared: tuple[str, ...]
+    comparison_vips: tuple[str, ...]
     """VIPs of other nodes on the same LAN."""
     lan_works: bool = False
     """True if another speaker gets a reply for `address`."""
@@ -103,15 +103,14 @@ class CutOffTest:
     def handle_missing_reply(
         self, address: str, speakers: AbstractSet[str], now: float
     ) -> dict[str, list[str]]:
-        """Handle two unanswered queries in a row.  Return VIPs, and the speakers that should query each.
+        """Begin a suspicion after two unanswered queries in a row (condition 1).  Return the VIPs that peers
+        must query, each with these peers: `address` for condition 2, and a VIP of this node for condition 4.
 
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Skip two kinds of VIPs.  `tiers`, the ranking of the nodes that may own the VIP, is empty while the
-        # speakers elect owners as MetalLB does, by a hash alone; giving up would then move no VIP.
-        # `in_subnet` is False if the nodes report no common subnet for the VIP; it may then be on another LAN
-        # than this node, and a missing reply proves nothing.
+        # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
+        # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return {}
         network_id = vip.entry.network_id
@@ -159,21 +158,21 @@ class CutOffTest:
                 suspicion.is_own_vip_unanswered = True
 
     def decide(
-        self, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]], now: float
+        self, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]], now: float
     ) -> list[Change]:
         """Update `network_ids`, and return the changes.
 
-        `speakers`: the running speakers.  `withdrawn`: each node and network ID for which the node has
+        `speakers`: the running speakers.  `given_up_by_node`: each node and network ID for which the node has
         already given up its VIPs.
         """
         changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._retests)))]
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_UNHEARD` such networks.
-            has_room = len(self._retests) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, withdrawn)
+            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_FAULTY_NETWORKS` such networks.
+            has_room = len(self._retests) < MAX_FAULTY_NETWORKS
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
             # Drop a suspicion that is too old, or that a reply for another node's VIP refutes (condition 3).
             if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_replying_vip(
-                suspicion.compared, suspicion.since
+                suspicion.comparison_vips, suspicion.since
             ):
                 del self._suspicions[network_id]
             elif is_allowed and _is_proven(suspicion, now):
@@ -233,8 +232,8 @@ class CutOffTest:
 
 
 def _is_proven(suspicion: _Suspicion, now: float) -> bool:
-    """Return whether conditions 2 and 4 hold, and the replies that could refute condition 3 have had their
-    time.
+    """Return whether conditions 2 and 4 hold, and the replies that would refute condition 3 have had time to
+    arrive.
     """
     are_own_replies_lost = suspicion.own_vip is None or suspicion.is_own_vip_unanswered
     return suspicion.lan_works and are_own_replies_lost and now >= suspicion.since + EVIDENCE_TIME

@@ -1,5 +1,8 @@
 """Checks which hosts really respond for each VIP.  Does no I/O.
 
+Every few seconds, in a *round*, the data plane calls `evaluate` for the last queries, `choose` for the next
+ones, and `sent` for each that it sends.  In between, it passes the replies to `handle_reply`.
+
 A *query* is an ARP probe or a neighbor solicitation for a VIP, which changes no host's neighbor table.  Each
 VIP is queried about once per interval, less often in a large cluster, and only by its *witnesses*: the first
 ten running speakers that could own it.  The owner queries its own VIPs too, and then no host should reply.
@@ -68,8 +71,9 @@ class Query(Struct, frozen=True):
     address: str
     owner: str
     candidates: tuple[str, ...]
-    """The nodes that may own the VIP.  `interfaces`: where to send the query; None means all."""
+    """The nodes that may own the VIP."""
     interfaces: Interfaces = None
+    """Where to send the query; None means all."""
     control: tuple[Target, ...] = ()
     """Addresses of other nodes that are queried at the same time, to test whether the LAN carries replies."""
 
@@ -95,6 +99,7 @@ class _History(Struct):
     """Earlier results of the queries for one VIP."""
 
     answered_by: tuple[str, ...] = ()
+    """Who replied to the last query: speakers by name, other hosts by MAC address."""
     evaluated_at: float = 0.0
     """Time at which the replies to the last query were evaluated."""
     owner: str = ""
@@ -117,14 +122,14 @@ class VipMonitor:
         self._me = me
         self._interval = interval
         self._rng = rng
-        self._waiting: deque[str] = deque()
+        self._still_to_query: deque[str] = deque()
         """VIPs in random order that are still to be queried in this interval."""
-        self._round = min(max(interval / 12, 1.0), ROUND_INTERVAL)
+        self._round_interval = min(max(interval / 12, 1.0), ROUND_INTERVAL)
         """Seconds between two regular rounds: a twelfth of the interval, within limits."""
         self._credit = 0.0
         """Number of queries that may be sent now, so that each VIP is queried once per interval."""
         self._credited_at = -math.inf
-        self._open: dict[str, _OpenQuery] = {}
+        self._open_queries: dict[str, _OpenQuery] = {}
         self._recheck_at: dict[str, float] = {}
         self._histories: dict[str, _History] = {}
         self._needs_control: set[str] = set()
@@ -136,9 +141,9 @@ class VipMonitor:
         self.replied_by_speaker: list[Query] = []
         """The queries of the last `evaluate` to which another speaker has replied."""
 
-    def pause(self) -> float:
+    def time_to_next_round(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
-        seconds = SHORT_ROUND_INTERVAL if self._open or self._recheck_at else self._round
+        seconds = SHORT_ROUND_INTERVAL if self._open_queries or self._recheck_at else self._round_interval
         return seconds * self._rng.uniform(0.8, 1.2)
 
     def choose(
@@ -157,7 +162,7 @@ class VipMonitor:
             del self._recheck_at[address]
         elapsed = min(now - self._credited_at, 2 * ROUND_INTERVAL)
         # This is an early round, for rechecks only.
-        if elapsed < self._round / 2:
+        if elapsed < self._round_interval / 2:
             return chosen
         self._credited_at = now
         # The regular queries follow a token bucket: `_credit` grows by `rate` per second.
@@ -166,11 +171,11 @@ class VipMonitor:
         for _ in range(MAX_EXAMINED):
             if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
                 break
-            if not self._waiting:
+            if not self._still_to_query:
                 self._begin_interval(addresses)
-            if is_witness(address := self._waiting.popleft()):
+            if is_witness(address := self._still_to_query.popleft()):
                 self._credit -= 1
-                if address not in self._open and address not in chosen:
+                if address not in self._open_queries and address not in chosen:
                     chosen.append(address)
         return chosen
 
@@ -178,7 +183,7 @@ class VipMonitor:
         """Queue all VIPs in a new random order, and forget the VIPs that no longer exist."""
         shuffled = sorted(addresses)
         self._rng.shuffle(shuffled)
-        self._waiting.extend(shuffled)
+        self._still_to_query.extend(shuffled)
         for address in self._histories.keys() - addresses:
             del self._histories[address]
             self._recheck_at.pop(address, None)
@@ -198,18 +203,18 @@ class VipMonitor:
         )
 
     def sent(self, query: Query, now: float) -> None:
-        """Record that the query was sent."""
-        self._open[query.address] = _OpenQuery(query, now + REPLY_TIMEOUT)
+        """Note that the query was sent."""
+        self._open_queries[query.address] = _OpenQuery(query, now + REPLY_TIMEOUT)
 
     def handle_reply(self, address: str, sender: Sender) -> None:
-        """Record the reply of a host that has the address, if a query waits for replies."""
-        query = self._open.get(address)
+        """Note the reply of a host that has the address, if a query waits for replies."""
+        query = self._open_queries.get(address)
         if query is not None and sender not in query.replies and len(query.replies) < MAX_REPLIES:
             query.replies.append(sender)
 
     def node_answered(self, target: Target, interface: str) -> None:
-        """Record that the kernel of another node has replied to a control, on this interface."""
-        for open_query in self._open.values():
+        """Note that the kernel of another node has replied to a control, on this interface."""
+        for open_query in self._open_queries.values():
             if target in open_query.query.control and is_selected(interface, open_query.query.interfaces):
                 open_query.control_works = True
                 self._needs_control.discard(open_query.query.address)
@@ -219,9 +224,9 @@ class VipMonitor:
         findings: list[Finding] = []
         self.unanswered = []
         self.replied_by_speaker = []
-        for address, open_query in [*self._open.items()]:
+        for address, open_query in [*self._open_queries.items()]:
             if open_query.until <= now:
-                del self._open[address]
+                del self._open_queries[address]
                 if owner_of(address) == open_query.query.owner:
                     self._evaluate(open_query, now, findings)
                 else:  # the VIP has moved since the query

@@ -1,11 +1,15 @@
 """Schedules the self-checks, in which a speaker tests which hosts really respond for VIPs.  Does no I/O.
 
-A *query* is an ARP request or neighbor solicitation for a VIP.  `DataPlaneCore` runs a *round* every few
-seconds: it evaluates the replies to the last queries, and sends the next ones.  A speaker queries only the
-VIPs of which it is a *witness*: one of the first ten running speakers that could own the VIP.
+A *query* is an ARP request or neighbor solicitation for a VIP.  Every few seconds, at `round_at`, the data
+plane runs a *round*: it evaluates the replies to the last queries, and sends the next ones.  Each VIP has its
+regular query, and gets an early one if it has moved, if a peer misses its replies, or if a user asks.  Only
+its *witnesses* query it: the first ten running speakers that could own it.
 
-`monitor` chooses the VIPs and judges the replies.  `own_node` concludes whether this node itself cannot use a
-LAN.  The returned *effects* are gossip messages and events for the caller to send.
+A node is *away* if it works while its speaker is down.  It keeps its VIPs then, and a peer, its *stand-in*,
+replies to ARP with the node's MAC address.  If the queries show that this fails, the node loses its VIPs.
+
+`VipMonitor` chooses the VIPs and judges the replies.  `OwnNodeTests` concludes whether this node itself
+cannot use a LAN.  The returned *effects* are gossip messages and events for the caller to send.
 """
 
 from __future__ import annotations
@@ -49,14 +53,15 @@ class SelfChecks:
         self._is_enabled = interval > 0
         self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
         self.own_node = OwnNodeTests(ownership, self.monitor)
-        self.round_at = now + self.monitor.pause() if self._is_enabled else NEVER
+        self.round_at = now + self.monitor.time_to_next_round() if self._is_enabled else NEVER
         self.control_addresses: frozenset[bytes] = frozenset()
-        """The other nodes' own addresses that the last round has resolved, as a control experiment: if these
-        get no reply either, the switch isolates the nodes, and the VIP is not at fault.
+        """Other nodes' own addresses, for which this round sends ARP requests as a control experiment.  If
+        these get no reply either, the switch isolates the nodes, and the VIP is not at fault.
         """
         self._requested: dict[str, float] = {}
         """The VIPs of `request` without a result, and the time of each request."""
-        self._of_other_hosts: frozenset[str] = frozenset()
+        self._claimed: frozenset[str] = frozenset()
+        """The addresses of the last call of `check_claimed`."""
         self._owners: dict[str, str | None] = {}
         """The owner of each VIP at the last round."""
 
@@ -68,16 +73,13 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                # While an owner's speaker is down, a peer does proxy ARP for its VIPs.  If those replies do
-                # not arrive, this report makes the VIPs fail over.  It has no effect while the speaker runs.
-                effects += self._peer_protocol.report_unreachable(owner)
+                # If the owner is away, its stand-in's replies do not arrive.  Otherwise this call does nothing.
+                effects += self._peer_protocol.fail_away_node(owner)
         for query in self.monitor.replied_by_speaker:
-            # True if the owner's speaker is down, and its kernel replies to ARP only on other LANs than the
-            # VIP's.  The owner has kept the VIP so far, because the switch might just isolate the nodes.
-            if self._peers.is_only_assumed(query.owner, query.interfaces):
-                # But the replies of the peer that does proxy ARP for the owner arrive, so the switch does not
-                # isolate the nodes.  The owner has therefore lost that LAN, and its VIPs must fail over.
-                effects += self._peer_protocol.report_unreachable(query.owner)
+            # A stand-in's reply has arrived, so nodes can reach each other on the VIP's LAN.  If the away
+            # owner's kernel is silent there, it has lost that LAN.
+            if self._peers.replies_only_on_other_lans(query.owner, query.interfaces):
+                effects += self._peer_protocol.fail_away_node(query.owner)
         return effects + self.own_node.evaluate(now)
 
     def finish_requests(self, now: float) -> bool:
@@ -99,20 +101,20 @@ class SelfChecks:
         return queries
 
     def schedule_round(self, now: float) -> None:
-        self.round_at = now + self.monitor.pause()
+        self.round_at = now + self.monitor.time_to_next_round()
 
     # ------------------------------------------------------------------------- reasons to check a VIP soon
 
-    def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
+    def handle_peer_got_no_reply(self, address: str, speaker: str, now: float) -> list[Effect]:
         """Handle a peer's report that it gets no reply for a VIP, and query the VIP soon."""
         if not self._is_enabled:
             return []
-        effects = self.own_node.handle_unheard(address, speaker, now)
+        effects = self.own_node.handle_peer_got_no_reply(address, speaker, now)
         self.request([address], now)
         return effects
 
-    def check_stand_in(self, owner: str, now: float) -> None:
-        """Query a VIP of a node whose speaker is down.  A switch may drop the replies of its stand-in."""
+    def check_vip_of_away_node(self, owner: str, now: float) -> None:
+        """Query a VIP of a node that has just become away.  A switch may drop the replies of its stand-in."""
         vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
             self._check_as_witness(vip.address, now)
@@ -123,12 +125,12 @@ class SelfChecks:
 
     def _check_soon(self, address: str, now: float) -> None:
         self.monitor.check_soon(address, now)
-        self.round_at = min(self.round_at, now + self.monitor.pause())
+        self.round_at = min(self.round_at, now + self.monitor.time_to_next_round())
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
-        """Query soon the VIPs that are newly listed as addresses of other hosts."""
-        before, self._of_other_hosts = self._of_other_hosts, frozenset(addresses)
-        for address in sorted(self._of_other_hosts - before):
+        """Query soon the VIPs that another node has begun to list as its own addresses, to see if it replies."""
+        before, self._claimed = self._claimed, frozenset(addresses)
+        for address in sorted(self._claimed - before):
             self._check_as_witness(address, now)
 
     def _check_moved(self, now: float) -> None:
@@ -145,7 +147,7 @@ class SelfChecks:
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
     def request(self, addresses: Iterable[str], now: float) -> None:
-        """Check soon which hosts respond for these VIPs, because a user wants to know."""
+        """Check soon which hosts respond for these VIPs, because a user or a peer wants to know."""
         for address in itertools.islice(addresses, MAX_QUERIES):
             if self._is_enabled and self._ownership.vip(address) is not None:
                 self._requested[address] = now

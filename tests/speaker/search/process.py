@@ -91,7 +91,7 @@ class OwnershipQuery(Input, frozen=True):
     """gets a question from {0}"""
 
     sender: str
-    takes_over: bool
+    wants_to_start: bool
 
 
 class Reply(Input, frozen=True):
@@ -142,7 +142,7 @@ class Processes:
         self._known: dict[Hashable, Process] = {}
 
     def start(self, name: str, placed: str, now: float) -> Process:
-        ownership = Ownership(name, membership=True)
+        ownership = Ownership(name, has_gossip=True)
         process = Process(name, {other: Seen.UNKNOWN for other in self._names if other != name})
         self._feed(ownership, process, Place(placed), now)
         ownership.handle_gossip_start(now)
@@ -160,7 +160,9 @@ class Processes:
         )
         sent, effects = set(), self._feed(ownership, process, event, now)
         if isinstance(event, OwnershipQuery):
-            answered, effects = ownership.handle_query([VIP], event.sender, now, takes_over=event.takes_over)
+            answered, effects = ownership.handle_query(
+                [VIP], event.sender, now, wants_to_start=event.wants_to_start
+            )
             sent = set() if answered is None else {(event.sender, Reply(process.name, bool(answered)))}
         if now >= ownership.frame_count_due_at:  # the hosts of each side send frames all the time
             ownership.handle_frame_count(int(now * TICKS), now)
@@ -193,7 +195,7 @@ class Processes:
                 )
             case Stop():
                 process.is_stopping = True
-                return ownership.leave(now, staying=True)
+                return ownership.leave(now, node_stays=True)
             case Timer():
                 return ownership.tick(now)
             case Told(sender, record, _, by_push_pull):

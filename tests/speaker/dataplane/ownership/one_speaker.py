@@ -36,7 +36,7 @@ class Node:
     """One of the speakers a to d, long after all have started.  `others`: the abilities of the other ones."""
 
     def __init__(self, me: str, others: Ability = ABILITIES, *, joined: bool = True, **options: Any) -> None:
-        self.ownership, self.now = Ownership(me, membership=True, **options), 0.0
+        self.ownership, self.now = Ownership(me, has_gossip=True, **options), 0.0
         self.speakers = {name: ABILITIES if name == me else others for name in "abcd"}
         self.sees("abcd")
         self.ownership.apply_changes({}, 0.0)
@@ -56,8 +56,10 @@ class Node:
             [(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender
         )
 
-    def asked(self, speaker: str, *, takes_over: bool = False) -> tuple[bool, list[Effect]]:
-        answered, effects = self.ownership.handle_query([VIP], speaker, self.now, takes_over=takes_over)
+    def asked(self, speaker: str, *, wants_to_start: bool = False) -> tuple[bool, list[Effect]]:
+        answered, effects = self.ownership.handle_query(
+            [VIP], speaker, self.now, wants_to_start=wants_to_start
+        )
         return bool(answered), effects
 
     def replied(self, speaker: str, *, responds: bool) -> list[Effect]:

@@ -73,7 +73,7 @@ def until_idle(announcer: Ownership, now: float) -> list[Effect]:
 
 
 def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
-    announcer = Ownership("a", membership=False)
+    announcer = Ownership("a", has_gossip=False)
     assert apply(announcer, desired("a", "b"), 0.0) == [
         StartResponding(VIP, None),
         AnnounceTakeover(VIP),
@@ -86,7 +86,7 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
     """Its kernel would not know where to send the packets of open connections."""
 
     def start() -> Ownership:
-        announcer = Ownership("a", membership=True)
+        announcer = Ownership("a", has_gossip=True)
         apply(announcer, desired("a"), 0.0)
         announcer.handle_gossip_start(0.0)
         sees(announcer, {"b", "c"}, 0.1)
@@ -103,14 +103,14 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
 
 
 def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
-    announcer = Ownership("a", membership=True)
+    announcer = Ownership("a", has_gossip=True)
     assert apply(announcer, desired("a"), 0.0) == []
     assert announcer.tick(100.0) == [], "gossip is not open yet"
     announcer.handle_gossip_start(100.0)
     assert announcer.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
     assert announcer.next_deadline() == 100.0 + JOIN_TIMEOUT
     assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
-    joined = Ownership("a", membership=True)
+    joined = Ownership("a", has_gossip=True)
     apply(joined, desired("a"), 0.0)
     joined.handle_gossip_start(0.0)
     assert acts(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
@@ -237,7 +237,7 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
     alone = member("a", "a", "b")
     assert acts(alone.leave(1.0)) == [StopResponding(VIP)]
     assert acts(sees(alone, {"b"}, 1.1)) == []
-    without_gossip = Ownership("a", membership=False)
+    without_gossip = Ownership("a", has_gossip=False)
     apply(without_gossip, desired("a", "b"), 0.0)
     assert acts(without_gossip.leave(1.0)) == [StopResponding(VIP)]
 
@@ -265,11 +265,11 @@ def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan()
 def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
     """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
     announcer = member("a", "a", "b")
-    assert acts(announcer.leave(1.0, staying=True)) == [StopGratuitous(VIP)]
+    assert acts(announcer.leave(1.0, node_stays=True)) == [StopGratuitous(VIP)]
     assert SendRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
     assert acts(announcer.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
     announcer = member("a", "a", "b")
-    announcer.leave(1.0, staying=True)
+    announcer.leave(1.0, node_stays=True)
     assert acts(announcer.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
 
 
@@ -347,7 +347,7 @@ def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) ->
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
-    announcer = Ownership("a", membership=False)
+    announcer = Ownership("a", has_gossip=False)
     apply(announcer, desired("a", "b"), 0.0)
     assert sees(announcer, set(), 1.0, {"a": {0}}) == []
     assert phase(announcer) is Owned
@@ -365,7 +365,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
     )
     nodes = {}
     for name in "abcd":
-        announcer = nodes[name] = Ownership(name, membership=True)
+        announcer = nodes[name] = Ownership(name, has_gossip=True)
         announcer.handle_gossip_start(0.0)
         apply(announcer, DesiredState(1, vips), 0.0)
         sees(announcer, set("abcd"), 0.0, unable)

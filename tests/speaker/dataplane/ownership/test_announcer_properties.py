@@ -49,7 +49,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
     announcers: dict[str, Ownership] = {}
     now = 0.0
     for name in sorted(alive):
-        announcer = announcers[name] = Ownership(name, membership=True)
+        announcer = announcers[name] = Ownership(name, has_gossip=True)
         announcer.handle_gossip_start(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):

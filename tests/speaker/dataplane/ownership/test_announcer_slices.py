@@ -44,7 +44,7 @@ def plan(*candidates: str, generation: int = 1, count: int | None = None) -> Des
 
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
-    announcer = Ownership(me, membership=True)
+    announcer = Ownership(me, has_gossip=True)
     announcer.handle_gossip_start(0.0)
     sees(announcer, {other}, 0.0, speakers={})
     announcer.handle_first_contact(0.0)
@@ -88,7 +88,7 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
 
 
 def test_many_new_vips_are_applied_in_slices() -> None:
-    announcer = Ownership("a", membership=False)
+    announcer = Ownership("a", has_gossip=False)
     assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartResponding)]) == BATCH_SIZE
     assert announcer.busy
     assert sum(isinstance(e, StartResponding) for e in drain(announcer, 0.0)) == MANY - BATCH_SIZE
@@ -124,7 +124,7 @@ def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
     announcer.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
     apply(announcer, plan("b", "a", generation=2, count=len(addresses)), 0.0)
     drain(announcer, 0.0)
-    announcer.handle_query(addresses[-1:], "a", 1.0, takes_over=False)
+    announcer.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
     announcer.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
     assert not [
         effect for effect in drain(announcer, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
@@ -147,7 +147,7 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
     """Compare an announcer that gets inputs between slices with one that finishes everything first."""
     rng = random.Random(seed)
     count = 5 * BATCH_SIZE
-    hurried, patient = (Ownership("a", membership=True) for _ in range(2))
+    hurried, patient = (Ownership("a", has_gossip=True) for _ in range(2))
     for announcer in (hurried, patient):
         announcer.handle_gossip_start(0.0)
         announcer.handle_first_contact(0.0)

@@ -49,7 +49,7 @@ def plans(names: list[str], count: int) -> dict[str, tuple[Vip, ...]]:
 class Cluster:
     def __init__(self, names: list[str], count: int) -> None:
         self.vips = plans(names, count)
-        self.announcers = {name: Ownership(name, membership=True) for name in names}
+        self.announcers = {name: Ownership(name, has_gossip=True) for name in names}
         for name, announcer in self.announcers.items():
             announcer.handle_gossip_start(0.0)
             announcer.handle_first_contact(0.0)

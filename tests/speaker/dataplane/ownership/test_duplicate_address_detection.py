@@ -42,7 +42,7 @@ def member(
     me: str = "a", others: Iterable[str] = ("b",), policy: ConflictPolicy = ConflictPolicy.DEFEND
 ) -> Ownership:
     """Return an announcer whose first desired state had no VIPs."""
-    announcer = Ownership(me, membership=True, policy=policy, probe_time=TIME)
+    announcer = Ownership(me, has_gossip=True, policy=policy, probe_time=TIME)
     announcer.handle_gossip_start(0.0)
     sees(announcer, set(others), 0.0)
     announcer.handle_first_contact(0.0)
@@ -75,13 +75,13 @@ def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
 
 
 def test_a_probe_time_of_zero_disables_probes() -> None:
-    announcer = Ownership("a", membership=False)
+    announcer = Ownership("a", has_gossip=False)
     apply(announcer, DesiredState(1, ()), 0.0)
     assert acts(apply(announcer, desired("a", generation=2), 1.0)) == ANSWERS
 
 
 def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_parts() -> None:
-    announcer = Ownership("a", membership=False, probe_time=TIME)
+    announcer = Ownership("a", has_gossip=False, probe_time=TIME)
     first = {f"192.0.2.{n}": (Vip(f"192.0.2.{n}", ("n/s",), ("a",)),) for n in range(4)}
     effects = [
         *announcer.apply_changes({address: first[address] for address in list(first)[:2]}, 0.0, more=True),
@@ -105,7 +105,7 @@ def test_a_take_over_never_waits_for_probes() -> None:
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
-    announcer = Ownership("a", membership=True, probe_time=TIME)
+    announcer = Ownership("a", has_gossip=True, probe_time=TIME)
     apply(announcer, DesiredState(1, ()), 0.0)
     announcer.handle_gossip_start(0.0)
     apply(announcer, desired("a", generation=2), 0.5)

@@ -12,8 +12,8 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT, LostRepliesTest
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT, Query, VipMonitor
-from speaker.dataplane.self_check.unheard import SUSPICION_TIMEOUT, UnheardOwner
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
 
@@ -32,7 +32,7 @@ class Cluster:
     def update(self, unheard: str = "", **running: Ability) -> str:
         """Start and end speakers, and return the nodes that answer afterwards."""
         before = self.announcers
-        self.announcers = {name: before.get(name) or Ownership(name, membership=True) for name in running}
+        self.announcers = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
         records = [record for each in before.values() for record in each.records()]
         speakers = {name: ABILITIES | ability for name, ability in running.items()}
         pairs = {(name, 0) for name in unheard}
@@ -66,7 +66,7 @@ class Cluster:
                     record = self.announcers[sender].record(VIP)
                     self._perform(name, each.handle_records([(VIP, record)], self.now, sender))
                 elif isinstance(effect, QuerySuccessor) and effect == QuerySuccessor(VIP, name):
-                    self._perform(name, each.handle_query([VIP], sender, self.now, takes_over=False)[1])
+                    self._perform(name, each.handle_query([VIP], sender, self.now, wants_to_start=False)[1])
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])
@@ -113,13 +113,13 @@ def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[in
 OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
 
 
-def owner(*addresses: str, in_subnet: bool = True) -> tuple[UnheardOwner, VipMonitor]:
+def owner(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, VipMonitor]:
     """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
     announcer, monitor = member("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
     announcer.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
     vips = (Vip(each, (), tuple("abc"), None, 7, (3,), in_subnet) for each in (VIP, *addresses))
     apply(announcer, DesiredState(2, tuple(vips)), 0.0)
-    return UnheardOwner(announcer, monitor), monitor
+    return LostRepliesTest(announcer, monitor), monitor
 
 
 def control(monitor: VipMonitor, now: float, answers_on: str) -> None:

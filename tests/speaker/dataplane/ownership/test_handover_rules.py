@@ -76,7 +76,7 @@ def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_rec
     others: Ability, effects: list[Effect]
 ) -> None:
     node = settled("a", others=others)
-    assert node.ownership.leave(node.now, staying=True) == effects
+    assert node.ownership.leave(node.now, node_stays=True) == effects
 
 
 def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_successor() -> None:
@@ -137,16 +137,16 @@ def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> 
 
 
 @pytest.mark.parametrize(
-    ("speaker", "takes_over", "answers"),
+    ("speaker", "wants_to_start", "answers"),
     [("c", True, False), ("a", True, True), ("c", False, True), ("a", False, False)],
 )
-def test_the_reply_during_a_hand_over(speaker: str, takes_over: bool, answers: bool) -> None:
+def test_the_reply_during_a_hand_over(speaker: str, wants_to_start: bool, answers: bool) -> None:
     """The successor may begin.  Of two speakers that want to stop, the first by name goes on."""
     node = settled("b")
     node.sees("bcd")
     node.sees("abcd")
     node.wants("cabd")
-    assert node.asked(speaker, takes_over=takes_over) == (answers, [SendRecord(VIP, speaker)])
+    assert node.asked(speaker, wants_to_start=wants_to_start) == (answers, [SendRecord(VIP, speaker)])
 
 
 def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterwards() -> None:
@@ -167,11 +167,13 @@ def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_c
     assert acts(node.wait(OFFER_DELAY)) == [STARTS]
 
 
-@pytest.mark.parametrize(("order", "takes_over"), [("cbad", False), ("bacd", True)])
-def test_a_question_is_no_offer_if_it_is_the_turn_of_another_speaker(order: str, takes_over: bool) -> None:
+@pytest.mark.parametrize(("order", "wants_to_start"), [("cbad", False), ("bacd", True)])
+def test_a_question_is_no_offer_if_it_is_the_turn_of_another_speaker(
+    order: str, wants_to_start: bool
+) -> None:
     node = settled("b")
     node.wants(order)
-    node.asked("a", takes_over=takes_over)
+    node.asked("a", wants_to_start=wants_to_start)
     assert acts(node.wait(1)) == []
 
 

@@ -81,7 +81,7 @@ def count_calls(work):
 def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
     def cost(size):
         names = [f"n{number}" for number in range(size)]
-        (members, peers), announcer = know(*names), Ownership("a", membership=True)
+        (members, peers), announcer = know(*names), Ownership("a", has_gossip=True)
         announcer.update_members(peers.view, 0.0)
         announcer.handle_first_contact(0.0)
         apply(announcer, desired(*names, "a", tiers=(size + 1,)), 1.0)
@@ -98,7 +98,7 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
 @pytest.mark.parametrize("sender", ["n0", None])
 def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_the_members(sender):
     def cost(size):
-        starting = Ownership("a", membership=True)
+        starting = Ownership("a", has_gossip=True)
         apply(starting, desired(*(f"n{number}" for number in range(size)), "a", tiers=(size + 1,)), 0.0)
         return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
@@ -146,7 +146,7 @@ def test_a_starting_speaker_responds_in_the_end_if_the_list_never_comes(size, wa
 
 def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decision():
     def cost(count):
-        names, announcer = [f"n{number}" for number in range(100)], Ownership("a", membership=True)
+        names, announcer = [f"n{number}" for number in range(100)], Ownership("a", has_gossip=True)
         vips = tuple(Vip(f"10.0.{each >> 8}.{each & 255}", (), (*names, "a")) for each in range(count))
         apply(announcer, DesiredState(1, vips), 0.0)
         while announcer.busy:
@@ -281,7 +281,7 @@ def test_the_owners_of_a_large_cluster_do_not_flood_a_speaker_that_starts(size, 
 
 
 def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
-    names, announcer = [f"n{number}" for number in range(100)], Ownership("a", membership=True)
+    names, announcer = [f"n{number}" for number in range(100)], Ownership("a", has_gossip=True)
     vips = tuple(Vip(f"10.0.0.{each}", (), (*names, "a")) for each in range(200))
     apply(announcer, DesiredState(1, vips), 0.0)
     while announcer.busy:
@@ -297,7 +297,7 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
 @pytest.mark.parametrize("size", [5, 100])
 def test_a_message_makes_no_new_view(size):
     members, peers = know(*(f"n{number}" for number in range(size)))
-    peer_protocol = PeerProtocol(Ownership("a", membership=True), peers, random.Random(1))
+    peer_protocol = PeerProtocol(Ownership("a", has_gossip=True), peers, random.Random(1))
     peer_protocol.handle(Reachable(members["n0"]), 1.0, 1.0)
     peer_protocol.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
     assert peers.is_outdated

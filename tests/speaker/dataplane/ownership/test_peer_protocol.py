@@ -57,14 +57,14 @@ def handing_over():
 
 def test_a_speaker_replies_for_which_vips_it_answers():
     a = Speaker(member("a"))
-    assert a.sends(a.gets(OwnershipQuery(7, "b", (PACKED, bytes(4)), takes_over=True))) == [
+    assert a.sends(a.gets(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
         OwnershipReply(7, (PACKED,))
     ]
 
 
 def test_a_speaker_that_starts_gives_no_reply():
     a = Speaker(member("a", now=1.0))
-    assert a.gets(OwnershipQuery(7, "b", (PACKED,), takes_over=True), 0.1) == []
+    assert a.gets(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
 
 
 def test_a_confirmation_ends_the_hand_over():

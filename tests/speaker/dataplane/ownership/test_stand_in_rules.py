@@ -128,6 +128,6 @@ def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_d
 @pytest.mark.parametrize("staying", [False, True])
 def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool) -> None:
     node = settled("b")
-    node.ownership.leave(node.now, staying=staying)
+    node.ownership.leave(node.now, node_stays=staying)
     assert node.learns("b", "b") == []
     assert node.holders == ("b", "b")

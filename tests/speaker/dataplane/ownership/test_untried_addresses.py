@@ -21,7 +21,7 @@ def state(*untried: bool, candidates: tuple[str, ...] = ("a", "b")) -> DesiredSt
 
 
 def member(policy: ConflictPolicy = ConflictPolicy.DEFEND) -> Ownership:
-    ownership = Ownership("a", membership=True, policy=policy, probe_time=0.6)
+    ownership = Ownership("a", has_gossip=True, policy=policy, probe_time=0.6)
     ownership.handle_gossip_start(0.0)
     sees(ownership, {"b"}, 0.0)
     ownership.handle_first_contact(0.0)
@@ -53,7 +53,7 @@ def test_the_policy_decides_if_one_of_its_services_asks_for_it() -> None:
 
 
 def test_it_is_probed_even_if_it_is_older_than_the_speaker() -> None:
-    ownership = Ownership("a", membership=True, probe_time=0.6)
+    ownership = Ownership("a", has_gossip=True, probe_time=0.6)
     ownership.handle_gossip_start(0.0)
     apply(ownership, state(True), 0.0)
     effects = [*sees(ownership, {"b"}, 0.0), *ownership.handle_first_contact(0.0)]

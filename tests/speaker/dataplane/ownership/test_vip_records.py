@@ -88,21 +88,21 @@ def test_a_vip_stays_when_the_failed_node_returns() -> None:
 
 
 def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
-    announcer = Ownership("a", membership=True)
+    announcer = Ownership("a", has_gossip=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.handle_gossip_start(0.0)
     sees(announcer, {"b", "c"}, 0.1)
     announcer.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
     assert announcer.handle_first_contact(0.1) == []
     assert announcer.next_deadline() == float("inf")
-    assert announcer.handle_query([VIP], "b", 7.1, takes_over=False) == ([], [])
+    assert announcer.handle_query([VIP], "b", 7.1, wants_to_start=False) == ([], [])
     assert acts(announcer.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
 
 
 def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() -> None:
     announcer = idle("b", "a", "b", "c")
     apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
-    assert announcer.handle_query([VIP], "a", 1.0, takes_over=False) == ([], [])
+    assert announcer.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
     assert acts(sees(announcer, {"c"}, 1.001)) == STARTS
     effects = apply(announcer, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
     assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
@@ -132,7 +132,7 @@ def test_a_record_from_before_the_last_start_changes_nothing() -> None:
 def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
     """Meanwhile the other one has taken it back."""
     announcer = idle("b", "b", "a", "c")
-    announcer.handle_query([VIP], "a", 1.0, takes_over=False)
+    announcer.handle_query([VIP], "a", 1.0, wants_to_start=False)
     announcer.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
     assert acts(announcer.tick(1.0 + OFFER_DELAY)) == []
     assert phase(announcer) is Idle
@@ -152,7 +152,7 @@ def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate()
 
 
 def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
-    announcer = Ownership("b", membership=True)
+    announcer = Ownership("b", has_gossip=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.handle_gossip_start(0.0)
     sees(announcer, {"a", "c"}, 0.1)
@@ -288,7 +288,7 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 
 
 def test_a_speaker_that_starts_waits_for_records() -> None:
-    announcer = Ownership("a", membership=True)
+    announcer = Ownership("a", has_gossip=True)
     apply(announcer, desired("a", "b"), 0.0)
     announcer.handle_gossip_start(0.0)
     sees(announcer, {"b"}, 0.0)
@@ -369,7 +369,7 @@ def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
 
 
 def starting(**speakers: Ability) -> Ownership:
-    announcer = Ownership("b", membership=True)
+    announcer = Ownership("b", has_gossip=True)
     apply(announcer, desired("b", "a", "c"), 0.0)
     announcer.handle_gossip_start(0.0)
     sees(announcer, set(speakers), 0.0, speakers=speakers)
@@ -392,7 +392,7 @@ def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over(
     assert acts(announcer.handle_reply([VIP], "c", 0.1, responds=True)) == []
     assert phase(announcer) is Idle
     assert announcer.next_deadline() == float("inf")
-    assert announcer.handle_query([VIP], "c", 3.0, takes_over=False) == ([], [])
+    assert announcer.handle_query([VIP], "c", 3.0, wants_to_start=False) == ([], [])
     assert acts(announcer.tick(3.0 + OFFER_DELAY)) == STARTS
 
 
@@ -427,7 +427,7 @@ def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
         if phase(announcer) is Waiting:
             announcer.handle_reply([VIP], other, 0.1, responds=False)
         assert acts(announcer.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
-        assert announcer.handle_query([VIP], other, 2.0, takes_over=True) == ([VIP], [])
+        assert announcer.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
         effects = acts(announcer.handle_reply([VIP], other, 2.1, responds=True))
         assert effects == ([StopResponding(VIP)] if name == "b" else [])
 
@@ -437,7 +437,7 @@ def test_if_each_of_two_nodes_wants_to_hand_over_to_the_other_one_of_them_stops(
     for name, other in ("ab", "ba"):
         announcer = member(name, others={other})
         apply(announcer, desired(other, name), 1.0)
-        confirmed[name], _ = announcer.handle_query([VIP], other, 1.1, takes_over=False)
+        confirmed[name], _ = announcer.handle_query([VIP], other, 1.1, wants_to_start=False)
     assert confirmed == {"a": [VIP], "b": []}
 
 

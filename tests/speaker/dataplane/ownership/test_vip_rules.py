@@ -249,7 +249,7 @@ def test_a_node_without_a_speaker_may_have_a_vip_but_gets_none_from_a_failed_nod
 
 def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> None:
     node = settled("d")
-    node.ownership.leave(node.now, staying=True)
+    node.ownership.leave(node.now, node_stays=True)
     node.sees("bcd")
     assert node.vip.owner == "b"
 

@@ -49,12 +49,14 @@ class Lan:
             self.now += SHORT_ROUND_INTERVAL
             for name in self.speakers:
                 self._do_round(name, next(vlan for vlan in vlans if name in vlan))
-        return "".join(name for name, each in self.speakers.items() if each.tests.cut_off)
+        return "".join(name for name, each in self.speakers.items() if each.tests.cut_off_networks)
 
     def _do_round(self, name: str, vlan: str) -> None:
         speaker = self.speakers[name]
         unheard = {
-            (other, network) for other, each in self.speakers.items() for network in each.tests.unheard
+            (other, network)
+            for other, each in self.speakers.items()
+            for network in each.tests.faulty_networks
         }
         if unheard != speaker.ownership.peers.unheard:
             sees(speaker.ownership, set(self.speakers), self.now, unheard=unheard)
@@ -77,10 +79,10 @@ class Lan:
         for effect in speaker.peer_protocol.handle(UserMessage(payload), self.now, 0.0):
             match effect:
                 case CheckVipReplies(address, sender):
-                    self._deliver(speaker.tests.handle_unheard(address, sender, self.now))
+                    self._deliver(speaker.tests.handle_peer_got_no_reply(address, sender, self.now))
                     speaker.monitor.check_soon(address, self.now)
                 case NoteVipReply(address):
-                    speaker.tests.handle_heard(address)
+                    speaker.tests.handle_peer_got_reply(address)
 
 
 @pytest.mark.parametrize("owners", ["ab", "abc", "b"], ids=["an owner", "all are owners", "without VIPs"])
@@ -88,9 +90,9 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     lan = Lan("abc", owners)
     assert lan.run(90, "abc") == ""
     assert lan.run(90, "a", "bc") == "a"
-    assert lan.speakers["a"].tests.unheard == (NETWORK,), "for older speakers"
+    assert lan.speakers["a"].tests.faulty_networks == (NETWORK,), "for older speakers"
     assert lan.run(15, "abc") == ""
-    assert lan.speakers["a"].tests.unheard == ()
+    assert lan.speakers["a"].tests.faulty_networks == ()
 
 
 @pytest.mark.parametrize(

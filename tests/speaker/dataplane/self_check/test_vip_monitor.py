@@ -166,7 +166,7 @@ def test_removed_vips_are_forgotten() -> None:
 
 def test_pauses_between_rounds_vary() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
-    pauses = {monitor.pause() for _ in range(100)}
+    pauses = {monitor.time_to_next_round() for _ in range(100)}
     assert len(pauses) > 50
     assert all(0.8 * ROUND_INTERVAL <= pause <= 1.2 * ROUND_INTERVAL for pause in pauses)
 
@@ -174,20 +174,20 @@ def test_pauses_between_rounds_vary() -> None:
 def test_the_next_round_comes_sooner_while_answers_are_awaited_or_a_vip_must_be_checked() -> None:
     monitor = VipMonitor("b", 60.0, random.Random(1))
     monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
-    assert REPLY_TIMEOUT < monitor.pause() < 1
+    assert REPLY_TIMEOUT < monitor.time_to_next_round() < 1
     assert monitor.evaluate(REPLY_TIMEOUT, lambda _: "a") == []
-    assert monitor.pause() < 1, "no host has answered, so the VIP is queried again"
+    assert monitor.time_to_next_round() < 1, "no host has answered, so the VIP is queried again"
     assert monitor.choose({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
-    assert monitor.pause() > 1
+    assert monitor.time_to_next_round() > 1
     monitor.check_soon(VIP, 9.0)
-    assert monitor.pause() < 1
+    assert monitor.time_to_next_round() < 1
 
 
 def test_each_vip_is_queried_once_per_interval() -> None:
     monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {f"192.0.2.{n}" for n in range(100)}
     now, number = 0.0, 0
     while now < 3600:
-        now += monitor.pause()
+        now += monitor.time_to_next_round()
         monitor.evaluate(now, lambda _: "a")
         for address in monitor.choose(vips, now):
             monitor.sent(Query(address, "a", ("a", "b")), now)

@@ -1,18 +1,18 @@
-"""Decides whether this node is *unheard*: its ARP replies do not arrive, so it must give up its VIPs.
+"""Decides whether this node's ARP replies for VIPs get lost, so that it must give up its VIPs.  Does no I/O.
 
 Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only peers can notice that, when
-they *query* a VIP by ARP (`monitor.py`), and the fault may also be the peer's.  So the owner decides, and
-needs reports from two peers, the *witnesses*.
+they *query* a VIP with an ARP request.  For example, node-2 reports that it gets no reply for this node's VIP
+192.0.2.10.  This node gives up its VIPs on that LAN if all of this holds:
 
-If the whole LAN has the fault, no move helps.  So another node's VIP must get replies meanwhile or, without
-such a VIP, another node's own address (`control.py`).  Fewer than half of the speakers may give up their
-VIPs.
+1. A second peer reports the same.  Otherwise the fault may be node-2's.
+2. This node gets a reply for another node's VIP or, if there is none, for another node's own address.
+   Otherwise the whole LAN has the fault, and no move helps.
+3. More than half of the speakers still serve the LAN afterwards.
 
-Without a VIP, nothing tests the node's replies.  So the decision holds until the speaker ends, and no VIP
-flaps.  The node still responds for a VIP until another node does.  This module does no I/O.
+A node without VIPs gets no queries, so nothing would show that the fault is gone.  So the decision holds
+until the speaker ends, and no VIP flaps.  The node still responds for a VIP until another node does.
 
-A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.  Here,
-"network" means the same.
+A *network ID* is a hash of the interfaces and subnets that a VIP uses, so it identifies the VIP's LAN.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ from msgspec import Struct, field
 
 from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.state import VipState
-from speaker.dataplane.peers.metadata import MAX_UNHEARD
+from speaker.dataplane.peers.metadata import MAX_FAULTY_NETWORKS
 from speaker.dataplane.self_check.monitor import VipMonitor
 
-WITNESSES: Final = 2
+MIN_REPORTERS: Final = 2
+"""Number of peers that must report missing replies."""
 MAX_PEERS_CONSULTED: Final = 4
 """Largest number of speakers that are asked to send queries, and of other nodes whose VIP is queried."""
 SUSPICION_TIMEOUT: Final = 15.0
@@ -43,72 +44,75 @@ class _Suspicion(Struct):
 
     address: str
     since: float
-    compared: tuple[str, ...]
+    comparison_vips: tuple[str, ...]
     """VIPs of other nodes on the same LAN."""
-    witnesses: set[str] = field(default_factory=set)
+    reporters: set[str] = field(default_factory=set)
 
 
-class UnheardOwner:
+class LostRepliesTest:
     """Collects the peers' reports that this node's ARP replies do not arrive, for each network."""
 
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
         self.network_ids: tuple[int, ...] = ()
-        """The networks on which this node is unheard.  Its gossip metadata publishes them."""
+        """The networks on which this node's replies get lost.  Its gossip metadata publishes them."""
 
     def handle_missing_reply_report(
-        self, address: str, witness: str, speakers: AbstractSet[str], now: float
+        self, address: str, reporter: str, speakers: AbstractSet[str], now: float
     ) -> list[str]:
         """Handle a report that a VIP of this node gets no reply.  Return who should send queries, too.
 
         `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
-        # Skip two kinds of VIPs.  `tiers`, the ranking of the nodes that may own the VIP, is empty while the
-        # speakers elect owners as MetalLB does, by a hash alone; giving up would then move no VIP.
-        # `in_subnet` is False if the nodes report no common subnet for the VIP; the witnesses may then be on
-        # another LAN than this node and its clients.
+        # Without `tiers`, the speakers elect owners by MetalLB's hash alone, and giving up would move no VIP.
+        # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
         others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
         network_id = vip.entry.network_id
-        # Only a node that may own the VIP counts as a witness, because it should be on the VIP's LAN.
-        if witness not in others or network_id in self.network_ids:
+        # Only a node that may own the VIP counts as a reporter, because it should be on the VIP's LAN.
+        if reporter not in others or network_id in self.network_ids:
             return []
         suspicion = self._suspicions.get(network_id)
         if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
-            suspicion.witnesses.add(witness)
+            suspicion.reporters.add(reporter)
             return []
         suspicion = self._suspicions[network_id] = _Suspicion(
-            address, now, self._list_similar(vip), {witness}
+            address, now, self._pick_comparison_vips(vip), {reporter}
         )
-        for each in suspicion.compared:
+        for each in suspicion.comparison_vips:
             self._monitor.check_soon(each, now)
-        if not suspicion.compared:
+        if not suspicion.comparison_vips:
             # No other node has a VIP to compare with, so query other nodes' own addresses.
             self._monitor.check_soon(address, now, with_control=True)
-        return [name for name in others if name != witness][:MAX_PEERS_CONSULTED]
+        return [name for name in others if name != reporter][:MAX_PEERS_CONSULTED]
 
-    def _list_similar(self, vip: VipState) -> tuple[str, ...]:
+    def _pick_comparison_vips(self, vip: VipState) -> tuple[str, ...]:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""
-        found = self._ownership.pick_vip_per_owner(vip.entry.network_id, is_ipv6=":" in vip.address)
-        found.pop(self._ownership.me, None)
-        return tuple(found.values())[:MAX_PEERS_CONSULTED]
+        vip_by_owner = self._ownership.pick_vip_per_owner(vip.entry.network_id, is_ipv6=":" in vip.address)
+        vip_by_owner.pop(self._ownership.me, None)
+        return tuple(vip_by_owner.values())[:MAX_PEERS_CONSULTED]
 
-    def decide(self, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]], now: float) -> str:
-        """Return the VIP because of which `network_ids` has grown; "" if it has not.
+    def decide(
+        self, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]], now: float
+    ) -> str:
+        """Add a network to `network_ids` if the evidence is complete.  Return the VIP that has shown the fault,
+        or "" if there is no new one.
 
-        `withdrawn`: each node and network ID for which the node has given up its VIPs.
+        `given_up_by_node`: each node and network ID for which the node has given up its VIPs.
         """
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # The gossip metadata has room for only `MAX_UNHEARD` networks.
-            has_room = len(self.network_ids) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, withdrawn)
+            # The gossip metadata has room for only `MAX_FAULTY_NETWORKS` networks.
+            has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
             elif (
-                is_allowed and len(suspicion.witnesses) >= WITNESSES and self._lan_carries_replies(suspicion)
+                is_allowed
+                and len(suspicion.reporters) >= MIN_REPORTERS
+                and self._lan_carries_replies(suspicion)
             ):
                 del self._suspicions[network_id]
                 self.network_ids += (network_id,)
@@ -120,17 +124,17 @@ class UnheardOwner:
         self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
     def _lan_carries_replies(self, suspicion: _Suspicion) -> bool:
-        if not suspicion.compared:
+        if not suspicion.comparison_vips:
             return self._monitor.has_working_control(suspicion.address, suspicion.since)
-        return any(self._monitor.got_reply(address, suspicion.since) for address in suspicion.compared)
+        return any(self._monitor.got_reply(address, suspicion.since) for address in suspicion.comparison_vips)
 
 
 def may_give_up(
-    me: str, network_id: int, speakers: AbstractSet[str], withdrawn: AbstractSet[tuple[str, int]]
+    me: str, network_id: int, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]]
 ) -> bool:
     """Return whether most speakers still serve a network if `me` gives up its VIPs there.
 
     If half of the nodes seem faulty, the test is more likely wrong than the nodes are.
     """
-    given_up = {name for name, network in withdrawn if network == network_id and name in speakers}
+    given_up = {name for name, network in given_up_by_node if network == network_id and name in speakers}
     return 2 * len(given_up | {me}) < len(speakers)
