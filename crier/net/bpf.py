@@ -56,12 +56,12 @@ def ranges(blocks: Iterable[int]) -> Ranges:
     two blocks.
     """
     ordered = sorted(blocks)
-    # Split the blocks at their widest gaps.  `kept` has the block before and the block after each such gap.
-    gaps = ((b - a, a, b) for a, b in itertools.pairwise(ordered) if b - a > 1)
-    kept = sorted((a, b) for _, a, b in heapq.nlargest(MAX_RANGES - 1, gaps))
-    firsts = [*ordered[:1], *(after for _, after in kept)]
-    lasts = [*(before for before, _ in kept), *ordered[-1:]]
-    return tuple((a * BLOCK, z * BLOCK + BLOCK - 1) for a, z in zip(firsts, lasts, strict=True))
+    gaps = [(before, after) for before, after in itertools.pairwise(ordered) if after - before > 1]
+    # Split the blocks at their widest gaps.
+    widest = sorted(heapq.nlargest(MAX_RANGES - 1, gaps, key=lambda gap: (gap[1] - gap[0], gap)))
+    firsts = [*ordered[:1], *(after for _, after in widest)]
+    lasts = [*(before for before, _ in widest), *ordered[-1:]]
+    return tuple((first * BLOCK, (last + 1) * BLOCK - 1) for first, last in zip(firsts, lasts, strict=True))
 
 
 def arp(interface: int, addresses: Ranges, *, probe_replies: bool = False) -> bytes:
@@ -222,11 +222,13 @@ def assemble(code: Sequence[Instruction], labels: Mapping[str, int]) -> bytes:
     `labels`: the number of the instruction at each other label.
     """
     ends: list[Instruction] = [(RETURN, 0, None, None), (RETURN, _WHOLE, None, None)]
-    at = {**labels, "drop": len(code), "take": len(code) + 1}
-    return b"".join(
-        _INSTRUCTION.pack(op, *(at[to] - here - 1 if to else 0 for to in (if_true, if_false)), operand)
-        for here, (op, operand, if_true, if_false) in enumerate((*code, *ends))
-    )
+    positions = {**labels, "drop": len(code), "take": len(code) + 1}
+    program = b""
+    for position, (opcode, operand, if_true, if_false) in enumerate((*code, *ends)):
+        # A jump is the number of instructions to skip.
+        jumps = (positions[label] - position - 1 if label else 0 for label in (if_true, if_false))
+        program += _INSTRUCTION.pack(opcode, *jumps, operand)
+    return program
 
 
 def attach(sock: socket.socket, program: bytes) -> None:

@@ -8,6 +8,15 @@ from typing import Final, NamedTuple
 FIN, SYN, RST, ACK = 1, 2, 4, 16
 _TCP: Final = 6
 _WINDOW: Final = 1024
+_FIVE_WORDS: Final = 5
+"""The length of a TCP or IPv4 header without options, in words of 4 bytes."""
+# ports, sequence number, acknowledged number, length, flags, window, checksum (bytes 16 and 17), urgent
+# pointer
+_TCP_HEADER: Final = struct.Struct("!HHIIBBHHH")
+# version and length, TOS, total length, ID, fragment, TTL, protocol; the checksum and the addresses follow
+_IPV4_START: Final = struct.Struct("!BBHHHBB")
+# version, payload length, next header, hop limit; the addresses follow
+_IPV6_START: Final = struct.Struct("!IHBB")
 
 
 def add_words(data: bytes) -> int:
@@ -37,15 +46,12 @@ class Segment(NamedTuple):
 
     def encode(self, ttl: int = 64) -> bytes:
         """Return the IP packet."""
-        # 5 << 4: a TCP header of five words.  Its checksum is in bytes 16 and 17, and covers a pseudo-header.
+        addresses = self.source + self.target
         numbers = self.source_port, self.port, self.sequence, self.acknowledged
-        tcp, addresses = (
-            struct.pack("!HHIIBBHHH", *numbers, 5 << 4, self.flags, _WINDOW, 0, 0),
-            self.source + self.target,
-        )
-        tcp = tcp[:16] + checksum(add_words(addresses + struct.pack("!II", len(tcp), _TCP) + tcp)) + tcp[18:]
+        tcp = _TCP_HEADER.pack(*numbers, _FIVE_WORDS << 4, self.flags, _WINDOW, 0, 0)
+        pseudo_header = addresses + struct.pack("!II", len(tcp), _TCP)
+        tcp = tcp[:16] + checksum(add_words(pseudo_header + tcp)) + tcp[18:]
         if len(self.source) == 16:
-            return struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, ttl) + addresses + tcp
-        # 0x45: version 4, and a header of five words.  Its checksum is in bytes 10 and 11.
-        head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(tcp), 0, 0, ttl, _TCP, 0)
-        return head[:10] + checksum(add_words(head + addresses)) + addresses + tcp
+            return _IPV6_START.pack(6 << 28, len(tcp), _TCP, ttl) + addresses + tcp
+        start = _IPV4_START.pack(4 << 4 | _FIVE_WORDS, 0, 4 * _FIVE_WORDS + len(tcp), 0, 0, ttl, _TCP)
+        return start + checksum(add_words(start + addresses)) + addresses + tcp

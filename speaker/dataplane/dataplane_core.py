@@ -190,10 +190,9 @@ class DataPlaneCore:
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
         yield from self._update_pinged_nodes()  # first, or the packet filter would drop the replies
         yield from map(SendSelfCheck, queries)
-        # The control experiment: do other nodes reply for their own addresses?  Each is pinged only once.
-        yield from dict.fromkeys(
-            ResolveNode(node, each.interfaces) for each in queries for node in each.control
-        )
+        # Also ping some nodes' own addresses.  If these get no reply either, the VIP is not at fault.
+        pings = [ResolveNode(node, query.interfaces) for query in queries for node in query.control]
+        yield from dict.fromkeys(pings)  # each only once
         self.self_checks.schedule_round(now)
 
     def send_all_gratuitous(self) -> Effects:
@@ -222,8 +221,9 @@ class DataPlaneCore:
 
     def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
         """Apply a new desired state.  Yields checkpoints."""
-        before, self.desired, self.peer_protocol.texts = self.desired.blocks, state, state.texts
-        if (blocks := state.blocks) != before:
+        old_blocks, blocks = self.desired.blocks, state.blocks
+        self.desired, self.peer_protocol.texts = state, state.texts
+        if blocks != old_blocks:
             yield SetPacketFilter(blocks, self._pinged_nodes)
         # The metadata lists the networks of VIPs on which this node has no working interface.  While the VIPs
         # are applied in batches, the list must cover old and new VIPs.  If it covered only the new ones, a
@@ -339,9 +339,7 @@ class DataPlaneCore:
             yield from self._reply_to_pending()
 
     def _reply_to_pending(self) -> Effects:
-        """Reply to the ARP requests that wait in the sockets, because a peer's message may make this speaker stop
-        responding.
-        """
+        """Reply to the waiting ARP requests first, because a peer's message may take their VIP away."""
         if self.ownership.is_responding:
             yield Command.REPLY_TO_PENDING
 

@@ -27,8 +27,8 @@ class Command(Enum):
     """The effects without arguments."""
 
     FLUSH_GRATUITOUS = auto()
-    """Send the frames that `AnnounceTakeover` and `RepeatGratuitous` have queued now, and not in the next turn
-    of the event loop.
+    """Send the frames that `AnnounceTakeover` and `RepeatGratuitous` have queued now, and not in the next
+    turn of the event loop.
     """
     REPLY_TO_PENDING = auto()
     """Reply to the ARP and NDP requests that wait in the sockets."""

@@ -148,11 +148,8 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
         try:
             for _ in range(PING_ATTEMPTS):
-                forms = {
-                    SERIES_LENGTH + form: form for form in wire.choose_forms(target, trio.current_time())
-                }
-                for number, form in forms.items():
-                    await ping(sock, number, form)
+                for form in wire.choose_forms(target, trio.current_time()):
+                    await ping(sock, SERIES_LENGTH + form, form)
                 if acked_number := await receive(sock, range(SERIES_LENGTH, 2 * SERIES_LENGTH), PING_TIMEOUT):
                     break
             else:

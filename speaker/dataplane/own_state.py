@@ -49,7 +49,8 @@ class OwnState:
     def describe(self, now: float) -> MemberMetadata:
         """Return the metadata for this state, without settings and results of self-checks."""
         subnets = self.interfaces.subnets
-        examples = [vip for each in self.network_ids for vips in each.values() for vip in vips.values()]
+        by_network = [by_version for state in self.network_ids for by_version in state.values()]
+        examples = [vip for by_version in by_network for vip in by_version.values()]
         # One example stands for all VIPs of a network.  `failed`: its interfaces do not work.  `missing`:
         # this node has none of the interfaces that its L2Advertisements name.
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
@@ -74,11 +75,12 @@ class OwnState:
         # Until its BPF program is ready, this node would reset the connections of other nodes.  It claims to
         # lack kube-proxy, because all releases give such a node no new VIP.
         can_serve = self.kube_proxy.works and self.bpf_program.ready
-        return (
-            member_metadata.ABILITIES
-            | (Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY)
-            # A flag times False is 0.
-            | Ability.KUBE_PROXY_FAILED * self.kube_proxy.has_failed
-            | Ability.KEEPS_CONNECTIONS * self.bpf_program.keeps
-            | Ability.BALANCES * self.bpf_program.spreads
-        )
+        abilities = member_metadata.ABILITIES
+        abilities |= Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY
+        if self.kube_proxy.has_failed:
+            abilities |= Ability.KUBE_PROXY_FAILED
+        if self.bpf_program.keeps:
+            abilities |= Ability.KEEPS_CONNECTIONS
+        if self.bpf_program.spreads:
+            abilities |= Ability.BALANCES
+        return abilities

@@ -65,7 +65,8 @@ class _StartProgress:
     """Measures the work of a control plane until it sends its first message."""
 
     def __init__(self, pid: int) -> None:
-        # The ID of the process's CPU-time clock.  Python lacks clock_getcpuclockid(3), which has this formula.
+        # The ID of the process's CPU-time clock.  Python lacks clock_getcpuclockid(3), which has this
+        # formula.
         self._clock = ~pid << 3 | 2
         self._used = 0
         """Nanoseconds of CPU time at the last call."""

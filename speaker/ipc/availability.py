@@ -136,8 +136,10 @@ class Availability:
     def has_interface(self, node: str, network_id: int) -> bool:
         """Return False if the node reports that its interfaces for this network have failed."""
         unable = self.unable.get(node)
-        # In a normal list, the network works if it is not listed.  With `ALL_BUT`, it works if it is listed.
-        return unable is None or (network_id in unable) is (ALL_BUT in unable)
+        if unable is None:
+            return True
+        is_listed = network_id in unable
+        return is_listed if ALL_BUT in unable else not is_listed
 
     @classmethod
     def of(cls, members: Iterable[MemberStatus]) -> Availability:

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 LARGE: Final = 50
-"""A cluster with more nodes than this is *large*.  Its speakers skip work that would grow with the cluster."""
+"""In a cluster with more nodes than this, speakers skip work that would grow with the cluster."""
 
 
 class Side(Enum):

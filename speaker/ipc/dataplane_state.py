@@ -105,8 +105,8 @@ class DataPlaneState:
         return None if serving is Serving.NO_SPEAKER else serving.verdict
 
     def has_metallb_election(self, nodes: Container[str]) -> bool:
-        """Return whether all speakers must elect owners by MetalLB's hash, because some speaker knows no other
-        way.  Without gossip, that cannot be ruled out.
+        """Return whether all speakers must elect owners by MetalLB's hash, because some speaker knows no
+        other way.  Without gossip, that cannot be ruled out.
 
         Members that are not `nodes` of the cluster do not count.  They are tools such as `memberlist join`,
         and a change of the election would move most VIPs.

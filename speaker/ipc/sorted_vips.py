@@ -57,9 +57,10 @@ def find_changed_addresses(before: tuple[Entry, ...], after: tuple[Entry, ...]) 
         # changed.
         address = min(each.address for each in (*before[old : old + 1], *after[new : new + 1]))
         changed.add(address)
-        # Advance in each list whose entry has this address.  True counts as 1.
-        old += old < len(before) and before[old].address == address
-        new += new < len(after) and after[new].address == address
+        if old < len(before) and before[old].address == address:
+            old += 1
+        if new < len(after) and after[new].address == address:
+            new += 1
     return changed
 
 

@@ -102,9 +102,9 @@ class Standalone:
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
             on_responding=self._on_responding_changed,
         )
-        # Collects the data plane's reports.  The `Hello`: generation 0, gossip enabled, no control plane
-        # started.
-        self._state = DataPlaneState(Hello(messages.PROTOCOL, self._node, 0, True, 0))
+        hello = Hello(messages.PROTOCOL, self._node, generation=0, membership=True, controlplane_starts=0)
+        self._state = DataPlaneState(hello)
+        """The newest reports of the data plane."""
         peers = frozenset(map(name_machine, settings.peers))
         addresses = [vip.address for vip in vips]
         self._election = Election(self._node, peers, addresses, needs_majority=settings.needs_majority)

@@ -25,4 +25,7 @@ def derive(content: bytes) -> SuccessorKey:
 
 def begins_with_secret(content: bytes) -> bool:
     """Return False if the file starts with a comment or blanks, which makes the fallback key guessable."""
-    return text_lines(content)[0][:1] == "".join(text_lines(content[:16]))[:1]
+    # `text_lines` leaves out comments and blank lines.  So compare the secret's first character with the
+    # first one that it finds in the file's first 16 bytes.
+    secret_start = text_lines(content)[0][:1]
+    return "".join(text_lines(content[:16])).startswith(secret_start)

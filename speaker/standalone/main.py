@@ -56,7 +56,8 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         if own is None:
             program.cancel_scope.cancel()
             return False
-        me, interface = own[0], settings.interface or own[1]
+        me, interface_of_address = own
+        interface = settings.interface or interface_of_address
         _check_subnets(vips, interface)
         if settings.failover_time < DEFAULT_FAILOVER_TIME:
             log.warning(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import enum
 import errno
+import itertools
 import socket
 import struct
 from collections.abc import Sequence
@@ -182,12 +183,12 @@ class ClassicTc:
         elif qdisc == "ingress" and self._direction is Direction.EGRESS:
             raise OSError(errno.EOPNOTSUPP, "it has the qdisc `ingress` instead of `clsact`")
         # All filters of one priority must have the same kind and protocol.
-        taken = {
-            each["info"] >> 16
-            for each in self._read_filters()
-            if each.get("kind") != "bpf" or each["info"] & 0xFFFF != _ALL_PROTOCOLS
-        }
-        priority = min(set(range(_FIRST_PRIORITY, len(taken) + 2)) - taken)
+        taken = set()
+        for existing in self._read_filters():
+            its_priority, its_protocol = divmod(existing["info"], 1 << 16)
+            if existing.get("kind") != "bpf" or its_protocol != _ALL_PROTOCOLS:
+                taken.add(its_priority)
+        priority = next(number for number in itertools.count(_FIRST_PRIORITY) if number not in taken)
         options = [["TCA_BPF_FD", program.fd], ["TCA_BPF_NAME", name], ["TCA_BPF_FLAGS", _DIRECT_ACTION]]
         self._change_filter(
             _NEW_FILTER, Attached(program.id, name, priority), ("TCA_OPTIONS", {"attrs": options})

@@ -157,8 +157,9 @@ class Requests:
             if rules and rules != after.chains.get(name):
                 yield self._encode(NFT_MSG_DELRULE, text(NFTA_RULE_CHAIN, name))
         for name, rules in after.chains.items():
-            # A chain that has changed was flushed above, and gets all its rules again.
-            for rule in () if rules == before.chains.get(name) else rules:
+            if rules == before.chains.get(name):
+                continue
+            for rule in rules:  # the chain is new, or was flushed above
                 attributes = text(NFTA_RULE_CHAIN, name), nest(NFTA_RULE_EXPRESSIONS, rule)
                 yield self._encode(NFT_MSG_NEWRULE, *attributes, flags=NLM_F_CREATE | NLM_F_APPEND)
         for name in before.chains.keys() - after.chains.keys():
@@ -173,7 +174,8 @@ class Requests:
         old, new = before.elements, after.elements
         # Refill a changed interval set as a whole: the kernel would refuse new intervals that overlap old
         # ones.
-        if before.version != after.version or (SetFlag.INTERVAL in after.type.flags and old and old != new):
+        has_other_intervals = SetFlag.INTERVAL in after.type.flags and bool(old) and old != new
+        if has_other_intervals or before.version != after.version:
             yield from self.refill(name, new)
             return
         deleted = (Element(each.key) for each in old - new)

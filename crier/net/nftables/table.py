@@ -46,14 +46,9 @@ class KernelTable:
         """Make the kernel's table equal to `table`.  Write all of it if another program has changed it."""
         before, self._written = self._written, None
         handle = self._read_handle()
-        # Send only the differences if the table still is the one that was written, and its hooks and set
-        # types, the `skeleton`, stay the same.
-        if (
-            before
-            and before.skeleton == table.skeleton
-            and handle == self._handle
-            and self._has_rules(before)
-        ):
+        is_same_table = handle == self._handle
+        # The `skeleton` is what a change cannot alter: the hooks and the types of the sets.
+        if before and is_same_table and before.skeleton == table.skeleton and self._has_rules(before):
             with suppress(OSError):  # another program has changed it
                 self._commit(self._requests.change(before, table))
                 self._written = table

@@ -195,11 +195,12 @@ class Layer2Driver:
         Routers with proxy ARP reply to normal requests, but not to probes.  So the request has this node's
         address as its sender, if the node has one in the subnet.
         """
-        sends = self.layer2.resolve(address, interfaces)
-        # `_request` sends the normal request.  What remains needs the prepared frame: an ARP probe, or the
-        # neighbor solicitation of IPv6.
-        rest = [send for send in sends if len(address) != IPV4 or not self._request(address, send.link)]
-        return self._send_once(rest) or len(rest) < len(sends)
+        is_sent = False
+        for send in self.layer2.resolve(address, interfaces):
+            # If no normal request is possible, send the prepared ARP probe or neighbor solicitation.
+            if (len(address) == IPV4 and self._request(address, send.link)) or self._send_once([send]):
+                is_sent = True
+        return is_sent
 
     def _request(self, address: bytes, link: Link) -> bool:
         """Send a normal ARP request to all hosts.  Return False if that was not possible."""
@@ -315,31 +316,29 @@ class Layer2Driver:
         sends packets through.
         """
         interfaces = self._table.subnets(routes)
-        known = {name for names in interfaces.values() for name in names}
-        ipv4, ipv6 = (
-            {name for name in known if self.carrier.works(name, now, size)} for size in (IPV4, IPV6)
-        )
+        in_subnets = {name for names in interfaces.values() for name in names}
+        ipv4 = {name for name in in_subnets if self.carrier.works(name, now, IPV4)}
+        ipv6 = {name for name in in_subnets if self.carrier.works(name, now, IPV6)}
         for subnet, names in interfaces.items():
             if len(names) > 1:
                 working, routed = ipv4 if subnet.size == IPV4 else ipv6, self._find_route(subnet)
                 order = sorted(names, key=lambda name: (name not in working, name != routed))
                 interfaces[subnet] = tuple(order)
         # A subnet with VIPs stays lost, with its former interfaces, until an interface is in it again.
-        lost = {each: names for each, names in self.subnets.lost.items() if each not in interfaces}
-        new = find_lost(self.subnets.interfaces, interfaces)
-        lost |= {each: names for each, names in new.items() if each in self.lans}
+        lost = {subnet: names for subnet, names in self.subnets.lost.items() if subnet not in interfaces}
+        newly_lost = find_lost(self.subnets.interfaces, interfaces)
+        lost |= {subnet: names for subnet, names in newly_lost.items() if subnet in self.lans}
         return Subnets(
             interfaces,
-            frozenset(ipv4 | ipv6),
-            frozenset(ipv4 - ipv6),
-            frozenset(link.name for link in links),
-            lost,
+            working=frozenset(ipv4 | ipv6),
+            without_ipv6=frozenset(ipv4 - ipv6),
+            links=frozenset(link.name for link in links),
+            lost=lost,
         )
 
     def _find_route(self, subnet: Subnet) -> str:
         """Return the interface through which the kernel sends packets to a subnet; "" if it has no route."""
-        # The first host addresses, but no more than the subnet has.  `size` is in bytes, `prefix` in bits.
-        for number in range(1, min(1 + _ROUTE_PROBES, 1 << 8 * subnet.size - subnet.prefix)):
+        for number in range(1, min(1 + _ROUTE_PROBES, 2**subnet.host_bits)):
             destination = subnet.host(number)
             with contextlib.suppress(OSError):
                 source = source_address(destination)

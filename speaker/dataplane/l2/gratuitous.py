@@ -38,7 +38,7 @@ class _Run(Struct):
     """Number of rounds that are still to be sent."""
     due_at: float
     ticket: int
-    """Identifies the key's valid entry in the queues.  Entries are never removed, but get outdated by this."""
+    """Identifies the key's valid entry in the queues.  Its entries with other tickets are ignored."""
     sent_at: float = -float("inf")
 
 
@@ -65,8 +65,9 @@ class GratuitousSchedule(Generic[Key]):
         if run is not None:
             # The key has rounds left: extend them, and bring the next one forward if `MIN_INTERVAL` allows.
             run.left = max(run.left, rounds)
-            if max(now, run.sent_at + MIN_INTERVAL) < run.due_at:
-                run.due_at, run.ticket = max(now, run.sent_at + MIN_INTERVAL), next(self._tickets)
+            earliest = max(now, run.sent_at + MIN_INTERVAL)
+            if earliest < run.due_at:
+                run.due_at, run.ticket = earliest, next(self._tickets)
                 heapq.heappush(self._repeats, (run.due_at, run.ticket, key))
             return
         run = self._runs[key] = _Run(rounds, now, next(self._tickets))

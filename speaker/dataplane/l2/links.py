@@ -36,8 +36,8 @@ Interfaces: TypeAlias = frozenset[str] | None
 
 @dataclass(frozen=True, slots=True, order=True)
 class Link:
-    """An interface on which VIPs are announced.  If it becomes unequal to its former value, for example by a new
-    MAC address, its sockets are opened again, and it sends gratuitous ARP.
+    """An interface on which VIPs are announced.  If it becomes unequal to its former value, for example by a
+    new MAC address, its sockets are opened again, and it sends gratuitous ARP.
     """
 
     index: int
@@ -86,27 +86,32 @@ class Subnet(NamedTuple):
     @classmethod
     def of(cls, address: bytes, prefix: int) -> Subnet:
         """Return the subnet of an address."""
-        return cls(len(address), prefix, int.from_bytes(address) >> 8 * len(address) - prefix)
+        return cls(len(address), prefix, int.from_bytes(address) >> (8 * len(address) - prefix))
+
+    @property
+    def host_bits(self) -> int:
+        return 8 * self.size - self.prefix
 
     @property
     def can_have_vips(self) -> bool:
         """False for single addresses, default routes, and link-local and multicast subnets."""
-        if not 0 < self.prefix < 8 * self.size:
+        if self.prefix <= 0 or self.host_bits <= 0:
             return False
-        first = (self.bits << 8 * self.size - self.prefix).to_bytes(self.size)
-        # 224.0.0.0 and above, or ff00::/8.  The bytes a9 fe below are 169.254.0.0/16.
+        first = (self.bits << self.host_bits).to_bytes(self.size)
+        # 224.0.0.0 and above, or ff00::/8.
         is_multicast = first[0] >= (224 if self.size == 4 else 0xFF)
-        return not is_multicast and not _is_link_local(first) and first[:2] != b"\xa9\xfe"
+        is_link_local = _is_link_local(first) or first.startswith(bytes([169, 254]))
+        return not is_multicast and not is_link_local
 
     def overlaps(self, other: Subnet) -> bool:
-        prefix = min(self.prefix, other.prefix)
-        return self.size == other.size and (
-            self.bits >> self.prefix - prefix == other.bits >> other.prefix - prefix
-        )
+        """Return whether one subnet contains the other."""
+        common = min(self.prefix, other.prefix)
+        own_start, other_start = self.bits >> (self.prefix - common), other.bits >> (other.prefix - common)
+        return self.size == other.size and own_start == other_start
 
     def host(self, number: int) -> str:
         """Return the address with this number in the subnet."""
-        return str(ip_address(((self.bits << 8 * self.size - self.prefix) + number).to_bytes(self.size)))
+        return str(ip_address(((self.bits << self.host_bits) + number).to_bytes(self.size)))
 
     def __str__(self) -> str:
         return str(ip_network((self.host(0), self.prefix)))

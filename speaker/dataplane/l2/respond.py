@@ -117,11 +117,9 @@ def respond_arp(frame: bytes, tables: ReplyTables) -> Response:
         return Reply(message.target_ip, reply)
     if reply is Drop.ARP_REPLY and message.sender_ip in tables.pinged_nodes:
         return NodeReplied(message.sender_ip, message.sender_mac)
-    if (
-        message.target_ip in tables.probed
-        and message.operation == arp.Operation.REQUEST
-        and not any(message.sender_ip)
-    ):  # another host probes for the same address at the same time (RFC 5227 section 2.1.1)
+    is_probe = message.operation == arp.Operation.REQUEST and not any(message.sender_ip)
+    if is_probe and message.target_ip in tables.probed:
+        # Another host probes for the same address at the same time (RFC 5227 section 2.1.1).
         if message.sender_mac in tables.own_macs:
             return Drop.OWN
         return UsedByOther(message.target_ip, message.sender_mac, Use.PROBED)

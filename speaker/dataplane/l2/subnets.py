@@ -59,7 +59,9 @@ class Subnets:
     @cached_property
     def _prefixes(self) -> tuple[tuple[int, int], ...]:
         """The sizes of addresses and the prefix lengths of all subnets, the smallest subnets first."""
-        return tuple(sorted({subnet[:2] for subnet in (*self.interfaces, *self.lost)}, reverse=True))
+        return tuple(
+            sorted({(subnet.size, subnet.prefix) for subnet in (*self.interfaces, *self.lost)}, reverse=True)
+        )
 
     def _containing(self, address: bytes) -> Iterator[Subnet]:
         """Yield the subnets that contain the address, the smallest one first."""
@@ -114,14 +116,16 @@ class Subnets:
     def works(self, address: bytes, interfaces: Interfaces, lan: Sequence[Subnet] = ()) -> bool:
         """Return whether an interface in the VIP's subnet works.  `interfaces`, `lan`: see `select`.
 
-        The first of the VIP's subnets in which this node has an interface decides, by its preferred interface.
-        For example, the VIP is in 192.0.2.0/24 and in 192.0.0.0/16, and eth0 has lost its address in the
-        first.  Then the second counts only on eth0, because any other interface may lead to another LAN.
+        The first of the VIP's subnets in which this node has an interface decides, by its preferred
+        interface.  For example, the VIP is in 192.0.2.0/24 and in 192.0.0.0/16, and eth0 has lost its address
+        in the first.  Then the second counts only on eth0, because any other interface may lead to another
+        LAN.
         """
-        before: tuple[str, ...] | None = None
+        in_lost_subnet: tuple[str, ...] | None = None  # the interfaces that were in the first lost subnet
         for subnet, names in self._list(address, lan, interfaces):
-            before = before or self.lost.get(subnet)
-            if names and (before is None or not set(before).isdisjoint(names)):
+            in_lost_subnet = in_lost_subnet or self.lost.get(subnet)
+            is_same_lan = in_lost_subnet is None or not set(in_lost_subnet).isdisjoint(names)
+            if names and is_same_lan:
                 return self._any_works(subnet, names[:1])
         return False
 
@@ -133,9 +137,9 @@ def find_lost(
 
     A subnet is not lost if the interface has only got another netmask there.
     """
-    return {
-        subnet: names
-        for subnet, names in before.items()
-        if subnet not in now
-        and not any(subnet.overlaps(other) and set(names) & set(others) for other, others in now.items())
-    }
+    lost = {}
+    for subnet, names in before.items():
+        in_overlapping = {name for other in now if subnet.overlaps(other) for name in now[other]}
+        if subnet not in now and in_overlapping.isdisjoint(names):
+            lost[subnet] = names
+    return lost

@@ -155,21 +155,23 @@ class Ownership:
             return []
         if self._waits_for_bpf_program and change.lost:
             self._may_respond_at = now  # a VIP without a responder is worse than lost connections
-        # Each peer in `returned` gets the records of this speaker's VIPs.  In a large cluster, omit the
-        # speakers that were only restarted: they get all records when they join gossip, and one packet from
-        # each owner would flood them.
-        returned = frozenset(change.returned - was_away if peers.connectivity.is_large else change.returned)
-        # `worse`: the nodes that may have lost their VIPs.  `without_responder`: the VIPs without a responder.
+        # A peer that returns may have missed records, so it gets those of this speaker's VIPs.
+        needs_records = change.returned
+        if peers.connectivity.is_large:
+            # A restarted speaker gets all records when it joins gossip.  A packet from each of hundreds of
+            # owners would only flood it.
+            needs_records = change.returned - was_away
+        urgent = self._context.without_responder
         if change.may_have_lost_vips:
-            concerned = self._context.without_responder | self._list_vips_of(change.may_have_lost_vips)
-        # Skip the VIPs that are queued already: after a partition, hundreds of members return while thousands
-        # of VIPs wait.
+            urgent = urgent | self._list_vips_of(change.may_have_lost_vips)
         else:
-            concerned = dict.fromkeys(
-                filterfalse(self._undecided.keys().__contains__, self._context.without_responder)
-            )
-        # This node's own VIPs come last, because the other VIPs may have no responder.
-        self._decide_later(concerned | self._context.responding, Cause(change.why, returned=returned))
+            # After a partition, hundreds of members return one by one, while thousands of VIPs are queued.
+            # Do not queue these again for each member.
+            is_queued = self._undecided.keys().__contains__
+            urgent = dict.fromkeys(filterfalse(is_queued, urgent))
+        # The VIPs for which this speaker responds come last, because they still work.
+        cause = Cause(change.why, returned=frozenset(needs_records))
+        self._decide_later(urgent | self._context.responding, cause)
         return self._decide_batch(now)
 
     def _list_vips_of(self, nodes: AbstractSet[str]) -> dict[str, None]:
@@ -263,9 +265,11 @@ class Ownership:
         self._context.node_addresses = addresses
         for address in before.keys() ^ addresses.keys():
             if address in self._vips:
-                interface = addresses.get(address)
-                why = f"{interface} has the address" if interface else f"{before[address]} lost the address"
-                self._decide_later([address], Cause(f"interface {why}"))
+                if address in addresses:
+                    why = f"interface {addresses[address]} has the address"
+                else:
+                    why = f"interface {before[address]} lost the address"
+                self._decide_later([address], Cause(why))
         return self._decide_batch(now)
 
     def update_subnets(self, subnets: Subnets, now: float) -> list[Effect]:
@@ -289,10 +293,11 @@ class Ownership:
         if (vip := self._decide_now_if_queued(address, now, effects)) is not None:
             was_probing = isinstance(vip.phase, Probing)
             self._handle(vip, ForeignFrame(sender, probing), now, effects)
-            if was_probing and self._election.has_gossip and not (sender.speaker or sender.is_other_host):
-                # The sender may be a speaker with an unknown MAC address, so the first call has ended the
-                # probes without a report.  Handle the frame again in the new phase: as the owner, this node
-                # reports the sender and defends the VIP.
+            is_unidentified = self._election.has_gossip and not (sender.speaker or sender.is_other_host)
+            if was_probing and is_unidentified:
+                # The sender could be a speaker whose MAC address is unknown, so this node has ended its
+                # probes without reporting a conflict, and has become the owner.  Handle the frame again as
+                # the owner, which reports the sender and defends the VIP.
                 self._handle(vip, ForeignFrame(sender, probing), now, effects)
         return effects
 
@@ -345,7 +350,8 @@ class Ownership:
     def leave(self, now: float, *, node_stays: bool = False) -> list[Effect]:
         """Hand all VIPs over to peers, and stop responding for the VIPs that no peer can take.
 
-        `node_stays`: True if this node remains the owner, and peers only reply to ARP in place of its speaker.
+        `node_stays`: True if this node remains the owner, and peers only reply to ARP in place of its
+        speaker.
         """
         self._election.leave(node_stays=node_stays)
         return self._decide_all(now, "leaving")
@@ -470,11 +476,10 @@ class Ownership:
 
         `network_id`: the hash that identifies the LAN.  `is_ipv6` None: VIPs of either IP version.
         """
-        return {
-            vip.owner: vip.address
-            for vip in self._vips.values()
-            if vip.owner and vip.entry.network_id == network_id and is_ipv6 in (None, ":" in vip.address)
-        }
+        on_lan = [vip for vip in self._vips.values() if vip.entry.network_id == network_id]
+        if is_ipv6 is not None:
+            on_lan = [vip for vip in on_lan if (":" in vip.address) == is_ipv6]
+        return {vip.owner: vip.address for vip in on_lan if vip.owner}
 
     def is_witness(self, address: str) -> bool:
         """Return whether this speaker is among a VIP's first ten running candidates, which check the VIP."""

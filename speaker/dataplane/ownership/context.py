@@ -91,10 +91,11 @@ class Context:
         None means all interfaces.
         """
         entries = tuple(entries)
-        allowed = [entry.interfaces for entry in entries]  # None: all interfaces
-        names = None if None in allowed else frozenset(name for names in allowed for name in names or ())
-        # Without named interfaces, the VIP's subnet decides.  `in_subnet`: several nodes report that subnet.
-        # `subnets`: all subnets on its LAN.
+        names: Interfaces = None
+        if all(entry.interfaces is not None for entry in entries):
+            names = frozenset(name for entry in entries for name in entry.interfaces or ())
+        # If the L2Advertisements name no interfaces, the subnets on the VIP's LAN decide.  `in_subnet` says
+        # that several nodes are in the VIP's subnet.
         in_subnet = any(entry.in_subnet for entry in entries)
         lan = parse_subnets(next((entry.subnets for entry in entries if entry.subnets), ()))
         return self.subnets.select(pack(entries[0].address), names, in_subnet=in_subnet, lan=lan)

@@ -120,12 +120,14 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     election, record = context.election, vip.record or NO_RECORD
     me, peers, network_id = election.me, election.peers, vip.entry.network_id
     owner_works = peers.works(record.node, network_id)
+    has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
+    # To a speaker that is still starting, the owner may seem dead only because the list of members is
+    # missing.
+    may_elect = context.may_respond or owner_works
     facts = Facts(
         me=me,
         has_joined=context.may_respond,
-        # A speaker that is still starting does not know the members, so it elects nobody in place of an owner
-        # that seems dead.
-        stays_out_until=election.stays_out_until(vip.entry) if context.may_respond or owner_works else NEVER,
+        stays_out_until=election.stays_out_until(vip.entry) if may_elect else NEVER,
         may_start=context.may_start(vip),
         can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
         is_stopping=election.is_stopping,
@@ -134,10 +136,9 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         is_untried=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_respond(record.node, network_id),
-        # In a record, the speaker "" means that there is no responder.
-        responder_runs=record.speaker not in ("", me) and peers.can_respond(record.speaker, network_id),
+        responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
     )
-    if record.speaker not in ("", me) and now < vip.responder_spoke_at + TURN_TIMEOUT:
+    if has_other_responder and now < vip.responder_spoke_at + TURN_TIMEOUT:
         # After a partition, the responder's record can arrive before gossip knows that the responder is back.
         facts.responder_runs, facts.responder_runs_until = True, vip.responder_spoke_at + TURN_TIMEOUT
     # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
@@ -166,11 +167,8 @@ def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: s
     if election.has_gossip:
         # The node of a leaving speaker may keep the VIP.  Then the successor is a stand-in on another node.
         facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
-    if (
-        facts.may_start
-        and facts.first_speaker != facts.me
-        and not (facts.responder_runs or vip.is_responding)
-    ):
+    lacks_responder = not (facts.responder_runs or vip.is_responding)
+    if lacks_responder and facts.may_start and facts.first_speaker != facts.me:
         facts.turn = _count_turn(election, vip, facts.first_speaker)
 
 
@@ -189,8 +187,8 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     """
     election, speaker = context.election, facts.record.speaker
     rival = speaker if vip.is_responding and speaker not in ("", facts.me) else None
-    # After a partition, peers return one by one.  A speaker that was alone must go on saying so in the records
-    # that it writes meanwhile.
+    # After a partition, peers return one by one.  A speaker that was alone must go on saying so in the
+    # records that it writes meanwhile.
     was_alone = facts.record.was_alone and speaker == facts.me
     # Without a rival, and with a reachable peer, no partition matters.  `reachable` includes this speaker.
     if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
@@ -341,9 +339,9 @@ def _decide_while_responding(vip: VipState, facts: Facts, why: str) -> Decision:
     if not facts.is_stopping and (facts.desired_node == facts.me or facts.desired_node_is_away):
         return _respond_or_stand_in(facts, why)
     if facts.node_stays:
-        # This speaker stops, and its node keeps the VIP.  Query no successor, because that would move the VIP.
-        # The peers see by gossip that this speaker stops, and one will stand in.  Wait even if no peer runs:
-        # one may just be starting, and must learn that this node keeps the VIP.
+        # This speaker stops, and its node keeps the VIP.  Query no successor, because that would move the
+        # VIP.  The peers see by gossip that this speaker stops, and one will stand in.  Wait even if no peer
+        # runs: one may just be starting, and must learn that this node keeps the VIP.
         return Decision(Result.HAND_OVER, facts.desired_node, why)
     if facts.successor is None:
         return Decision(Result.RELEASE, facts.desired_node, why)  # no peer could confirm a handover

@@ -71,8 +71,8 @@ class SendProbe(Struct, frozen=True):
 
 
 class ResolveVip(Struct, frozen=True):
-    """Send an ARP request for the VIP, to see whether its successor responds.  MetalLB's speaker never says so
-    by gossip.
+    """Send an ARP request for the VIP, to see whether its successor responds.  MetalLB's speaker never says
+    so by gossip.
     """
 
     address: str
@@ -116,7 +116,7 @@ class CheckVipReplies(Struct, frozen=True):
 
 
 class NoteVipReply(Struct, frozen=True):
-    """Note that a peer gets ARP replies for the VIP.  If this node gets none, it may be cut off from the LAN."""
+    """Note that a peer gets ARP replies for the VIP.  If this node gets none, it may be cut off."""
 
     address: str
 

@@ -113,7 +113,8 @@ class OwnerElection:
         self._last_takeover: tuple[str | None, Interfaces] = None, None
         """The node from which this node last took a VIP over, and the interfaces of that VIP."""
         self._takes_no_vip_until = LONG_AGO
-        """Infinity while this speaker is alone in a large cluster, and a time just after its peers' return."""
+        """Infinity while this speaker is alone in a large cluster, and a time just after its peers' return.
+        """
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store a new view of the peers, and return how it differs from the last view."""
@@ -124,24 +125,25 @@ class OwnerElection:
             return MembershipChange(none, none, none, none)
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
-        # `away_macs` has the local interfaces on which each away node replies.  Here they have changed.
-        moved_to_other_lans = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
-        for name in lost | returned | (was_away - away) | moved_to_other_lans:
+        no_longer_away = was_away - away
+        # `away_macs` has the local interfaces on which each away node replies to ARP.
+        replies_elsewhere = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
+        for name in lost | returned | no_longer_away | replies_elsewhere:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._block_takeovers_while_alone(peers.connectivity, now, has_grown=bool(returned))
         self._store_view(peers)
-        # This speaker has just lost its last peer.
-        if (lost or was_away - away) and peers.reachable == {self.me}:
+        is_alone = peers.reachable == {self.me}
+        if is_alone and (lost or no_longer_away):
             self.lan_activity.start(now)
-        # Without a new decision, no speaker would respond for the VIPs that this speaker has stayed out of.
+        # The VIPs that this speaker was not allowed to take need a new decision, or they keep no responder.
         may_take_more = _reaches_few_peers(before.connectivity) and not _reaches_few_peers(peers.connectivity)
         return MembershipChange(
             lost=lost,
             returned=returned,
             # `unable` has the network IDs for which each node has no working interface.
             interfaces_changed={name for name, _ in before.unable.items() ^ peers.unable.items()},
-            kernel_silent=was_away - away - returned,
+            kernel_silent=no_longer_away - returned,
             test_results_changed=peers.list_changed_test_results(before),
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
@@ -165,9 +167,8 @@ class OwnerElection:
     def _store_view(self, peers: PeerView) -> None:
         """Store the view.  A stopping speaker marks itself in it, so that it elects as its peers will."""
         if self.is_stopping:
-            peers = replace(
-                peers, stopping=self.me, away=peers.away | {self.me} if self.node_stays else peers.away
-            )
+            away = peers.away | {self.me} if self.node_stays else peers.away
+            peers = replace(peers, stopping=self.me, away=away)
         self.peers = peers
 
     def note_takeover(self, address: str, node: str, interfaces: Interfaces, now: float) -> None:
@@ -231,10 +232,10 @@ class OwnerElection:
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
+        if self.stays_out_until(vip) == NEVER:
+            return False
         is_small = len(self.peers.reachable or ()) <= WITNESSES
-        return self.stays_out_until(vip) < NEVER and (
-            is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
-        )
+        return is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
 
     def find_speaker(self, vip: Vip, without: str | None = None) -> str | None:
         """Return the candidate whose speaker should respond for the VIP; None if none can."""
@@ -257,12 +258,13 @@ class OwnerElection:
         controller has made another node the first candidate since the takeover, or this node's takeover is
         only provisional.
         """
-        vip, node = state.entry, state.record.node if state.record is not None else None
-        prefer_first = vip.candidates[0] != state.first_candidate_at_takeover or (
-            node == self.me and state.address in self.provisional
-        )
+        vip = state.entry
+        owner = state.record.node if state.record is not None else None
+        has_new_first_candidate = vip.candidates[0] != state.first_candidate_at_takeover
+        is_provisional = owner == self.me and state.address in self.provisional
+        prefer_first = has_new_first_candidate or is_provisional
         return find_owner(
-            self.peers, vip.candidates, vip.network_id, vip.tiers, node, prefer_first=prefer_first
+            self.peers, vip.candidates, vip.network_id, vip.tiers, owner, prefer_first=prefer_first
         )
 
 

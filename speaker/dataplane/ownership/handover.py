@@ -59,5 +59,6 @@ class PendingQueries:
     def note_sent(self, now: float) -> float:
         """Count a query that is sent now.  Return the time of the next query, or of the timeout."""
         self.sent += 1
-        # The limit of 9 only keeps the power from overflowing in a handover that lasts long.
-        return min(now + min(QUERY_INTERVAL * 2.0 ** min(self.sent - 1, 9), MAX_QUERY_INTERVAL), self.until)
+        doublings = min(self.sent - 1, 9)  # the limit keeps the power from overflowing in a long handover
+        interval = min(QUERY_INTERVAL * 2.0**doublings, MAX_QUERY_INTERVAL)
+        return min(now + interval, self.until)

@@ -90,12 +90,12 @@ class Inputs:
         # The node has the address itself, so its kernel responds.
         if vip.address in self._context.node_addresses:
             return True
-        # This speaker wants to stop.  A peer that wants to start gets "no" only if it is the successor.  If
-        # the peer wants to stop too, one of both must respond until a third speaker does: the first by name.
-        if isinstance(vip.phase, HandingOver):
-            speaker = query.speaker
-            return vip.phase.successor != speaker if query.wants_to_start else self._election.me < speaker
-        return vip.is_responding
+        if not isinstance(vip.phase, HandingOver):
+            return vip.is_responding
+        if query.wants_to_start:
+            return query.speaker != vip.phase.successor  # only the successor gets "no", and may start
+        # Both speakers want to stop, but one must respond until a third speaker does: the first by name.
+        return self._election.me < query.speaker
 
     # ------------------------------------------------------------------------------------------- frames
 
@@ -111,14 +111,17 @@ class Inputs:
             return None
         if isinstance(phase, Owned):
             self._plan_defence(vip, phase, sender)
-        if not (isinstance(phase, HandingOver) and self._legacy.end_handover_on_frame(vip, phase, sender)):
-            self._resolve_split_brain(vip, phase, sender.speaker)
+        if isinstance(phase, HandingOver) and self._legacy.end_handover_on_frame(vip, phase, sender):
+            return None
+        self._resolve_split_brain(vip, phase, sender.speaker)
         return None
 
     def _handle_frame_while_probing(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender = frame.sender
-        # Without gossip, all speakers agree on the owner of a new VIP, so no other one uses it.
-        if not (sender.is_other_host or (sender.speaker is None and not self._election.has_gossip)):
+        # Without gossip, no MAC address of a speaker is known.  But then all speakers elect the same owner
+        # for a new VIP, so an unknown sender is no speaker.
+        is_foreign_host = sender.is_other_host or (sender.speaker is None and not self._election.has_gossip)
+        if not is_foreign_host:
             # A peer is no address conflict.  The records decide which speaker continues.
             return None if frame.probing else Cause("another speaker has it", Trigger.PROBES_ENDED)
         how = "also probes for it" if frame.probing else "has it already"
@@ -174,8 +177,9 @@ class Inputs:
             return
         if query.wants_to_start or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
             return
-        # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would move
-        # back and forth.  But a node that is cordoned or shuts down may choose any successor that is not.
+        # Accept only if this speaker elects itself, too.  If both knew different candidates, the VIP would
+        # move back and forth.  But a node that is cordoned or shuts down may choose any successor that is
+        # not.
         may_choose = query.speaker in election.peers.leaving and election.me not in election.peers.leaving
         if may_choose or election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))

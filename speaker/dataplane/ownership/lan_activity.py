@@ -41,9 +41,10 @@ class LanActivity:
 
     def count(self, frames: int, now: float) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN."""
-        before, self._frames, silence = self._frames, frames, now - self._since
-        # After the first reading, or one without new frames, read again: less often in a long silence.
-        if before in (None, frames):
-            self.due_at = now + find_reading_interval(silence)
+        has_grown = self._frames is not None and frames != self._frames
+        self._frames, silence = frames, now - self._since
+        if has_grown:
+            lead = min(max(silence / 2, MIN_LEAD), MAX_WAIT)
+            self.due_at, self.proven_at = NEVER, now + lead
         else:
-            self.due_at, self.proven_at = NEVER, now + min(max(silence / 2, MIN_LEAD), MAX_WAIT)
+            self.due_at = now + find_reading_interval(silence)

@@ -33,11 +33,11 @@ def ignores_queries(election: OwnerElection, speaker: str) -> bool:
 
 def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
     """Correct the facts that hold only for speakers with records."""
-    holder = facts.record.speaker
-    # NEVER: gossip itself reaches the responder, so `responder_runs` does not expire.
-    if facts.responder_runs and facts.responder_runs_until == NEVER and ignores_queries(election, holder):
+    responder = facts.record.speaker
+    is_reached_by_gossip = facts.responder_runs and facts.responder_runs_until == NEVER
+    if is_reached_by_gossip and ignores_queries(election, responder):
         # MetalLB's speaker stops silently as soon as its election names another node.
-        facts.responder_runs = election.find_desired_node(vip) == holder
+        facts.responder_runs = election.find_desired_node(vip) == responder
         # At least one turn: the elected speaker gets time to start before this one does.
         facts.turn = max(facts.turn, 1)
     # `node_stays`: this speaker stops, and expects a peer to do proxy ARP for its node without being asked.
@@ -65,10 +65,10 @@ def adapt_decision(
         # Without a record, ask the legacy speakers first, and wait for their replies.
         if queried := _list_unqueried(election, vip):
             return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, queried)
-    elif facts.me not in (facts.first_speaker, facts.record.speaker) and is_legacy(
-        election, facts.first_speaker or ""
-    ):
-        # The legacy speaker seems to have missed its turn only because it writes no record.
+        return decision
+    acts_out_of_turn = facts.me not in (facts.first_speaker, facts.record.speaker)
+    if acts_out_of_turn and is_legacy(election, facts.first_speaker or ""):
+        # The elected speaker seems to have missed its turn only because it writes no record.
         return Decision(Result.ASSIGN, facts.first_speaker, cause.why)
     return decision
 

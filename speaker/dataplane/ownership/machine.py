@@ -274,15 +274,17 @@ class Actions:
 
     def query_successor(self, step: Step) -> None:
         """Offer the VIP to the successor with an ownership query, unless such a query is already open."""
-        vip, phase, leaving = step.vip, step.vip.phase, self._election.is_stopping
+        vip, phase, is_stopping = step.vip, step.vip.phase, self._election.is_stopping
         assert isinstance(phase, HandingOver)
         successor = next(iter(step.decision.queried), None)
-        # A speaker that must stop now needs a timeout, also for a handover that began earlier.
-        is_querying = phase.queries is not None and not (leaving and phase.queries.until == NEVER)
-        if is_querying and phase.successor == successor:
-            return
-        # The successor may wait for the API server.  But the kubelet kills a process that does not exit.
-        timeout = HANDOVER_TIMEOUT if leaving else NO_TIMEOUT
+        if phase.queries is not None and phase.successor == successor:
+            # The query is open already.  Start again only if this speaker must stop now, and needs a timeout.
+            needs_timeout = is_stopping and phase.queries.until == NEVER
+            if not needs_timeout:
+                return
+        # Normally there is no timeout, because the successor may first need news from the API server.  But a
+        # stopping speaker cannot wait: the kubelet would kill it.
+        timeout = HANDOVER_TIMEOUT if is_stopping else NO_TIMEOUT
         ignores_queries = successor is not None and legacy_speakers.ignores_queries(self._election, successor)
         if successor is not None and ignores_queries:
             # MetalLB's speaker never confirms, so only a timeout or its ARP reply ends the handover.
@@ -319,9 +321,9 @@ class Actions:
     def note_placement(self, step: Step) -> None:
         """Note that the controller has made the present owner the first candidate.
 
-        A VIP moves when its first candidate differs from `first_candidate_at_takeover`.  After a failover from
-        node-1 to node-2, that is node-1.  The controller soon makes node-2 the first candidate.  Without this
-        note, a later placement on node-1 would look like no change, and the VIP would stay.
+        A VIP moves when its first candidate differs from `first_candidate_at_takeover`.  After a failover
+        from node-1 to node-2, that is node-1.  The controller soon makes node-2 the first candidate.  Without
+        this note, a later placement on node-1 would look like no change, and the VIP would stay.
         """
         if step.vip.owner == step.vip.entry.candidates[0]:
             step.vip.first_candidate_at_takeover = step.vip.owner

@@ -70,8 +70,9 @@ class PeerProtocol:
         """
         match event:
             case UserMessage(payload):
-                # Do not apply the pending changes of the members first.  After a partition, each of 1,000 members
-                # returns and sends a message, and a new view of the peers for each would take seconds.
+                # Do not apply the pending changes of the members first.  After a partition, each of 1,000
+                # members returns and sends a message, and a new view of the peers for each would take
+                # seconds.
                 return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
                 # A member has missed pings, and may be declared dead soon.  This node and those that would

@@ -71,9 +71,11 @@ class ProvisionalTakeovers:
         `has_majority`: True if this speaker reached more than half of the speakers when it lost the owner.
         Without a majority, it may be on the small side of a partition, even if frames arrive.
         """
-        before, self._frames, silence = self._frames, frames, now - self._since
-        self._is_doubtful |= frames == before or not has_majority
-        if not self._has_received and before in (None, frames):
+        is_first_reading, is_unchanged = self._frames is None, frames == self._frames
+        self._frames, silence = frames, now - self._since
+        if is_unchanged or not has_majority:
+            self._is_doubtful = True
+        if not self._has_received and (is_first_reading or is_unchanged):
             # Still silent, or the first reading, which has nothing to compare with.
             self.due_at = now + find_reading_interval(silence)
         elif not self._has_received and self._is_doubtful:

@@ -52,12 +52,15 @@ class RecordRetransmitter:
     def tick(self, now: float, effects: list[Effect], limit: int) -> None:
         """Send the messages that are due, for at most `limit` VIPs."""
         for address in self.due.due(now, limit):
-            pauses = self._remaining_delays.pop(address, None)
-            effects.append(SendRecord(address, self._awaited[address] if pauses is None else None))
-            if pauses:
-                self._remaining_delays[address] = pauses[1:]
-                self.due.set(address, now + pauses[0])
-            else:
+            delays = self._remaining_delays.pop(address, None)
+            is_broadcast = delays is not None
+            effects.append(
+                SendRecord(address) if is_broadcast else SendRecord(address, self._awaited[address])
+            )
+            if delays:
+                self._remaining_delays[address] = delays[1:]
+                self.due.set(address, now + delays[0])
+            else:  # that was the last broadcast, or a reminder
                 self._schedule_reminder(address, now)
 
     def stop(self, address: str) -> None:

@@ -108,7 +108,7 @@ class Trigger(Enum):
     OFFER = auto()
     """The responder offers the VIP to this speaker in a handover."""
     LET_GO = auto()
-    """A handover ends without the successor's record: this speaker must exit, or the successor writes none."""
+    """A handover ends without the successor's record, after a timeout or with a legacy speaker."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,8 +188,8 @@ class VipState:
     record: Record | None = None
     """The highest record that this speaker knows."""
     first_candidate_at_takeover: str | None = None
-    """The first candidate when the owner got the VIP.  The VIP moves only if the controller makes another node
-    the first candidate.  So a failed node that returns, and is still first, gets nothing back.
+    """The first candidate when the owner got the VIP.  The VIP moves only if the controller makes another
+    node the first candidate.  So a failed node that returns, and is still first, gets nothing back.
     """
     written_at: float = LONG_AGO
     """When this speaker last wrote the record."""

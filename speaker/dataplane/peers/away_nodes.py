@@ -110,22 +110,22 @@ class Peer:
     @classmethod
     def of(cls, node: Node) -> Peer:
         metadata = member_metadata.read(node.meta)
+        interfaces = zip(metadata.addresses, metadata.macs, strict=False)
         return cls(
-            node.name,
-            # The fields of `Peer`, in order.  An interface without an IP address is no target.
-            tuple(Target(*pair) for pair in zip(metadata.addresses, metadata.macs, strict=False) if pair[0]),
-            node.reachable and not metadata.stopping,
-            node.state is State.SUSPECT,
-            node.state is State.LEFT,
-            Ability.STANDS_IN in member_metadata.find_abilities(node.meta),
-            tuple((node.name, Target(node.address, node.mac)) for node in metadata.away_nodes),
-            node.reachable and metadata.stopping,
+            name=node.name,
+            targets=tuple(Target(address, mac) for address, mac in interfaces if address),
+            reachable=node.reachable and not metadata.stopping,
+            suspected=node.state is State.SUSPECT,
+            has_left=node.state is State.LEFT,
+            stands_in=Ability.STANDS_IN in member_metadata.find_abilities(node.meta),
+            away_nodes=tuple((away.name, Target(away.address, away.mac)) for away in metadata.away_nodes),
+            stopping=node.reachable and metadata.stopping,
         )
 
     @property
     def needs_each_update(self) -> bool:
-        """True if each update must look at this speaker, even if gossip has no news about it: it is suspected,
-        stops, or is of an earlier release.
+        """True if each update must look at this speaker, even if gossip has no news about it: it is
+        suspected, stops, or is of an earlier release.
         """
         if self.reachable:
             return self.suspected or bool(self.away_nodes) or not self.stands_in
@@ -156,8 +156,9 @@ class _ArpPinger(Struct):
     @property
     def lost_pings(self) -> int:
         """Number of lost pings in a row, on the interface that has lost the most."""
+        last_answered = min((max(by_mac.values()) for by_mac in self.replies.values()), default=0)
         # The newest ping does not count, because its reply may be on its way.
-        return self.pings - 1 - min((max(last.values()) for last in self.replies.values()), default=0)
+        return self.pings - 1 - last_answered
 
     @property
     def macs(self) -> Mapping[str, bytes]:
@@ -165,14 +166,12 @@ class _ArpPinger(Struct):
 
         If the node has several interfaces in one subnet, its speaker lists the interface in use first.
         """
-        return {
-            interface: next(
-                target.mac
-                for target in self.targets
-                if target.mac in last and last[target.mac] > max(last.values()) - MAX_LOST_PINGS
-            )
-            for interface, last in self.replies.items()
-        }
+        macs = {}
+        for interface, last_answered in self.replies.items():
+            newest = max(last_answered.values())
+            still_replying = {mac for mac, ping in last_answered.items() if ping > newest - MAX_LOST_PINGS}
+            macs[interface] = next(target.mac for target in self.targets if target.mac in still_replying)
+        return macs
 
     @property
     def is_alive(self) -> bool:
@@ -255,8 +254,8 @@ class AwayNodes:
     def present(self) -> frozenset[str]:
         """The speakers that count as running.
 
-        A speaker that gossip has just lost still counts, until the first ARP pings have shown whether its node
-        is away or has failed.
+        A speaker that gossip has just lost still counts, until the first ARP pings have shown whether its
+        node is away or has failed.
         """
         waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
         return (

@@ -45,8 +45,8 @@ addresses one by one, and those that are still left must not look like replaceme
 
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
-"""Seconds from the first contact with a peer until gossip reports `joined` without a list of all members.  The
-list comes only when this speaker connects to a seed.  It never does if all seeds have contacted it first.
+"""Seconds from the first contact with a peer until gossip reports `joined` without a list of all members.
+The list comes only when this speaker connects to a seed.  It never does if all seeds have contacted it first.
 """
 MAX_STATES: Final = 16
 """Largest number of lists of records that wait to be read."""
@@ -135,8 +135,8 @@ class Gossip:
         hooks: Hooks,
         failed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_event` is called for each event of memberlist, `opened` when the port is open, and `failed` when
-        `problem` has a new text.
+        """`on_event` is called for each event of memberlist, `opened` when the port is open, and `failed`
+        when `problem` has a new text.
 
         `joined` is called with True when another member has sent its list of members.  If that takes longer
         than `LIST_TIMEOUT`, it is called with False before.

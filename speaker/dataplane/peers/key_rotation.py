@@ -24,9 +24,9 @@ READ_INTERVAL: Final = 10.0
 WAIT_INTERVAL: Final = 0.5
 """Seconds between two attempts to read the key file before it exists."""
 USE_AFTER: Final = 180.0
-"""Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  If the
-Secret changes again within that time, a slow node never sees this key.  With twice the time, this node sees
-the next key first, and skips this one.
+"""Seconds from the first reading of a key until this node encrypts with it.  Kubelets need up to 90 s.  If
+the Secret changes again within that time, a slow node never sees this key.  With twice the time, this node
+sees the next key first, and skips this one.
 """
 FORGET_AFTER: Final = 720.0
 """Seconds for which a replaced key is still accepted."""

@@ -13,7 +13,7 @@ import enum
 import functools
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -38,6 +38,11 @@ MAX_MISSING: Final = 32
 _MAGIC: Final = b"\xc1crier\x01"
 """First bytes of the metadata, which distinguish it from that of other programs.  No msgpack value begins
 with 0xC1."""
+
+_Uint32: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+_Rank: TypeAlias = Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
+_Mac: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)]
+_Address: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=16)]
 
 
 class Ability(enum.IntFlag):
@@ -95,9 +100,9 @@ class AwayNode(msgspec.Struct, frozen=True, array_like=True):
     """A node that works and keeps its VIPs although its speaker is down."""
 
     name: Annotated[str, msgspec.Meta(max_length=253)]
-    address: Annotated[bytes, msgspec.Meta(max_length=16)]
+    address: _Address
     """One of the node's own IP addresses, for ARP pings."""
-    mac: Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)]
+    mac: _Mac
     """MAC address of the interface that has this IP address."""
 
 
@@ -106,65 +111,46 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     the end.
     """
 
-    macs: Annotated[
-        tuple[Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)], ...],
-        msgspec.Meta(max_length=MAX_MACS),
-    ] = ()
+    macs: Annotated[tuple[_Mac, ...], msgspec.Meta(max_length=MAX_MACS)] = ()
     """MAC addresses of the interfaces that respond for VIPs, at most `MAX_MACS`."""
-    unable: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNABLE)
-    ] = ()
+    unable: Annotated[tuple[_Uint32, ...], msgspec.Meta(max_length=MAX_UNABLE)] = ()
     """The network IDs for which this node has no working interface now.  If the list contains `ALL_BUT`, it
     is inverted: all networks have failed but the listed ones.  See `list_unable`.
     """
-    addresses: Annotated[
-        tuple[Annotated[bytes, msgspec.Meta(max_length=16)], ...], msgspec.Meta(max_length=MAX_MACS)
-    ] = ()
+    addresses: Annotated[tuple[_Address, ...], msgspec.Meta(max_length=MAX_MACS)] = ()
     """For each of `macs`, an IP address of that interface, for ARP pings."""
     stopping: bool = False
     """True if the speaker is about to stop, but its node keeps its VIPs.  Then a peer must stand in."""
     away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
     """Only earlier releases send this.  Each change would make every speaker notify all its peers."""
-    ranks: Annotated[
-        tuple[
-            tuple[
-                Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
-            ],
-            ...,
-        ],
-        msgspec.Meta(max_length=MAX_RANKS),
-    ] = ()
+    ranks: Annotated[tuple[tuple[_Uint32, _Rank], ...], msgspec.Meta(max_length=MAX_RANKS)] = ()
     """Without Kubernetes: for each VIP whose check has succeeded here, its number and this machine's rank
     among the candidates.  See `speaker/standalone/election.py`."""
     follows_placement: bool = False
     """True if the speaker obeys the annotation `crier.dev/node`, in which the controller names a VIP's node.
     If one speaker does not, all must elect owners as MetalLB does.
     """
-    passed_over: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_PASSED_OVER)
-    ] = ()
+    passed_over: Annotated[tuple[_Uint32, ...], msgspec.Meta(max_length=MAX_PASSED_OVER)] = ()
     """Unused; it only keeps its position on the wire.  Earlier releases list the nodes from which they have
     taken VIPs over.
     """
-    abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(IMPLIED_ABILITIES)
+    abilities: _Uint32 = int(IMPLIED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
     unheard: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...],
+        tuple[_Uint32, ...],
         msgspec.Meta(max_length=MAX_FAULTY_NETWORKS),
     ] = ()
     """The network IDs for which peers get no ARP replies from this node (`self_check`)."""
     cut_off: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...],
+        tuple[_Uint32, ...],
         msgspec.Meta(max_length=MAX_FAULTY_NETWORKS),
     ] = ()
     """The values in `unheard` for which this node gets no ARP replies from its peers either
     (`self_check.cut_off`).
     """
-    missing: Annotated[
-        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_MISSING)
-    ] = ()
+    missing: Annotated[tuple[_Uint32, ...], msgspec.Meta(max_length=MAX_MISSING)] = ()
     """The network IDs whose L2Advertisements name only interfaces that this node never had."""
-    failover_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    failover_ms: _Uint32 = 0
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
     bid: MedBid = MedBid()
     """The MED of the speaker's BGP routes (`speaker/features/bgp_failover`)."""

@@ -148,7 +148,8 @@ class Peers:
 
     def refresh(self, now: float) -> PeerView:
         """Read the members that have changed, and return the new view."""
-        changed = [*filter(None, map(self._read, sorted(self._changed | self._gone)))]
+        names = sorted(self._changed | self._gone)
+        changed = [node for name in names if (node := self._read(name)) is not None]
         self._changed.clear()
         self.away_nodes.update(map(Peer.of, changed), self.leaving | self._with_outdated_shares, now)
         if self._balances and self._update_outdated_shares():
@@ -211,12 +212,9 @@ class Peers:
 
         Nodes whose speaker is away count, or the restart of a speaker could make a broken node seem to work.
         """
-        has, running, away = (
-            self._speakers_by_ability[Ability.HAS_KUBE_PROXY],
-            self.away_nodes.present,
-            self.away_nodes.nodes,
-        )
-        if running.isdisjoint(has) and has.isdisjoint(away):
+        running, away = self.away_nodes.present, self.away_nodes.nodes
+        with_kube_proxy = self._speakers_by_ability[Ability.HAS_KUBE_PROXY]
+        if running.isdisjoint(with_kube_proxy) and with_kube_proxy.isdisjoint(away):
             return frozenset()
         lacking = self._speakers_by_ability[Ability.LACKS_KUBE_PROXY]
         return frozenset(name for name in lacking if name in running or name in away)
@@ -224,9 +222,10 @@ class Peers:
     def _assume_macs(self, name: str) -> dict[str, bytes]:
         """Return the MAC addresses that an away node has published, by this node's interface on the same LAN.
 
-        For example, gossip uses eth1, and the VIPs are on eth0, where the switch isolates the nodes' ports from
-        each other.  The node's kernel replies only on eth1, but clients still reach it on eth0.  So a node that
-        replies in gossip's network counts as present on all its LANs.  For any other node, return {}.
+        For example, gossip uses eth1, and the VIPs are on eth0, where the switch isolates the nodes' ports
+        from each other.  The node's kernel replies only on eth1, but clients still reach it on eth0.  So a
+        node that replies in gossip's network counts as present on all its LANs.  For any other node, return
+        {}.
         """
         own = self._members.get(self._me)
         if own is None or self.find_interface(pack(own.address)) not in self._replying_macs[name]:

@@ -7,6 +7,8 @@ flags (`Ability`).
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from memberlist import Node, State
@@ -16,34 +18,40 @@ from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.messages import MemberStatus
 
 
+class _Described(NamedTuple):
+    """Gossip's object for a member, and what was decoded from it."""
+
+    node: Node
+    status: MemberStatus
+    macs: tuple[bytes, ...]
+
+
 class MemberReport:
     """Builds the status of each member.  It caches them, and decodes only metadata that has changed."""
 
     def __init__(self, me: str) -> None:
         self._me = me
-        self._known: dict[str, tuple[Node, MemberStatus, tuple[bytes, ...]]] = {}
-        """The cache: for each member, gossip's object, the status that was built from it, and the MAC
-        addresses.
-        """
+        self._cache: dict[str, _Described] = {}
 
     def make(
         self, peers: PeerView, own: MemberMetadata
     ) -> tuple[tuple[MemberStatus, ...], dict[str, tuple[bytes, ...]]]:
         """Return the status and the MAC addresses of each member.  `own`: this node's newest metadata."""
-        before, self._known = self._known, {}
+        old_cache, self._cache = self._cache, {}
         for name, node in peers.members.items():
-            known = before.get(name)
-            if known is None or known[0] is not node or name == self._me:
+            described = old_cache.get(name)
+            if described is None or described.node is not node or name == self._me:
                 metadata = own if name == self._me else member_metadata.read(node.meta)
-                known = node, _describe(node, metadata), metadata.macs
-            self._known[name] = known
-        statuses = {name: status for name, (_, status, _) in self._known.items()}
+                described = _Described(node, _describe(node, metadata), metadata.macs)
+            self._cache[name] = described
+        statuses = {name: described.status for name, described in self._cache.items()}
         # A node is away if it works while its speaker is down.  Gossip may have forgotten such a speaker, or
         # this speaker started after it had stopped.
-        # It then has no address and no port, and is not reachable.
-        statuses |= {name: MemberStatus(name, "", 0, "dead", False) for name in peers.away - statuses.keys()}
+        for name in peers.away - statuses.keys():
+            statuses[name] = MemberStatus(name, address="", port=0, state="dead", reachable=False)
         # The cached statuses describe a reachable member whose kube-proxy works.  Correct all others.
-        for name in statuses.keys() - ((peers.reachable or frozenset()) - peers.without_kube_proxy):
+        healthy = (peers.reachable or frozenset()) - peers.without_kube_proxy
+        for name in statuses.keys() - healthy:
             statuses[name] = msgspec.structs.replace(
                 statuses[name],
                 reachable=peers.is_reachable(name),
@@ -52,7 +60,7 @@ class MemberReport:
                 kube_proxy_failed=name in peers.kube_proxy_failed,
             )
         members = tuple(statuses[name] for name in sorted(statuses))
-        return members, {status.name: macs for _, status, macs in self._known.values()}
+        return members, {status.name: macs for _, status, macs in self._cache.values()}
 
 
 def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:

@@ -65,8 +65,8 @@ class Outbox:
         gets all snapshots again, but not the lost events.
         """
         await self.wait()
-        # Snapshots come before events.  The loop only takes the oldest mark.
-        for name in self._due:
-            del self._due[name]
-            return await self._snapshots[name]()
+        if self._due:  # snapshots come before events
+            oldest = next(iter(self._due))
+            del self._due[oldest]
+            return await self._snapshots[oldest]()
         return self._events.popleft()

@@ -89,8 +89,9 @@ class VipReport:
 
     async def make(self, generation: int) -> EncodedVipStatuses:
         """Return the state of every VIP in this generation of the desired state, sorted by address."""
-        if abs(epoch := time.time() - trio.current_time() - self._epoch) > 1:  # the machine's clock was set
-            self._epoch += epoch
+        epoch = time.time() - trio.current_time()
+        if abs(epoch - self._epoch) > 1:  # the machine's clock was set
+            self._epoch = epoch
         encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
         for number, address in enumerate(sorted(self._ownership.addresses())):
             if number % _BATCH_SIZE == 0:
@@ -236,8 +237,9 @@ class StatusReports:
             )
             for link in self._l2.lan_links[:MAX_LINKS]
         )
-        if (self.subnets, self.links) != (state := (self._l2.subnets.pairs(), links)):
-            self.subnets, self.links = state
+        subnets = self._l2.subnets.pairs()
+        if subnets != self.subnets or links != self.links:
+            self.subnets, self.links = subnets, links
             self._needs_all_vips = True
             self.outbox.mark("addresses")
         if self._gateways != self._l2.gateways:

@@ -9,7 +9,7 @@ LAN.  This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces, is_selected
@@ -32,10 +32,15 @@ def choose_control(
     Only working nodes count: their speaker is reachable, or they are *away*, so that only the speaker is
     down.  A `Target` is an IP address with its MAC address.  `interfaces` None means all.
     """
-    known = (name for name in islice(nodes, MAX_EXAMINED) if name in peers.members)
-    working = (name for name in known if peers.is_reachable(name) or name in peers.away)
-    found = (tuple(_list_on_lan(Peer.of(peers.members[name]), subnets, interfaces)) for name in working)
-    return tuple(target for targets in islice(filter(None, found), MAX_NODES) for target in targets)
+    targets_by_node: list[tuple[Target, ...]] = []
+    for name in islice(nodes, MAX_EXAMINED):
+        if name not in peers.members or not (peers.is_reachable(name) or name in peers.away):
+            continue
+        if targets := tuple(_list_on_lan(Peer.of(peers.members[name]), subnets, interfaces)):
+            targets_by_node.append(targets)
+        if len(targets_by_node) == MAX_NODES:
+            break
+    return tuple(chain.from_iterable(targets_by_node))
 
 
 def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterator[Target]:

@@ -165,15 +165,17 @@ class CutOffTest:
         `speakers`: the running speakers.  `given_up_by_node`: each node and network ID for which the node has
         already given up its VIPs.
         """
-        changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._retests)))]
+        retested = [self._test_again(network_id, now) for network_id in tuple(self._retests)]
+        changes = [change for change in retested if change is not None]
         for network_id, suspicion in tuple(self._suspicions.items()):
-            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_FAULTY_NETWORKS` such networks.
+            # Gossip metadata is limited to 512 bytes, so it lists at most `MAX_FAULTY_NETWORKS` such
+            # networks.
             has_room = len(self._retests) < MAX_FAULTY_NETWORKS
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
-            # Drop a suspicion that is too old, or that a reply for another node's VIP refutes (condition 3).
-            if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_replying_vip(
-                suspicion.comparison_vips, suspicion.since
-            ):
+            is_refuted = (
+                self._find_replying_vip(suspicion.comparison_vips, suspicion.since) != ""
+            )  # condition 3
+            if is_refuted or now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
             elif is_allowed and _is_proven(suspicion, now):
                 del self._suspicions[network_id]

@@ -98,8 +98,8 @@ class LostRepliesTest:
     def decide(
         self, speakers: AbstractSet[str], given_up_by_node: AbstractSet[tuple[str, int]], now: float
     ) -> str:
-        """Add a network to `network_ids` if the evidence is complete.  Return the VIP that has shown the fault,
-        or "" if there is no new one.
+        """Add a network to `network_ids` if the evidence is complete.  Return the VIP that has shown the
+        fault, or "" if there is no new one.
 
         `given_up_by_node`: each node and network ID for which the node has given up its VIPs.
         """
@@ -107,13 +107,10 @@ class LostRepliesTest:
             # The gossip metadata has room for only `MAX_FAULTY_NETWORKS` networks.
             has_room = len(self.network_ids) < MAX_FAULTY_NETWORKS
             is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, given_up_by_node)
+            is_confirmed = len(suspicion.reporters) >= MIN_REPORTERS
             if now >= suspicion.since + SUSPICION_TIMEOUT:
                 del self._suspicions[network_id]
-            elif (
-                is_allowed
-                and len(suspicion.reporters) >= MIN_REPORTERS
-                and self._lan_carries_replies(suspicion)
-            ):
+            elif is_allowed and is_confirmed and self._lan_carries_replies(suspicion):
                 del self._suspicions[network_id]
                 self.network_ids += (network_id,)
                 return suspicion.address

@@ -151,7 +151,7 @@ class VipMonitor:
         addresses: AbstractSet[str],
         now: float,
         speakers: int = 1,
-        is_witness: Callable[[str], bool] = bool,
+        is_witness: Callable[[str], bool] = lambda _: True,
     ) -> list[str]:
         """Return the VIPs to query in this round, suspected faults first.
 
@@ -166,7 +166,8 @@ class VipMonitor:
             return chosen
         self._credited_at = now
         # The regular queries follow a token bucket: `_credit` grows by `rate` per second.
-        rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
+        share = min(1, MAX_SPEAKERS_AT_FULL_RATE / speakers)
+        rate = min(len(addresses) / self._interval, MAX_RATE) * share
         self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
         for _ in range(MAX_EXAMINED):
             if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
@@ -303,9 +304,9 @@ class VipMonitor:
             self._recheck_at[address] = now + RECHECK_AFTER
         elif result is not history.reported and not self.is_isolated(address):
             history.reported = result
-            wrong = [s.mac for s in replies if s.speaker != owner and result is not CheckResult.OK]
-            why = _explain(result, owner, answered_by)
-            findings.append(Finding(address, result, why, wrong[0] if wrong else ""))
+            intruders = (sender.mac for sender in replies if sender.speaker != owner)
+            mac = "" if result is CheckResult.OK else next(intruders, "")
+            findings.append(Finding(address, result, _explain(result, owner, answered_by), mac))
 
     def _result(self, query: Query, replies: list[Sender]) -> CheckResult | None:
         """Return the result of one query.  None: it shows nothing."""

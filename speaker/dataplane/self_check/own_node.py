@@ -56,13 +56,14 @@ class OwnNodeTests:
     def evaluate(self, now: float) -> list[Effect]:
         """Handle the replies of a round of queries.  The two lists of networks change only here."""
         effects: list[Effect] = []
+        running = self._running_speakers
         # For each VIP that got no reply twice: tell its owner, and ask some peers whether they get replies.
         for query in self._monitor.unanswered:
-            effects += self._send_replies_missing(self._running_speakers & {query.owner}, query.address)
-            for address, consulted in self._cut_off_test.handle_missing_reply(
-                query.address, self._running_speakers, now
-            ).items():
-                effects += self._send_replies_missing(consulted, address)
+            if query.owner in running:
+                effects += self._send_replies_missing({query.owner}, query.address)
+            peers_to_ask = self._cut_off_test.handle_missing_reply(query.address, running, now)
+            for address, peers in peers_to_ask.items():
+                effects += self._send_replies_missing(peers, address)
         # Tell the peers that have asked for which VIPs this node does get replies.
         for address, requesters in self._cut_off_test.take_replies(now).items():
             effects.append(SendGossip(requesters, messages.encode(messages.VipRepliesArrive(pack(address)))))
@@ -70,8 +71,8 @@ class OwnNodeTests:
 
     def _decide(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        # The `faulty_networks` of all nodes, as pairs of a node and a network ID.  If too many nodes have given
-        # up their VIPs already, the tests let this node keep its own.
+        # The `faulty_networks` of all nodes, as pairs of a node and a network ID.  If too many nodes have
+        # given up their VIPs already, the tests let this node keep its own.
         given_up = self._ownership.peers.unheard
         # The result is the VIP whose lost replies have just been proven, or "".
         if address := self._lost_replies_test.decide(self._running_speakers, given_up, now):
@@ -87,19 +88,16 @@ class OwnNodeTests:
 
     def handle_peer_got_no_reply(self, address: str, speaker: str, now: float) -> list[Effect]:
         """Handle a peer's report that it gets no reply for a VIP.  The caller must query the VIP soon."""
-        # For another node's VIP, the report asks whether this node gets a reply.  For a VIP of this node, it
-        # is evidence for both tests, and further peers are asked to confirm it.
+        running = self._running_speakers
         if not self._ownership.owns(address):
-            if speaker in self._running_speakers:
+            # The peer wants to know whether this node gets a reply for a third node's VIP.
+            if speaker in running:
                 self._cut_off_test.handle_peer_request(address, speaker, now)
             return []
+        # It is this node's VIP.  That is evidence for both tests, and further peers must confirm it.
         self._cut_off_test.handle_peer_got_no_reply(address)
-        return self._send_replies_missing(
-            self._lost_replies_test.handle_missing_reply_report(
-                address, speaker, self._running_speakers, now
-            ),
-            address,
-        )
+        peers_to_ask = self._lost_replies_test.handle_missing_reply_report(address, speaker, running, now)
+        return self._send_replies_missing(peers_to_ask, address)
 
     def handle_peer_got_reply(self, address: str) -> None:
         """Handle a peer's report that it gets a reply for a VIP."""

@@ -73,7 +73,8 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                # If the owner is away, its stand-in's replies do not arrive.  Otherwise this call does nothing.
+                # If the owner is away, its stand-in's replies do not arrive.  Otherwise this call does
+                # nothing.
                 effects += self._peer_protocol.fail_away_node(owner)
         for query in self.monitor.replied_by_speaker:
             # A stand-in's reply has arrived, so nodes can reach each other on the VIP's LAN.  If the away
@@ -84,10 +85,13 @@ class SelfChecks:
 
     def finish_requests(self, now: float) -> bool:
         """Forget the requests that have a result or have timed out.  Return whether one has a result."""
-        requested = self._requested.items()
-        done = {vip for vip, at in requested if (self.monitor.evaluated_at(vip) or 0.0) > at}
-        self._requested = {vip: at for vip, at in requested if vip not in done and now < at + REQUEST_TIMEOUT}
-        return bool(done)
+        has_result = False
+        for address, requested_at in tuple(self._requested.items()):
+            is_evaluated = (self.monitor.evaluated_at(address) or 0.0) > requested_at
+            has_result = has_result or is_evaluated
+            if is_evaluated or now >= requested_at + REQUEST_TIMEOUT:
+                del self._requested[address]
+        return has_result
 
     def choose_queries(self, subnets: Subnets, now: float) -> list[Query]:
         """Return the queries of this round; none while this speaker is still starting."""
@@ -128,7 +132,7 @@ class SelfChecks:
         self.round_at = min(self.round_at, now + self.monitor.time_to_next_round())
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
-        """Query soon the VIPs that another node has begun to list as its own addresses, to see if it replies."""
+        """Query soon the VIPs that another node newly lists as its own addresses, to see who replies."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
             self._check_as_witness(address, now)
@@ -142,7 +146,9 @@ class SelfChecks:
         owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
         moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
         self._owners = owners
-        for address in moved if len(moved) <= MAX_QUERIES else ():
+        if len(moved) > MAX_QUERIES:
+            return
+        for address in moved:
             if self._ownership.is_witness(address):
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
@@ -178,7 +184,6 @@ class SelfChecks:
         vip = self._ownership.vip(address)
         if vip is None or vip.stand_in_for:
             return None
-        # `vip.owner` is the elected node, and `owns` says whether this speaker really responds.  They
-        # disagree during a move.
-        is_owner = vip.owner == self._ownership.me
-        return vip.owner if is_owner is self._ownership.owns(address) else None
+        is_elected = vip.owner == self._ownership.me
+        is_moving = is_elected != self._ownership.owns(address)
+        return None if is_moving else vip.owner
