@@ -1,4 +1,4 @@
-"""Announcers for tests: a single one, or several on a simulated LAN in virtual time."""
+"""Helpers for tests of one speaker's `Ownership`, which decides who responds to ARP for a VIP."""
 
 from __future__ import annotations
 
@@ -31,21 +31,21 @@ def desired(
     return DesiredState(generation, (Vip(VIP, ("ns/svc",), candidates, interfaces, tiers=tiers),))
 
 
-def apply(announcer: Ownership, state: DesiredState, now: float) -> list[Effect]:
+def apply_state(ownership: Ownership, state: DesiredState, now: float) -> list[Effect]:
     """Apply a whole desired state."""
     entries: dict[str, list[Vip]] = {}
     for entry in state.vips:
         if entry.candidates:  # as in `DesiredStateDecoder`
             entries.setdefault(entry.address, []).append(entry)
     changes = {address: tuple(vips) for address, vips in entries.items()}
-    changes |= {address: () for address in announcer.addresses() if address not in entries}
-    return announcer.apply_changes(changes, now)
+    changes |= {address: () for address in ownership.addresses() if address not in entries}
+    return ownership.apply_changes(changes, now)
 
 
-def sees(announcer, reachable, now, unable=None, away=None, speakers=None, unheard=frozenset()):
+def set_reachable(ownership, reachable, now, unable=None, away=None, speakers=None, unheard=frozenset()):
     """Tell `Ownership` which speakers run.  `speakers`: their abilities; by default all of them."""
     speakers = dict.fromkeys(reachable, ABILITIES) if speakers is None else speakers
-    running = frozenset({*reachable, announcer.me})
+    running = frozenset({*reachable, ownership.me})
     able = {each: {name for name in running if each in speakers.get(name, Ability(0))} for each in Ability}
     view = PeerView(
         running,
@@ -55,12 +55,12 @@ def sees(announcer, reachable, now, unable=None, away=None, speakers=None, unhea
         frozenset(unheard),
         away_macs=away or {},
         abilities=speakers,
-        connectivity=Connectivity.count({*speakers, announcer.me}, running.union(away or ())),
+        connectivity=Connectivity.count({*speakers, ownership.me}, running.union(away or ())),
     )
-    return announcer.update_members(view, now)
+    return ownership.update_members(view, now)
 
 
-def member(
+def joined_speaker(
     me: str = "a",
     *candidates: str,
     others: Iterable[str] = (),
@@ -73,23 +73,23 @@ def member(
 
     `abilities`: those of the other speakers.
     """
-    announcer = Ownership(me, has_gossip=True, policy=policy)
-    announcer.handle_gossip_start(now - 1.0)
-    sees(announcer, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
-    announcer.handle_first_contact(now - 1.0)
-    apply(announcer, desired(*(candidates or (me,)), tiers=tiers), now)
-    return announcer
+    ownership = Ownership(me, has_gossip=True, policy=policy)
+    ownership.handle_gossip_start(now - 1.0)
+    set_reachable(ownership, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
+    ownership.handle_first_contact(now - 1.0)
+    apply_state(ownership, desired(*(candidates or (me,)), tiers=tiers), now)
+    return ownership
 
 
-def take(announcer: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
+def receive_record_from(ownership: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
     """Let `Ownership` learn that another speaker answers for the VIP."""
-    before = record(announcer, address) or NO_RECORD
+    before = record(ownership, address) or NO_RECORD
     after = Record(before.version + 1, speaker, speaker)
-    return announcer.handle_records([(address, after)], now, speaker)
+    return ownership.handle_records([(address, after)], now, speaker)
 
 
-def record(announcer: Ownership, address: str = VIP) -> Record | None:
-    vip = announcer.vip(address)
+def record(ownership: Ownership, address: str = VIP) -> Record | None:
+    vip = ownership.vip(address)
     return vip.record if vip is not None else None
 
 
@@ -101,7 +101,7 @@ def acts(effects: Iterable[Effect]) -> list[Effect]:
     return [effect for effect in effects if not isinstance(effect, omitted)]
 
 
-def told(effects: Iterable[Effect]) -> list[str | None]:
+def record_receivers(effects: Iterable[Effect]) -> list[str | None]:
     """Return the speakers that get the record of the VIP; None stands for all."""
     return [effect.speaker for effect in effects if isinstance(effect, SendRecord)]
 
@@ -111,7 +111,7 @@ def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:
     return [(effect.what, effect.mac) for effect in effects if isinstance(effect, ReportEvent)]
 
 
-def phase(announcer: Ownership, address: str = VIP) -> type:
-    vip = announcer.vip(address)
+def phase(ownership: Ownership, address: str = VIP) -> type:
+    vip = ownership.vip(address)
     assert vip is not None
     return type(vip.phase)

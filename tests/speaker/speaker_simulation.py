@@ -51,7 +51,7 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
-from tests.speaker.announcers import sees
+from tests.speaker.announcers import set_reachable
 
 SYN_TIMEOUT: Final = 1.0
 """Seconds until Linux repeats a SYN.  The time doubles with each further attempt."""
@@ -295,7 +295,7 @@ class SpeakerSimulation(Simulation):
     def believe(self, name: str, members: set[str]) -> None:
         """Let a speaker take these nodes for the living ones, until its gossip has news."""
         speaker = self.speakers[name]
-        self._act(speaker, speaker.core._emit(sees(speaker.ownership, members, self.now), self.now))
+        self._act(speaker, speaker.core._emit(set_reachable(speaker.ownership, members, self.now), self.now))
 
     def load(self, name: str, pause: Callable[[], float], work: Callable[[], float]) -> None:
         """Freeze a speaker for `pause` seconds after each `work` seconds, until `relieve`."""

@@ -1,9 +1,11 @@
-"""BFD sessions of the desired state: validation, and changes without effect on unchanged sessions."""
+"""The data plane checks the BFD sessions that it is given, and retries those that cannot start."""
 
 from __future__ import annotations
 
+import errno
 import math
 import random
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bgp_lite.bfd.driver import Driver
 from speaker.dataplane import bfd
 from speaker.ipc.messages import BfdPeer, MessageError
 
@@ -61,48 +64,59 @@ def test_any_session_is_valid_or_raises_message_error(peers: list[BfdPeer]) -> N
     assert all(10 <= peer.receive <= 60000 for peer in peers)
 
 
-async def test_only_a_session_that_did_not_start_needs_a_timer(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+ROUTER = BfdPeer("192.0.2.1", local="203.0.113.9")
+
+
+@pytest.fixture
+def attempts(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The times of the attempts to start a session.  Each fails, as if the node lacked the source address."""
+    times: list[float] = []
+
+    def refuse(*_: Any) -> Any:
+        times.append(trio.current_time())
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    monkeypatch.setattr(Driver, "add", refuse)
+    return times
+
+
+def make_sessions(changed: Callable[[], None] = lambda: None) -> bfd.Sessions:
+    return bfd.Sessions(changed=changed, happened=lambda *_: None, rng=random.Random(1))
+
+
+async def test_no_timer_runs_without_a_session(nursery: trio.Nursery) -> None:
+    nursery.start_soon(make_sessions().run)
+    await trio.testing.wait_all_tasks_blocked()
+    assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
+
+
+async def test_a_session_that_cannot_start_is_tried_again_until_it_is_removed(
+    attempts: list[float], nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
 ) -> None:
-    sessions = bfd.Sessions(changed=lambda: None, happened=lambda *_: None, rng=random.Random(1))
-    tried: list[float] = []
-
-    def add(*_: Any) -> Any:
-        tried.append(trio.current_time())
-        raise OSError(99, "Cannot assign requested address")
-
-    monkeypatch.setattr(sessions._driver, "add", add)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(sessions.run)
-        await trio.testing.wait_all_tasks_blocked()
-        assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
-        sessions.set_peers((BfdPeer("192.0.2.1", local="203.0.113.9"),))
-        await trio.sleep(3.5 * bfd.RETRY_INTERVAL)
-        assert len(tried) == 4
-        nursery.cancel_scope.cancel()
+    sessions = make_sessions()
+    nursery.start_soon(sessions.run)
+    sessions.set_peers((ROUTER,))
+    await trio.sleep(3.5 * bfd.RETRY_INTERVAL)
+    sessions.set_peers(())
+    await trio.sleep(10 * bfd.RETRY_INTERVAL)
+    assert attempts == [number * bfd.RETRY_INTERVAL for number in range(4)]
 
 
-async def test_a_session_that_cannot_start_is_reported_and_tried_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    changes: list[str] = []
-    sessions = bfd.Sessions(
-        changed=lambda: changes.append("changed"), happened=lambda *_: None, rng=random.Random(1)
-    )
-    added: list[str] = []
+async def test_a_session_that_cannot_start_is_reported_as_down_with_the_reason(attempts: list[float]) -> None:
+    has_changed = trio.Event()
+    sessions = make_sessions(has_changed.set)
+    sessions.set_peers((ROUTER,))
+    assert has_changed.is_set()
+    (status,) = (await sessions.snapshot()).peers
+    assert (status.state, status.ups) == ("Down", 0)
+    assert "Cannot assign requested address" in str(status.problem)
 
-    def add(peer: Any, *_: Any) -> Any:
-        added.append(peer.address)
-        raise OSError(99, "Cannot assign requested address")
 
-    monkeypatch.setattr(sessions._driver, "add", add)
-    sessions.set_peers((BfdPeer("192.0.2.1", local="203.0.113.9"),))
+async def test_a_session_is_not_started_again_by_an_unchanged_list_of_peers(attempts: list[float]) -> None:
+    sessions = make_sessions()
+    sessions.set_peers((ROUTER,))
+    sessions.set_peers((ROUTER,))
+    assert len(attempts) == 1
     assert sessions
-    (state,) = (await sessions.snapshot()).peers
-    assert (state.state, state.ups) == ("Down", 0)
-    assert "Cannot assign requested address" in str(state.problem)
-    sessions.set_peers((BfdPeer("192.0.2.1", local="203.0.113.9"),))
-    assert added == ["192.0.2.1"]
     sessions.set_peers(())
     assert not sessions
-    assert changes == ["changed"] * 3

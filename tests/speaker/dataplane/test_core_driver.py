@@ -1,95 +1,125 @@
-"""`DataPlane` connects the core with layer 2, gossip and the clock.  The simulation skips this part."""
+"""`DataPlane` passes gossip, the control plane's messages and the time to its core, and performs the effects.
+
+The simulation of whole clusters drives the core itself, and so skips this code.  Here the data plane of node
+a runs on a virtual clock, with a fake gossip and without interfaces.  Its peer b owns the VIP.
+"""
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
+from ipaddress import ip_address
 
 import pytest
 import trio
 
 from memberlist import Config, Joined, Node, State, Unreachable
+from speaker.dataplane import dataplane
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
 from speaker.dataplane.peers.away_nodes import FIRST_PINGS
-from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, Vip
 from tests.speaker.announcers import VIP
 
 ADDRESS, MAC = bytes([192, 0, 2, 102]), b"node-b"
-META = metadata.encode(metadata.MemberMetadata((MAC,), (), (ADDRESS,), abilities=int(metadata.ABILITIES)))
+"""Those of node b, which it publishes in its gossip metadata `META`."""
+META = metadata.encode(
+    metadata.MemberMetadata(macs=(MAC,), addresses=(ADDRESS,), abilities=int(metadata.ABILITIES))
+)
+
+
+class FakeGossip:
+    """Takes the place of `Gossip`.  A test reports events with it, and reads what was published."""
+
+    def __init__(self, config, *, joined, on_event, **other_callbacks) -> None:
+        self.members = {"b": Node("b", "192.0.2.102", 7946, State.ALIVE, True, 1, META, 0.0)}
+        self.node = self.members.get
+        self.report_event = on_event
+        self.report_list_of_members = lambda: joined(True)
+        self.published = metadata.MemberMetadata()
+        self.has_left = False
+
+    def set_metadata(self, encoded: bytes) -> None:
+        self.published = metadata.decode(encoded)
+
+    async def leave(self) -> None:
+        self.has_left = True
+
+    def open(self) -> None:
+        pass
+
+    def send(self, names, payload) -> None:
+        pass
 
 
 @pytest.fixture
-def members(monkeypatch) -> dict[str, Node]:
-    nodes = {"b": Node("b", "192.0.2.102", 7946, State.ALIVE, True, 1, META, 0.0)}
-    monkeypatch.setattr(Gossip, "node", lambda _, name: nodes.get(name))
-    return nodes
-
-
-@pytest.fixture
-async def plane(members, nursery, autojump_clock) -> DataPlane:
-    """Return the data plane of node a, without sockets.  Node b has the VIP."""
+async def plane(monkeypatch, nursery, autojump_clock) -> DataPlane:
+    """The data plane of node a, which knows b and the VIP's owner, but has no list of all members yet."""
+    monkeypatch.setattr(dataplane, "Gossip", FakeGossip)
     settings = DataPlaneSettings("a", stand_in_time=300.0, self_check_interval=3600.0)
     plane = DataPlane(settings, Config.local(name="a"), Excluded(()))
     nursery.start_soon(plane.run_timers)
-    await configure(plane)
+    await send_desired_state(plane)
     plane.ownership.handle_records([(VIP, Record(1, "b", "b"))], trio.current_time())
-    plane.gossip._forward_event(Joined(members["b"]))
+    plane.gossip.report_event(Joined(plane.gossip.members["b"]))
     await trio.sleep(1.0)
     return plane
 
 
-async def configure(plane: DataPlane, leaving: tuple[str, ...] = ()) -> None:
-    frame = messages.encode(DesiredState(1, (Vip(VIP, (), ("b", "a"), tiers=(2,)),), leaving=leaving))
+async def send_desired_state(plane: DataPlane, cordoned: tuple[str, ...] = ()) -> None:
+    vip = Vip(VIP, services=(), candidates=("b", "a"), tiers=(2,))
+    frame = messages.encode(DesiredState(1, (vip,), leaving=cordoned))
     await plane.handle(messages.decode_from_controlplane(frame[messages.HEADER :]))
 
 
-async def test_a_take_over_queries_the_lost_node_and_reads_the_frame_counter(plane, members) -> None:
-    queries = []
-    plane.l2.resolve_node = lambda *query: queries.append(query)
-    plane.l2.count_frames = lambda: int(1000 * trio.current_time())
-    plane.gossip._joined(True)
+async def test_a_takeover_pings_the_lost_node_sends_gratuitous_arp_and_reads_the_frame_counter(plane) -> None:
+    arp_pings, announced = [], []
+    plane.l2.resolve_node = lambda address, mac, interfaces: arp_pings.append((address, mac))
+    plane.l2.schedule_gratuitous = lambda address, rounds: announced.append(str(ip_address(address)))
+    plane.l2.count_frames = lambda: int(1000 * trio.current_time())  # frames keep arriving
+    plane.gossip.report_list_of_members()
     await trio.sleep(1.0)
-    members["b"] = replace(members["b"], reachable=False)
-    plane.gossip._forward_event(Unreachable(members["b"]))
+
+    lost = plane.gossip.members["b"] = replace(plane.gossip.members["b"], reachable=False)
+    plane.gossip.report_event(Unreachable(lost))
     await trio.sleep(0.1)
+    assert arp_pings == [(ADDRESS, MAC)] * FIRST_PINGS
     assert plane.ownership.owns(VIP)
-    assert queries == [(ADDRESS, MAC, None)] * FIRST_PINGS
+    assert announced == [VIP]
+
     await trio.sleep(1.0)
-    assert plane.ownership.frame_count_due_at == float("inf"), (
-        "frames have arrived, so the take-over is final"
-    )
+    assert plane.ownership.frame_count_due_at == math.inf, "frames have arrived, so the takeover is final"
 
 
-@pytest.mark.parametrize("is_cordoned", [False, True])
-async def test_a_speaker_that_stops_says_so_or_leaves_gossip(plane, is_cordoned: bool) -> None:
-    left = trio.Event()
-
-    async def leave() -> None:
-        left.set()
-
-    plane.gossip.leave = leave
-    await configure(plane, ("a",) if is_cordoned else ())
+async def test_a_speaker_that_stops_stays_in_gossip_and_says_that_it_stops(plane) -> None:
     await plane.leave()
-    assert left.is_set() == is_cordoned != metadata.decode(plane.gossip._delegate.metadata).stopping
+    assert plane.gossip.published.stopping
+    assert not plane.gossip.has_left
 
 
-async def test_the_state_of_the_bpf_program_reaches_the_core(plane) -> None:
+async def test_the_speaker_of_a_cordoned_node_leaves_gossip_when_it_stops(plane) -> None:
+    await send_desired_state(plane, cordoned=("a",))
+    await plane.leave()
+    assert plane.gossip.has_left
+    assert not plane.gossip.published.stopping
+
+
+async def test_a_speaker_responds_only_when_its_bpf_program_is_ready(plane) -> None:
     await plane.handle(ConnectionRules(ready=False, keeps=False, spreads=False))
-    plane.gossip._joined(True)
+    plane.gossip.report_list_of_members()
     assert not plane.ownership.may_respond
     await plane.handle(ConnectionRules(ready=True, keeps=True, spreads=False))
     assert plane.ownership.may_respond
 
 
-async def test_a_request_for_a_self_check_wakes_the_timers(plane) -> None:
-    plane.l2.resolve = lambda *_: True
-    plane.gossip._joined(True)
-    await trio.sleep(30.0)
+async def test_a_vip_gets_an_arp_request_at_once_if_a_user_asks_who_responds(plane) -> None:
+    plane.l2.resolve = lambda address, interfaces: True  # the ARP request has been sent
+    plane.gossip.report_list_of_members()
+    await trio.sleep(30.0)  # the next regular request is an hour away
     asked_at = trio.current_time()
     await plane.handle(AskLan((VIP,)))
     await trio.sleep(2.0)

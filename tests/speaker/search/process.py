@@ -23,7 +23,7 @@ from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
-from tests.speaker.announcers import VIP, apply, desired
+from tests.speaker.announcers import VIP, apply_state, desired
 from tests.speaker.scenario_lines import describe
 
 TICKS = 1024
@@ -190,7 +190,7 @@ class Processes:
             case Place(node):
                 process.placed = node
                 candidates = (node, *(name for name in self._names if name != node))
-                return apply(
+                return apply_state(
                     ownership, desired(*candidates, interfaces=("eth0",), tiers=(len(candidates),)), now
                 )
             case Stop():

@@ -30,7 +30,7 @@ from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group
 from speaker.dataplane.settings import DataPlaneSettings
-from tests.speaker.announcers import VIP, apply, desired, sees
+from tests.speaker.announcers import VIP, apply_state, desired, set_reachable
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
 from tests.tools.waiting import wait_until
@@ -109,9 +109,9 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([pack(VIP)])
-        apply(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
+        apply_state(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
-        sees(plane.ownership, {"b"}, 0.0)
+        set_reachable(plane.ownership, {"b"}, 0.0)
     assert plane.ownership.is_responding
     with ours, lans:
         plane.l2._sockets[ETH0.index].arp = ours

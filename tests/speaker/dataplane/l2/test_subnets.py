@@ -15,7 +15,7 @@ from speaker.dataplane.l2.links import Excluded, Interfaces, LinkTable, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.effects import StartResponding
 from speaker.ipc.messages import NodeAddresses
-from tests.speaker.announcers import VIP, acts, member
+from tests.speaker.announcers import VIP, acts, joined_speaker
 from tests.speaker.dataplane.l2.link_tables import BROADCAST, LOOPBACK, PERMANENT, SHIPPED, seen
 from tests.speaker.dataplane.on_lan import V4, V6, ask, ask_v6, vips
 from tests.speaker.lan import Station, lan, run
@@ -153,13 +153,13 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
 
 
 def test_the_announcer_follows_a_change_of_the_subnets() -> None:
-    announcer = member("a")
+    ownership = joined_speaker("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
-    assert acts(announcer.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
-    assert announcer.update_subnets(both, 2.0) == []
+    assert acts(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
+    assert ownership.update_subnets(both, 2.0) == []
     other = subnets("eth1", eth1="192.0.2.0/24", eth0="192.0.2.0/24")
-    assert acts(announcer.update_subnets(other, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
-    assert acts(announcer.update_subnets(Subnets(), 4.0)) == [StartResponding(VIP, None)]
+    assert acts(ownership.update_subnets(other, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert acts(ownership.update_subnets(Subnets(), 4.0)) == [StartResponding(VIP, None)]
 
 
 def plug(station: Station, interface: str, way: str) -> None:

@@ -20,7 +20,7 @@ from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
-from tests.speaker.announcers import VIP, acts, reported, sees
+from tests.speaker.announcers import VIP, acts, reported, set_reachable
 
 METALLB = Ability(0)
 STARTS, STOPS = StartResponding(VIP, None), StopResponding(VIP)
@@ -46,7 +46,7 @@ class Node:
 
     def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
         kept = {name: {"eth0"} for name in away}
-        return sees(self.ownership, set(names), self.now, away=kept, speakers=self.speakers, **more)
+        return set_reachable(self.ownership, set(names), self.now, away=kept, speakers=self.speakers, **more)
 
     def wants(self, order: str, **fields: Any) -> list[Effect]:
         return self.ownership.apply_changes({VIP: (entry(order, **fields),)}, self.now)

@@ -19,10 +19,10 @@ from tests.speaker.announcers import (
     UNKNOWN,
     VIP,
     acts,
-    member,
+    joined_speaker,
+    receive_record_from,
     reported,
-    sees,
-    take,
+    set_reachable,
 )
 
 
@@ -30,12 +30,12 @@ from tests.speaker.announcers import (
 @pytest.mark.variants
 def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Sender) -> None:
     """RFC 5227 section 2.4, rule c: DEFEND_INTERVAL is 10 seconds."""
-    announcer = member("a")
+    ownership = joined_speaker("a")
     defences = []
     for step in range(36_000):  # a conflicting announcement every 0.1 s for an hour
         now = 100.0 + step / 10
-        announcer.handle_frame(VIP, sender, now)
-        if acts(announcer.tick(now)):
+        ownership.handle_frame(VIP, sender, now)
+        if acts(ownership.tick(now)):
             defences.append(now)
     assert defences[0] == pytest.approx(100.0 + DEFEND_DELAY, abs=0.11)
     gaps = [later - earlier for earlier, later in itertools.pairwise(defences)]
@@ -54,12 +54,12 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
 def test_another_host_is_reported_and_the_policy_decides_about_the_defence(
     policy: ConflictPolicy, reaction: list[Effect]
 ) -> None:
-    announcer = member("a", policy=policy)
-    assert announcer.handle_frame(VIP, OTHER_HOST, 10.0) == []
-    effects = announcer.tick(10.0 + DEFEND_DELAY)
+    ownership = joined_speaker("a", policy=policy)
+    assert ownership.handle_frame(VIP, OTHER_HOST, 10.0) == []
+    effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert acts(effects) == reaction
     assert reported(effects) == [("conflict", MAC)]
-    vip = announcer.vip(VIP)
+    vip = ownership.vip(VIP)
     assert vip is not None
     assert (vip.claimed_by, vip.claimed_at) == (MAC, 10.0)
 
@@ -69,43 +69,48 @@ def test_another_host_is_reported_and_the_policy_decides_about_the_defence(
 def test_a_sender_that_may_be_a_speaker_is_always_answered(
     policy: ConflictPolicy, sender: Sender, event: str
 ) -> None:
-    announcer = member("a", policy=policy)
-    announcer.handle_frame(VIP, sender, 10.0)
-    effects = announcer.tick(10.0 + DEFEND_DELAY)
+    ownership = joined_speaker("a", policy=policy)
+    ownership.handle_frame(VIP, sender, 10.0)
+    effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert (acts(effects), reported(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
-    vip = announcer.vip(VIP)
+    vip = ownership.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == ""
 
 
 def test_a_vip_of_another_owner_is_not_defended() -> None:
-    announcer = member("a", "b", "a", others=["b"])
-    take(announcer, "b", 0.0)
-    assert announcer.handle_frame(VIP, SPEAKER_B, 1.0) == []
-    assert announcer.handle_frame("198.51.100.1", SPEAKER_B, 1.0) == []
-    assert announcer.next_deadline() == float("inf")
+    ownership = joined_speaker("a", "b", "a", others=["b"])
+    receive_record_from(ownership, "b", 0.0)
+    assert ownership.handle_frame(VIP, SPEAKER_B, 1.0) == []
+    assert ownership.handle_frame("198.51.100.1", SPEAKER_B, 1.0) == []
+    assert ownership.next_deadline() == float("inf")
 
 
 def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() -> None:
-    announcer = member("a", "b", "a")
-    announcer.handle_frame(VIP, SPEAKER_B, 10.0)
-    sees(announcer, {"b"}, 10.001)
-    take(announcer, "b", 10.002)
+    ownership = joined_speaker("a", "b", "a")
+    ownership.handle_frame(VIP, SPEAKER_B, 10.0)
+    set_reachable(ownership, {"b"}, 10.001)
+    receive_record_from(ownership, "b", 10.002)
     for now in (10.2, 10.4, 11.0):
-        assert acts(announcer.tick(now)) == []
-    assert announcer.next_deadline() == float("inf")
+        assert acts(ownership.tick(now)) == []
+    assert ownership.next_deadline() == float("inf")
 
 
 @pytest.mark.parametrize("competitor", ["the former owner", "keeps no records"])
 def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) -> None:
-    announcer = member("a", "a", "b", others="b" if competitor == "the former owner" else "", tiers=(2,))
+    ownership = joined_speaker(
+        "a", "a", "b", others="b" if competitor == "the former owner" else "", tiers=(2,)
+    )
     if competitor == "the former owner":
-        take(announcer, "b", 0.0)
-        sees(announcer, set(), 0.5)
-    announcer.tick(1.0)
-    announcer.tick(2.0)
-    assert acts(sees(announcer, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})) == []
-    assert announcer.next_deadline() == 5.0 + RETURN_DELAY
-    assert announcer.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
-    assert sees(announcer, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
-    assert announcer.next_deadline() == float("inf")
+        receive_record_from(ownership, "b", 0.0)
+        set_reachable(ownership, set(), 0.5)
+    ownership.tick(1.0)
+    ownership.tick(2.0)
+    assert (
+        acts(set_reachable(ownership, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {}))
+        == []
+    )
+    assert ownership.next_deadline() == 5.0 + RETURN_DELAY
+    assert ownership.tick(5.0 + RETURN_DELAY) == [RepeatGratuitous(VIP, None)]
+    assert set_reachable(ownership, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
+    assert ownership.next_deadline() == float("inf")

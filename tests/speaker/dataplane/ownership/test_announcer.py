@@ -47,13 +47,13 @@ from tests.speaker.announcers import (
     UNKNOWN,
     VIP,
     acts,
-    apply,
+    apply_state,
     desired,
-    member,
+    joined_speaker,
     phase,
+    receive_record_from,
     record,
-    sees,
-    take,
+    set_reachable,
 )
 
 STARTS = [StartResponding(VIP, None)]
@@ -64,83 +64,83 @@ UNCONFIRMED: list[Effect] = [
 ]
 
 
-def until_idle(announcer: Ownership, now: float) -> list[Effect]:
+def until_idle(ownership: Ownership, now: float) -> list[Effect]:
     """Run `Ownership` until nothing is due any more."""
     effects: list[Effect] = []
-    while (at := announcer.next_deadline()) < float("inf"):
-        effects += announcer.tick(max(now, at))
+    while (at := ownership.next_deadline()) < float("inf"):
+        effects += ownership.tick(max(now, at))
     return effects
 
 
 def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
-    announcer = Ownership("a", has_gossip=False)
-    assert apply(announcer, desired("a", "b"), 0.0) == [
+    ownership = Ownership("a", has_gossip=False)
+    assert apply_state(ownership, desired("a", "b"), 0.0) == [
         StartResponding(VIP, None),
         AnnounceTakeover(VIP),
         ReportEvent("took_over", VIP, "the eligible nodes changed"),
     ]
-    assert apply(announcer, desired("a", "b", generation=2), 1.0) == []
+    assert apply_state(ownership, desired("a", "b", generation=2), 1.0) == []
 
 
 def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> None:
     """Its kernel would not know where to send the packets of open connections."""
 
     def start() -> Ownership:
-        announcer = Ownership("a", has_gossip=True)
-        apply(announcer, desired("a"), 0.0)
-        announcer.handle_gossip_start(0.0)
-        sees(announcer, {"b", "c"}, 0.1)
-        announcer.wait_for_bpf_program(0.1)
-        assert acts(announcer.tick(5.0)) == []
-        return announcer
+        ownership = Ownership("a", has_gossip=True)
+        apply_state(ownership, desired("a"), 0.0)
+        ownership.handle_gossip_start(0.0)
+        set_reachable(ownership, {"b", "c"}, 0.1)
+        ownership.wait_for_bpf_program(0.1)
+        assert acts(ownership.tick(5.0)) == []
+        return ownership
 
     assert acts(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
     assert acts(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
     after_failure = start()
-    assert acts(sees(after_failure, {"b"}, 6.0)) == []
+    assert acts(set_reachable(after_failure, {"b"}, 6.0)) == []
     assert acts(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
     assert after_failure.next_deadline() > 6.0
 
 
 def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
-    announcer = Ownership("a", has_gossip=True)
-    assert apply(announcer, desired("a"), 0.0) == []
-    assert announcer.tick(100.0) == [], "gossip is not open yet"
-    announcer.handle_gossip_start(100.0)
-    assert announcer.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
-    assert announcer.next_deadline() == 100.0 + JOIN_TIMEOUT
-    assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
+    ownership = Ownership("a", has_gossip=True)
+    assert apply_state(ownership, desired("a"), 0.0) == []
+    assert ownership.tick(100.0) == [], "gossip is not open yet"
+    ownership.handle_gossip_start(100.0)
+    assert ownership.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
+    assert ownership.next_deadline() == 100.0 + JOIN_TIMEOUT
+    assert acts(ownership.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
     joined = Ownership("a", has_gossip=True)
-    apply(joined, desired("a"), 0.0)
+    apply_state(joined, desired("a"), 0.0)
     joined.handle_gossip_start(0.0)
     assert acts(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
     assert joined.handle_first_contact(0.3) == []
 
 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
-    announcer = member("c", "a", "b", "c", others=["a", "b", "d"])
-    assert announcer.list_successors("a") == {"b"}
-    assert announcer.list_successors("b") == set(), "it has no VIP"
-    sees(announcer, {"a", "d"}, 1.0)
-    assert announcer.list_successors("a") == {"c"}
+    ownership = joined_speaker("c", "a", "b", "c", others=["a", "b", "d"])
+    assert ownership.list_successors("a") == {"b"}
+    assert ownership.list_successors("b") == set(), "it has no VIP"
+    set_reachable(ownership, {"a", "d"}, 1.0)
+    assert ownership.list_successors("a") == {"c"}
 
 
 def test_the_successor_of_a_stand_in_is_known_too() -> None:
     """The stand-in answers, although the VIP belongs to `a`, which works without its speaker."""
-    announcer = member("c", "a", "b", "c", "d", others=["a", "b", "d"])
-    announcer.handle_records([(VIP, Record(1, "a", "b"))], 1.0)
-    sees(announcer, {"b", "d"}, 1.0, away={"a": {"eth0"}})
-    assert announcer.list_successors("b") == {"c"}
+    ownership = joined_speaker("c", "a", "b", "c", "d", others=["a", "b", "d"])
+    ownership.handle_records([(VIP, Record(1, "a", "b"))], 1.0)
+    set_reachable(ownership, {"b", "d"}, 1.0, away={"a": {"eth0"}})
+    assert ownership.list_successors("b") == {"c"}
 
 
 def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """It delays the votes against the failed node.  The last VIPs count, too."""
     candidates = [("a", "b", "c")] * 5 * SUCCESSOR_SAMPLE_SIZE + [("a", "c", "b")] * 5 * SUCCESSOR_SAMPLE_SIZE
     vips = (Vip(f"10.0.{i >> 8}.{i & 255}", ("ns/svc",), order) for i, order in enumerate(candidates))
-    announcer = member("c", others=["a", "b"])
-    apply(announcer, DesiredState(2, tuple(vips)), 1.0)
-    while announcer.busy:
-        announcer.tick(1.0)
+    ownership = joined_speaker("c", others=["a", "b"])
+    apply_state(ownership, DesiredState(2, tuple(vips)), 1.0)
+    while ownership.busy:
+        ownership.tick(1.0)
     searched: list[Vip] = []
 
     def find(_: OwnerElection, vip: Vip, without: str = "") -> str:
@@ -148,7 +148,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
         return next(name for name in vip.candidates if name != without)
 
     monkeypatch.setattr(OwnerElection, "find_speaker", find)
-    assert announcer.list_successors("a") == {"b", "c"}
+    assert ownership.list_successors("a") == {"b", "c"}
     assert len(searched) <= SUCCESSOR_SAMPLE_SIZE
 
 
@@ -157,88 +157,88 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 
 def handing_over(abilities: Ability = ABILITIES) -> Ownership:
     """Return `Ownership` of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
-    announcer = member("a", "b", "a")
-    assert acts(sees(announcer, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
-    return announcer
+    ownership = joined_speaker("a", "b", "a")
+    assert acts(set_reachable(ownership, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
+    return ownership
 
 
 def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
-    announcer = handing_over()
-    assert announcer.is_responding
-    effects = take(announcer, "b", 1.2)
+    ownership = handing_over()
+    assert ownership.is_responding
+    effects = receive_record_from(ownership, "b", 1.2)
     assert effects[:2] == [StopResponding(VIP), ReportEvent("handed_over", VIP, "b answers")]
-    assert acts(until_idle(announcer, 1.2)) == []
+    assert acts(until_idle(ownership, 1.2)) == []
 
 
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
-    announcer = handing_over(OLDER)
-    assert announcer.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
-    sees(announcer, set(), 1.2)
-    assert announcer.handle_reply([VIP], "b", 1.3, responds=True) == []
-    assert phase(announcer) is Owned
+    ownership = handing_over(OLDER)
+    assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
+    set_reachable(ownership, set(), 1.2)
+    assert ownership.handle_reply([VIP], "b", 1.3, responds=True) == []
+    assert phase(ownership) is Owned
     assert StopResponding(VIP) in handing_over(OLDER).handle_reply([VIP], "b", 1.1, responds=True)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
 def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) -> None:
-    announcer = handing_over()
+    ownership = handing_over()
     effects = [
-        effect for number in range(1000) for effect in announcer.handle_frame(VIP, sender, 2.1 + number / 1e4)
+        effect for number in range(1000) for effect in ownership.handle_frame(VIP, sender, 2.1 + number / 1e4)
     ]
     assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])
-    assert announcer.is_responding
+    assert ownership.is_responding
 
 
 def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answer() -> None:
-    announcer = member("a", "a", "b", others=["b"], abilities=Ability(0))
-    assert acts(apply(announcer, desired("b", "a"), 1.0)) == HANDS_OVER
-    assert acts(announcer.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
-    assert announcer.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
+    ownership = joined_speaker("a", "a", "b", others=["b"], abilities=Ability(0))
+    assert acts(apply_state(ownership, desired("b", "a"), 1.0)) == HANDS_OVER
+    assert acts(ownership.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
+    assert ownership.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
 
 
 def test_one_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
     """It answers gossip pings up to `JOIN_TIMEOUT` seconds before it answers for VIPs."""
-    announcer = handing_over(Ability(0))
-    while UNCONFIRMED[0] not in announcer.tick(now := announcer.next_deadline()):
-        assert announcer.is_responding
+    ownership = handing_over(Ability(0))
+    while UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline()):
+        assert ownership.is_responding
     assert now == 1.0 + RETURN_TIMEOUT
 
 
 def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
     """It may not know yet that the VIP is for it, because it does not reach the API server."""
-    announcer = handing_over()
+    ownership = handing_over()
     for _ in range(100):
-        assert UNCONFIRMED[0] not in announcer.tick(now := announcer.next_deadline())
+        assert UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline())
     assert now > 1.0 + RETURN_TIMEOUT
-    assert acts(announcer.leave(now)) == HANDS_OVER, "a speaker that stops waits no longer than a second"
-    assert announcer.tick(now + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+    assert acts(ownership.leave(now)) == HANDS_OVER, "a speaker that stops waits no longer than a second"
+    assert ownership.tick(now + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
 
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
-    announcer = handing_over()
-    effects = sees(announcer, set(), 1.1)
+    ownership = handing_over()
+    effects = set_reachable(ownership, set(), 1.1)
     assert acts(effects) == [StartResponding(VIP, None)]
     assert AnnounceTakeover(VIP) in effects
-    assert acts(until_idle(announcer, 1.1)) == []
+    assert acts(until_idle(ownership, 1.1)) == []
 
 
 def test_a_hand_over_goes_on_with_another_new_owner() -> None:
-    announcer = member("a", "b", "c", "a")
-    sees(announcer, {"b", "c"}, 1.0)
-    assert acts(sees(announcer, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
-    assert acts(take(announcer, "c", 1.6)) == [StopResponding(VIP)]
+    ownership = joined_speaker("a", "b", "c", "a")
+    set_reachable(ownership, {"b", "c"}, 1.0)
+    assert acts(set_reachable(ownership, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
+    assert acts(receive_record_from(ownership, "c", 1.6)) == [StopResponding(VIP)]
 
 
 def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() -> None:
-    announcer = member("a", "a", "b", others=["b"])
-    assert acts(announcer.leave(1.0)) == HANDS_OVER
-    assert announcer.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
-    assert announcer.is_responding is False
-    alone = member("a", "a", "b")
+    ownership = joined_speaker("a", "a", "b", others=["b"])
+    assert acts(ownership.leave(1.0)) == HANDS_OVER
+    assert ownership.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+    assert ownership.is_responding is False
+    alone = joined_speaker("a", "a", "b")
     assert acts(alone.leave(1.0)) == [StopResponding(VIP)]
-    assert acts(sees(alone, {"b"}, 1.1)) == []
+    assert acts(set_reachable(alone, {"b"}, 1.1)) == []
     without_gossip = Ownership("a", has_gossip=False)
-    apply(without_gossip, desired("a", "b"), 0.0)
+    apply_state(without_gossip, desired("a", "b"), 0.0)
     assert acts(without_gossip.leave(1.0)) == [StopResponding(VIP)]
 
 
@@ -249,28 +249,28 @@ def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() ->
         (Sender(MAC, "c"), False),
         (OTHER_HOST, False),
     ):
-        announcer = handing_over(Ability(0))
-        announcer.handle_frame(VIP, sender, 1.5)
-        assert (StopResponding(VIP) in announcer.tick(1.5 + MIN_QUERY_INTERVAL)) is ends
+        ownership = handing_over(Ability(0))
+        ownership.handle_frame(VIP, sender, 1.5)
+        assert (StopResponding(VIP) in ownership.tick(1.5 + MIN_QUERY_INTERVAL)) is ends
 
 
 def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
-    announcer = member("a", "b", "a")
-    assert ResolveVip(VIP, None) in sees(announcer, {"b"}, 1.0, speakers={})
-    announcer.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its answer
-    assert StopResponding(VIP) in announcer.tick(1.1 + MIN_QUERY_INTERVAL)
+    ownership = joined_speaker("a", "b", "a")
+    assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})
+    ownership.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its answer
+    assert StopResponding(VIP) in ownership.tick(1.1 + MIN_QUERY_INTERVAL)
 
 
 def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
     """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
-    announcer = member("a", "a", "b")
-    assert acts(announcer.leave(1.0, node_stays=True)) == [StopGratuitous(VIP)]
-    assert SendRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
-    assert acts(announcer.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
-    announcer = member("a", "a", "b")
-    announcer.leave(1.0, node_stays=True)
-    assert acts(announcer.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
+    ownership = joined_speaker("a", "a", "b")
+    assert acts(ownership.leave(1.0, node_stays=True)) == [StopGratuitous(VIP)]
+    assert SendRecord(VIP, "b") in set_reachable(ownership, {"b"}, 1.5)
+    assert acts(ownership.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
+    ownership = joined_speaker("a", "a", "b")
+    ownership.leave(1.0, node_stays=True)
+    assert acts(ownership.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
 
 
 # -------------------------------------------------------------------------------------------- desired state
@@ -278,31 +278,31 @@ def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
 
 @pytest.mark.parametrize("candidates", [("b",), ("z",)], ids=["a live one", "a dead one"])
 def test_other_candidates_in_the_desired_state(candidates: tuple[str, ...]) -> None:
-    announcer = member("a", "a", "b", others=["b"])
-    effects = acts(apply(announcer, desired(*candidates), 1.0))
+    ownership = joined_speaker("a", "a", "b", others=["b"])
+    effects = acts(apply_state(ownership, desired(*candidates), 1.0))
     assert effects == (HANDS_OVER if candidates == ("b",) else [StopResponding(VIP)])
 
 
 def test_a_vip_that_is_removed_is_silent_at_once() -> None:
-    announcer = handing_over()
-    assert acts(apply(announcer, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
-    assert announcer.vip(VIP) is None
-    assert announcer.handle_frame(VIP, SPEAKER_B, 1.2) == []
-    assert announcer.next_deadline() == float("inf")
+    ownership = handing_over()
+    assert acts(apply_state(ownership, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
+    assert ownership.vip(VIP) is None
+    assert ownership.handle_frame(VIP, SPEAKER_B, 1.2) == []
+    assert ownership.next_deadline() == float("inf")
 
 
 def test_a_change_of_interfaces_is_passed_on() -> None:
-    announcer = member("a")
+    ownership = joined_speaker("a")
     eth1 = [StartResponding(VIP, frozenset({"eth1"}))]
-    assert acts(apply(announcer, desired("a", interfaces=("eth1",)), 1.0)) == eth1
+    assert acts(apply_state(ownership, desired("a", interfaces=("eth1",)), 1.0)) == eth1
 
 
 def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     """Their candidates can differ, but only one node can answer."""
-    announcer = member("a", "a", others=["b"])
+    ownership = joined_speaker("a", "a", others=["b"])
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
-    assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
-    effects = sees(announcer, set(), 2.0)
+    assert acts(apply_state(ownership, both, 1.0)) == HANDS_OVER
+    effects = set_reachable(ownership, set(), 2.0)
     assert acts(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert AnnounceTakeover(VIP) in effects
 
@@ -311,46 +311,46 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
 
 
 def test_a_vip_that_an_interface_of_the_node_has_is_left_to_the_kernel() -> None:
-    announcer = member("a")
-    assert announcer.update_node_addresses({VIP: "eth0"}, 1.0)[:2] == [
+    ownership = joined_speaker("a")
+    assert ownership.update_node_addresses({VIP: "eth0"}, 1.0)[:2] == [
         StopResponding(VIP),
         ReportEvent("withdrew", VIP, "interface eth0 has the address"),
     ]
-    assert apply(announcer, desired("a", interfaces=("eth1",), generation=2), 2.0) == []
-    assert acts(announcer.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert apply_state(ownership, desired("a", interfaces=("eth1",), generation=2), 2.0) == []
+    assert acts(ownership.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
 
 
 def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
-    announcer = member("a", "b")
-    announcer.update_node_addresses({VIP: "eth0"}, 1.0)
-    assert apply(announcer, desired("a"), 2.0) == []
-    assert not announcer.is_responding
+    ownership = joined_speaker("a", "b")
+    ownership.update_node_addresses({VIP: "eth0"}, 1.0)
+    assert apply_state(ownership, desired("a"), 2.0) == []
+    assert not ownership.is_responding
 
 
 # ------------------------------------------------------------------------------ interfaces that do not work
 
 
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
-    announcer = member("b", "a", "b", others={"a"})
-    assert sees(announcer, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
-    assert acts(sees(announcer, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
-    assert acts(sees(announcer, {"a"}, 3.0, {})) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
+    ownership = joined_speaker("b", "a", "b", others={"a"})
+    assert set_reachable(ownership, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
+    assert acts(set_reachable(ownership, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
+    assert acts(set_reachable(ownership, {"a"}, 3.0, {})) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
 
 
 @pytest.mark.parametrize("others", [{"b"}, set()])
 def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
-    announcer = member("a", "a", "b", others={"b"})
-    effects = sees(announcer, others, 1.0, {"a": {0}})
+    ownership = joined_speaker("a", "a", "b", others={"b"})
+    effects = set_reachable(ownership, others, 1.0, {"a": {0}})
     assert acts(effects) == [StopResponding(VIP)]
-    assert announcer.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert acts(sees(announcer, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
+    assert ownership.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
+    assert acts(set_reachable(ownership, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
-    announcer = Ownership("a", has_gossip=False)
-    apply(announcer, desired("a", "b"), 0.0)
-    assert sees(announcer, set(), 1.0, {"a": {0}}) == []
-    assert phase(announcer) is Owned
+    ownership = Ownership("a", has_gossip=False)
+    apply_state(ownership, desired("a", "b"), 0.0)
+    assert set_reachable(ownership, set(), 1.0, {"a": {0}}) == []
+    assert phase(ownership) is Owned
 
 
 @given(
@@ -365,12 +365,12 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
     )
     nodes = {}
     for name in "abcd":
-        announcer = nodes[name] = Ownership(name, has_gossip=True)
-        announcer.handle_gossip_start(0.0)
-        apply(announcer, DesiredState(1, vips), 0.0)
-        sees(announcer, set("abcd"), 0.0, unable)
-        announcer.handle_first_contact(0.0)
-        announcer.tick(RECORD_SYNC_TIME)
+        ownership = nodes[name] = Ownership(name, has_gossip=True)
+        ownership.handle_gossip_start(0.0)
+        apply_state(ownership, DesiredState(1, vips), 0.0)
+        set_reachable(ownership, set("abcd"), 0.0, unable)
+        ownership.handle_first_contact(0.0)
+        ownership.tick(RECORD_SYNC_TIME)
     for vip in vips:
         able = [name for name in vip.candidates if vip.network_id not in unable.get(name, ())]
         assert [name for name in "abcd" if nodes[name].owns(vip.address)] == able[:1]
@@ -386,19 +386,19 @@ def test_no_frame_makes_an_owner_stop_answering(
     policy: ConflictPolicy, sender: Sender, probing: bool
 ) -> None:
     """The better candidate `a` is dead; any host can send frames with its MAC address."""
-    announcer = member("b", "a", "b", "c", others={"a", "c"}, policy=policy)
-    sees(announcer, {"c"}, 1.0)
+    ownership = joined_speaker("b", "a", "b", "c", others={"a", "c"}, policy=policy)
+    set_reachable(ownership, {"c"}, 1.0)
     effects = []
     for step in range(1, 600):
         now = 1.0 + step / 10
-        effects += [*announcer.handle_frame(VIP, sender, now, probing=probing), *announcer.tick(now)]
-        assert announcer.owns(VIP)
+        effects += [*ownership.handle_frame(VIP, sender, now, probing=probing), *ownership.tick(now)]
+        assert ownership.owns(VIP)
     assert {type(effect) for effect in effects} <= {RepeatGratuitous, ReportEvent, SendRecord}
 
 
 def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
     """Otherwise a third node would take it, which ends its connections."""
-    announcer = member("b", "a", "c", others="ac", tiers=(2,))
-    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
-    announcer.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
-    assert record(announcer) == Record(7, "a", "")
+    ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))
+    set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
+    ownership.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
+    assert record(ownership) == Record(7, "a", "")

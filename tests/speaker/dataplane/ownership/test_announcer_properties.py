@@ -11,7 +11,7 @@ from crier.election.owner import split
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import VIP, apply, member, sees
+from tests.speaker.announcers import VIP, apply_state, joined_speaker, set_reachable
 
 NAMES = st.sampled_from("abcde")
 RANKINGS = st.permutations("abcde")
@@ -49,25 +49,25 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
     announcers: dict[str, Ownership] = {}
     now = 0.0
     for name in sorted(alive):
-        announcer = announcers[name] = Ownership(name, has_gossip=True)
-        announcer.handle_gossip_start(0.0)
+        ownership = announcers[name] = Ownership(name, has_gossip=True)
+        ownership.handle_gossip_start(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):
             now += 0.3
-            sees(announcer, data.draw(st.sets(NAMES)), now)
+            set_reachable(ownership, data.draw(st.sets(NAMES)), now)
             if data.draw(st.booleans()):
-                apply(
-                    announcer,
+                apply_state(
+                    ownership,
                     DesiredState(1, data.draw(st.sampled_from([wanted.vips, (), wanted.vips[:1]]))),
                     now,
                 )
     now = 2.0
-    for announcer in announcers.values():
-        apply(announcer, wanted, now)
-        sees(announcer, alive, now)
-        announcer.handle_records(records.items(), now)
-        announcer.handle_first_contact(now)
-        announcer.tick(now + RECORD_SYNC_TIME)
+    for ownership in announcers.values():
+        apply_state(ownership, wanted, now)
+        set_reachable(ownership, alive, now)
+        ownership.handle_records(records.items(), now)
+        ownership.handle_first_contact(now)
+        ownership.tick(now + RECORD_SYNC_TIME)
     for vip in wanted.vips:
         holder = records.get(vip.address, NO_RECORD).node
         best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
@@ -86,10 +86,10 @@ def test_the_loss_of_another_node_than_the_owner_moves_nothing(
     ranking: list[str], alive: set[str], me: str, lost: str
 ) -> None:
     alive |= {me}
-    announcer = member(me, *ranking, others=alive)
+    ownership = joined_speaker(me, *ranking, others=alive)
     owner = next(name for name in ranking if name in alive)
-    before = copy.copy(announcer.vip(VIP))
-    effects = sees(announcer, alive - {lost}, 5.0)
+    before = copy.copy(ownership.vip(VIP))
+    effects = set_reachable(ownership, alive - {lost}, 5.0)
     if lost not in (owner, me):
         assert effects == []
-        assert announcer.vip(VIP) == before
+        assert ownership.vip(VIP) == before

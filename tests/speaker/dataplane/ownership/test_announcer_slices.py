@@ -21,7 +21,7 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply, member, sees, take
+from tests.speaker.announcers import apply_state, joined_speaker, receive_record_from, set_reachable
 from tests.tools.extended import extended
 
 MANY = 0
@@ -44,20 +44,20 @@ def plan(*candidates: str, generation: int = 1, count: int | None = None) -> Des
 
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
-    announcer = Ownership(me, has_gossip=True)
-    announcer.handle_gossip_start(0.0)
-    sees(announcer, {other}, 0.0, speakers={})
-    announcer.handle_first_contact(0.0)
-    apply(announcer, plan(*candidates), 0.0)
-    drain(announcer, 0.0)
-    return announcer
+    ownership = Ownership(me, has_gossip=True)
+    ownership.handle_gossip_start(0.0)
+    set_reachable(ownership, {other}, 0.0, speakers={})
+    ownership.handle_first_contact(0.0)
+    apply_state(ownership, plan(*candidates), 0.0)
+    drain(ownership, 0.0)
+    return ownership
 
 
-def drain(announcer: Ownership, now: float) -> list[Effect]:
+def drain(ownership: Ownership, now: float) -> list[Effect]:
     """Do everything that is due, and check that each call does only a limited part of it."""
     found: list[Effect] = []
-    while announcer.next_deadline() <= now:
-        effects = announcer.tick(now)
+    while ownership.next_deadline() <= now:
+        effects = ownership.tick(now)
         assert (
             sum(
                 isinstance(e, StartResponding | StopGratuitous | StopResponding | RepeatGratuitous)
@@ -70,74 +70,77 @@ def drain(announcer: Ownership, now: float) -> list[Effect]:
 
 
 def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
-    announcer = cluster_of_two("b", "a", "a", "b")
-    assert not announcer.is_responding
-    first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartResponding)]
+    ownership = cluster_of_two("b", "a", "a", "b")
+    assert not ownership.is_responding
+    first = [e.address for e in set_reachable(ownership, set(), 1.0) if isinstance(e, StartResponding)]
     assert len(first) == BATCH_SIZE
-    rest = [e.address for e in drain(announcer, 1.0) if isinstance(e, StartResponding)]
+    rest = [e.address for e in drain(ownership, 1.0) if isinstance(e, StartResponding)]
     assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
 
 
 def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
-    announcer = cluster_of_two("b", "a", "a", "b")
+    ownership = cluster_of_two("b", "a", "a", "b")
     own = plan("b", "a", count=MANY // 2).vips
-    apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
-    drain(announcer, 1.0)
-    assert sum(map(announcer.owns, announcer.addresses())) == len(own)
-    assert sum(isinstance(e, StartResponding) for e in sees(announcer, set(), 2.0)) == BATCH_SIZE
+    apply_state(ownership, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
+    drain(ownership, 1.0)
+    assert sum(map(ownership.owns, ownership.addresses())) == len(own)
+    assert sum(isinstance(e, StartResponding) for e in set_reachable(ownership, set(), 2.0)) == BATCH_SIZE
 
 
 def test_many_new_vips_are_applied_in_slices() -> None:
-    announcer = Ownership("a", has_gossip=False)
-    assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartResponding)]) == BATCH_SIZE
-    assert announcer.busy
-    assert sum(isinstance(e, StartResponding) for e in drain(announcer, 0.0)) == MANY - BATCH_SIZE
-    assert not announcer.changing
-    assert apply(announcer, plan("a", generation=2), 1.0) == [], "the same again"
-    assert not announcer.busy
+    ownership = Ownership("a", has_gossip=False)
+    assert (
+        len([e for e in apply_state(ownership, plan("a"), 0.0) if isinstance(e, StartResponding)])
+        == BATCH_SIZE
+    )
+    assert ownership.busy
+    assert sum(isinstance(e, StartResponding) for e in drain(ownership, 0.0)) == MANY - BATCH_SIZE
+    assert not ownership.changing
+    assert apply_state(ownership, plan("a", generation=2), 1.0) == [], "the same again"
+    assert not ownership.busy
 
 
 def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> None:
-    announcer = cluster_of_two("b", "a", "a", "b")
-    apply(announcer, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
-    apply(announcer, plan("a", "b", "c", generation=3), 1.0)
-    effects = sees(announcer, set(), 1.0)
+    ownership = cluster_of_two("b", "a", "a", "b")
+    apply_state(ownership, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
+    apply_state(ownership, plan("a", "b", "c", generation=3), 1.0)
+    effects = set_reachable(ownership, set(), 1.0)
     assert sum(isinstance(e, StartResponding) for e in effects) == BATCH_SIZE
-    drain(announcer, 1.0)
-    assert all(announcer.owns(address(n)) for n in range(MANY))
-    assert announcer.vip("192.0.2.1") is None
+    drain(ownership, 1.0)
+    assert all(ownership.owns(address(n)) for n in range(MANY))
+    assert ownership.vip("192.0.2.1") is None
 
 
 def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
-    announcer = cluster_of_two("a", "b", "a", "b")
-    effects = [*announcer.leave(1.0), *drain(announcer, 1.0)]
+    ownership = cluster_of_two("a", "b", "a", "b")
+    effects = [*ownership.leave(1.0), *drain(ownership, 1.0)]
     assert sum(isinstance(e, StopGratuitous) for e in effects) == MANY
-    assert announcer.is_responding
-    assert sum(isinstance(e, StopResponding) for e in drain(announcer, 1.0 + HANDOVER_TIMEOUT)) == MANY
-    assert not announcer.is_responding
+    assert ownership.is_responding
+    assert sum(isinstance(e, StopResponding) for e in drain(ownership, 1.0 + HANDOVER_TIMEOUT)) == MANY
+    assert not ownership.is_responding
 
 
 def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
     """Otherwise two speakers would answer."""
-    announcer = member("b", "b", "a", others="a")
+    ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
-    announcer.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
-    apply(announcer, plan("b", "a", generation=2, count=len(addresses)), 0.0)
-    drain(announcer, 0.0)
-    announcer.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
-    announcer.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
+    ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
+    apply_state(ownership, plan("b", "a", generation=2, count=len(addresses)), 0.0)
+    drain(ownership, 0.0)
+    ownership.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
+    ownership.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
     assert not [
-        effect for effect in drain(announcer, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
+        effect for effect in drain(ownership, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
     ]
 
 
 def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
-    announcer = cluster_of_two("b", "a", "b", "a")
-    sees(announcer, {"a"}, 0.5)  # a speaker that keeps records
-    apply(announcer, plan("a", "b", generation=2), 1.0)
+    ownership = cluster_of_two("b", "a", "b", "a")
+    set_reachable(ownership, {"a"}, 0.5)  # a speaker that keeps records
+    apply_state(ownership, plan("a", "b", generation=2), 1.0)
     last = address(MANY - 1)
-    assert announcer.owns(last), "its turn has not come yet"
-    effects = take(announcer, "a", 1.0, last)
+    assert ownership.owns(last), "its turn has not come yet"
+    effects = receive_record_from(ownership, "a", 1.0, last)
     assert StopResponding(last) in effects
 
 
@@ -148,9 +151,9 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
     rng = random.Random(seed)
     count = 5 * BATCH_SIZE
     hurried, patient = (Ownership("a", has_gossip=True) for _ in range(2))
-    for announcer in (hurried, patient):
-        announcer.handle_gossip_start(0.0)
-        announcer.handle_first_contact(0.0)
+    for ownership in (hurried, patient):
+        ownership.handle_gossip_start(0.0)
+        ownership.handle_first_contact(0.0)
     now = 0.0
     for generation in range(1, 12):
         now += rng.uniform(0.0, 0.2)
@@ -158,18 +161,18 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
         rng.shuffle(names)
         if rng.random() < 0.5:
             news = plan(*names, generation=generation, count=rng.randrange(count))
-            apply(hurried, news, now)
-            apply(patient, news, now)
+            apply_state(hurried, news, now)
+            apply_state(patient, news, now)
         else:
             alive = {name for name in names if rng.random() < 0.6}
-            sees(hurried, alive, now, speakers={})
-            sees(patient, alive, now, speakers={})
+            set_reachable(hurried, alive, now, speakers={})
+            set_reachable(patient, alive, now, speakers={})
         drain(patient, now)
         if rng.random() < 0.5:
             hurried.tick(now)
-    for announcer in (hurried, patient):
-        while announcer.next_deadline() < float("inf"):
-            announcer.tick(max(now, announcer.next_deadline()))
+    for ownership in (hurried, patient):
+        while ownership.next_deadline() < float("inf"):
+            ownership.tick(max(now, ownership.next_deadline()))
     assert hurried.addresses() == patient.addresses()
     for each in hurried.addresses():
         mine, other = hurried.vip(each), patient.vip(each)

@@ -17,7 +17,7 @@ from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, StartResponding
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import VIP, apply, sees
+from tests.speaker.announcers import VIP, apply_state, set_reachable
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -50,28 +50,28 @@ class Cluster:
     def __init__(self, names: list[str], count: int) -> None:
         self.vips = plans(names, count)
         self.announcers = {name: Ownership(name, has_gossip=True) for name in names}
-        for name, announcer in self.announcers.items():
-            announcer.handle_gossip_start(0.0)
-            announcer.handle_first_contact(0.0)
-            apply(announcer, DesiredState(1, self.vips[name]), 0.0)
+        for name, ownership in self.announcers.items():
+            ownership.handle_gossip_start(0.0)
+            ownership.handle_first_contact(0.0)
+            apply_state(ownership, DesiredState(1, self.vips[name]), 0.0)
         self.members(0.0)
 
     def members(self, now: float) -> dict[str, list[Effect]]:
         """Report all nodes as members to every announcer, and do everything that is due."""
         effects: dict[str, list[Effect]] = {}
-        for name, announcer in self.announcers.items():
-            effects[name] = sees(announcer, set(self.announcers), now)
+        for name, ownership in self.announcers.items():
+            effects[name] = set_reachable(ownership, set(self.announcers), now)
         for at in (now, now + HANDOVER_TIMEOUT):
-            for name, announcer in self.announcers.items():
-                while announcer.next_deadline() <= at:
-                    effects[name] += announcer.tick(at)
+            for name, ownership in self.announcers.items():
+                while ownership.next_deadline() <= at:
+                    effects[name] += ownership.tick(at)
         return effects
 
     def owners(self) -> dict[str, str]:
         found: dict[str, str] = {}
-        for name, announcer in self.announcers.items():
-            for address in announcer.addresses():
-                if announcer.owns(address):
+        for name, ownership in self.announcers.items():
+            for address in ownership.addresses():
+                if ownership.owns(address):
                     assert found.setdefault(address, name) == name, "exactly one"
         return found
 
@@ -97,7 +97,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
     assert min(share.values()) > 255 / 5 / 2, "and each has its share"
 
     for number, gone in enumerate(names, 1):
-        announcer = cluster.announcers.pop(gone)
+        ownership = cluster.announcers.pop(gone)
         effects = cluster.members(10.0 * number)
         after = cluster.owners()
         assert cluster.opinions() == {tuple(sorted(after.items()))}
@@ -105,7 +105,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
         assert moved == {address for address, owner in before.items() if owner == gone}
         gained = {e.address for done in effects.values() for e in done if isinstance(e, StartResponding)}
         assert gained == moved, "nothing else was even touched"
-        cluster.announcers[gone] = announcer
+        cluster.announcers[gone] = ownership
         cluster.members(10.0 * number + 5.0)
         assert cluster.owners() == before, "and back to where they were"
 

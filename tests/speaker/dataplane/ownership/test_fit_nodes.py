@@ -15,7 +15,7 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT, LostRepliesTest
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT, Query, VipMonitor
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
+from tests.speaker.announcers import MAC, VIP, apply_state, desired, joined_speaker, set_reachable
 
 HAS, LACKS, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
 
@@ -38,8 +38,8 @@ class Cluster:
         pairs = {(name, 0) for name in unheard}
         effects = {}
         for name, each in self.announcers.items():
-            effects[name] = sees(each, set(running), self.now, None, None, speakers, pairs)
-            effects[name] += apply(each, self.state, self.now) + each.handle_records(records, self.now)
+            effects[name] = set_reachable(each, set(running), self.now, None, None, speakers, pairs)
+            effects[name] += apply_state(each, self.state, self.now) + each.handle_records(records, self.now)
             effects[name] += each.handle_first_contact(self.now)
         for name in running:
             self._perform(name, effects[name])
@@ -49,7 +49,7 @@ class Cluster:
         """Name other candidates in the API, and return the nodes that answer afterwards."""
         self.state = desired(*order, tiers=(len(order),))
         for name, each in self.announcers.items():
-            self._perform(name, apply(each, self.state, self.now))
+            self._perform(name, apply_state(each, self.state, self.now))
         return self._rest()
 
     def _rest(self) -> str:
@@ -115,11 +115,11 @@ OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
 
 def owner(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, VipMonitor]:
     """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
-    announcer, monitor = member("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
-    announcer.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
+    ownership, monitor = joined_speaker("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
+    ownership.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
     vips = (Vip(each, (), tuple("abc"), None, 7, (3,), in_subnet) for each in (VIP, *addresses))
-    apply(announcer, DesiredState(2, tuple(vips)), 0.0)
-    return LostRepliesTest(announcer, monitor), monitor
+    apply_state(ownership, DesiredState(2, tuple(vips)), 0.0)
+    return LostRepliesTest(ownership, monitor), monitor
 
 
 def control(monitor: VipMonitor, now: float, answers_on: str) -> None:

@@ -1,11 +1,21 @@
-"""An event of one node costs the others little, also in a large cluster."""
+"""An event of one node costs the other speakers little, also in a large cluster.
+
+The speaker under test is "a", and its peers are n0, n1 and so on.  A VIP's *record* is the value in gossip
+that names its owner.  The helpers for `Ownership`, which decides who responds for a VIP:
+
+    joined_speaker(me, *candidates, others=...)   a speaker with one VIP, whose peers `others` are reachable
+    set_reachable(ownership, peers, now)          gossip now reaches only these peers; returns the effects
+    receive_record_from(ownership, peer, now)     the peer says that it owns the VIP
+    record_receivers(effects)                     the peers to which these effects send the record
+
+`tiers=(n,)` makes all n candidates equally good, so that the VIP stays with its owner.
+"""
 
 from __future__ import annotations
 
 import random
 import sys
 from dataclasses import replace
-from functools import cache
 
 import pytest
 
@@ -30,37 +40,34 @@ from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE, Connectivity
 from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_from_controlplane, encode
-from tests.speaker.announcers import VIP, apply, desired, member, sees, take, told
+from tests.speaker.announcers import (
+    VIP,
+    apply_state,
+    desired,
+    joined_speaker,
+    receive_record_from,
+    record_receivers,
+    set_reachable,
+)
 from tests.tools.extended import extended
 
 
-@cache
-def happen(nodes, event):
-    """Return the packets that an event causes, the VIPs that are announced, and those of the victim."""
-    cluster = LargeCluster(nodes, 2 * nodes)
-    victim, idle = cluster.find_victim(set()), cluster.happen("nothing", "", 1.0)
-    own = {address for address, node in cluster.places.items() if node == victim}
-    packets = cluster.happen(event, victim, 4.0) - 4 * idle
-    assert cluster.taken.keys() == (own if event == "power-off" else set())
-    return packets, cluster.announced - own
+def peer_names(count):
+    return [f"n{number}" for number in range(count)]
 
 
-@pytest.mark.parametrize("event", [extended("update"), "power-off"])
-def test_packets_grow_with_the_nodes_and_no_faster_and_no_other_vip_is_announced(event):
-    (few, announced), (many, more) = happen(12, event), happen(48, event)
-    assert many < 1.5 * 4 * few
-    assert announced == more == set()
+class GossipMembers(dict):
+    """Stands for gossip's table of members."""
 
-
-class Members(dict):
     def add(self, name, state=State.ALIVE, **metadata):
         meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
         self[name] = Node(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
 
 
-def know(*names, **options):
-    members = Members()
-    peers = Peers("a", members.get, 300.0, **options)
+def start_with_peers(*names):
+    """Return gossip's table with these running speakers, and the `Peers` of speaker a, which has read it."""
+    members = GossipMembers()
+    peers = Peers("a", members.get, stand_in_time=300.0)
     for name in names:
         members.add(name, macs=(name.encode().ljust(6),), addresses=(bytes(4),))
         peers.notice(name)
@@ -69,6 +76,7 @@ def know(*names, **options):
 
 
 def count_calls(work):
+    """Return the number of Python calls in `work`.  Unlike its duration, that is the same in each run."""
     calls = []
     sys.setprofile(lambda _, event, __: calls.append(event))
     try:
@@ -78,18 +86,35 @@ def count_calls(work):
     return calls.count("call")
 
 
+@pytest.mark.parametrize("event", [extended("update"), "power-off"])
+def test_the_packets_for_an_event_of_one_node_grow_no_faster_than_the_cluster(event):
+    def count_packets(size):
+        cluster = LargeCluster(size, 2 * size)  # a simulation, with two VIPs for each node
+        node = cluster.find_victim(set())
+        its_vips = {vip for vip, owner in cluster.places.items() if owner == node}
+        # `happen` causes an event, runs for some seconds, and returns the number of packets.
+        per_idle_second = cluster.happen("nothing", "", seconds=1.0)
+        packets = cluster.happen(event, node, seconds=4.0) - 4 * per_idle_second
+        moved_vips = cluster.taken.keys()
+        assert moved_vips == (its_vips if event == "power-off" else set())
+        assert cluster.announced <= its_vips, "no other VIP gets gratuitous ARP"
+        return packets
+
+    assert count_packets(48) < 1.5 * 4 * count_packets(12)
+
+
 def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
     def cost(size):
-        names = [f"n{number}" for number in range(size)]
-        (members, peers), announcer = know(*names), Ownership("a", has_gossip=True)
-        announcer.update_members(peers.view, 0.0)
-        announcer.handle_first_contact(0.0)
-        apply(announcer, desired(*names, "a", tiers=(size + 1,)), 1.0)
-        take(announcer, "n0", 1.0)
+        names = peer_names(size)
+        (members, peers), ownership = start_with_peers(*names), Ownership("a", has_gossip=True)
+        ownership.update_members(peers.view, 0.0)
+        ownership.handle_first_contact(0.0)
+        apply_state(ownership, desired(*names, "a", tiers=(size + 1,)), 1.0)
+        receive_record_from(ownership, "n0", 1.0)
         members.add("n0", State.LEFT)
         peers.notice("n0")
-        calls = count_calls(lambda: announcer.update_members(peers.refresh(2.0), 2.0))
-        assert announcer.vip(VIP).owner == "n1"
+        calls = count_calls(lambda: ownership.update_members(peers.refresh(2.0), 2.0))
+        assert ownership.vip(VIP).owner == "n1"
         return calls
 
     assert cost(1000) < 1.1 * cost(20)
@@ -99,7 +124,7 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
 def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_the_members(sender):
     def cost(size):
         starting = Ownership("a", has_gossip=True)
-        apply(starting, desired(*(f"n{number}" for number in range(size)), "a", tiers=(size + 1,)), 0.0)
+        apply_state(starting, desired(*peer_names(size), "a", tiers=(size + 1,)), 0.0)
         return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
     assert cost(1000) == cost(20)
@@ -110,7 +135,7 @@ def start_without_the_list_of_members(size):
 
     The cluster has `size` nodes, but the VIP only three candidates, as with externalTrafficPolicy Local.
     """
-    members, nodes = Members(), frozenset({"a", *(f"n{number}" for number in range(size - 1))})
+    members, nodes = GossipMembers(), frozenset({"a", *peer_names(size - 1)})
     message = DesiredState(1, desired("n0", "a", "n1", tiers=(3,)).vips, grouped=GroupedVips(nodes))
     state = DecodedState()
     list(DesiredStateDecoder("a").decode(decode_from_controlplane(encode(message)[HEADER:]), state))
@@ -146,25 +171,29 @@ def test_a_starting_speaker_responds_in_the_end_if_the_list_never_comes(size, wa
 
 def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decision():
     def cost(count):
-        names, announcer = [f"n{number}" for number in range(100)], Ownership("a", has_gossip=True)
+        names, ownership = peer_names(100), Ownership("a", has_gossip=True)
         vips = tuple(Vip(f"10.0.{each >> 8}.{each & 255}", (), (*names, "a")) for each in range(count))
-        apply(announcer, DesiredState(1, vips), 0.0)
-        while announcer.busy:
-            announcer.tick(0.0)
-        announcer.update_members(PeerView({"a", "n0"}), 1.0)
-        return count_calls(lambda: announcer.update_members(PeerView({"a", "n0", "n1"}), 1.0))
+        apply_state(ownership, DesiredState(1, vips), 0.0)
+        while ownership.busy:
+            ownership.tick(0.0)
+        ownership.update_members(PeerView({"a", "n0"}), 1.0)
+        return count_calls(lambda: ownership.update_members(PeerView({"a", "n0", "n1"}), 1.0))
 
     assert cost(2000) == cost(200)
 
 
-def test_only_a_few_speakers_remind_the_one_that_must_answer():
-    names = [f"n{number}" for number in range(100)]
-    reminding = [name for name in names if told(member(name, *names, others=names).tick(1.0)) == ["n0"]]
-    assert reminding == names[1:WITNESSES]
+def test_only_the_first_candidates_remind_the_speaker_that_should_respond():
+    names = peer_names(100)
+
+    def reminds_n0(name):
+        ownership = joined_speaker(name, *names, others=names)  # n0 is first, but has written no record
+        return record_receivers(ownership.tick(1.0)) == ["n0"]
+
+    assert list(filter(reminds_n0, names)) == names[1:WITNESSES]
 
 
 def test_a_member_that_gossip_has_removed_no_longer_counts():
-    members, peers = know("b", "c")
+    members, peers = start_with_peers("b", "c")
     members.add("b", State.LEFT)
     peers.notice("b")
     view = peers.refresh(1.0)
@@ -175,21 +204,21 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
     assert set(view.members) == {"b", "c"}, "a view does not change"
 
 
-@pytest.mark.parametrize(("size", "asks"), [(5, True), (100, False)])
-def test_a_rumour_does_not_make_a_large_cluster_query_a_node(size, asks):
-    members, peers = know(*(f"n{number}" for number in range(size)))
+@pytest.mark.parametrize(("size", "pings_suspect"), [(5, True), (100, False)])
+def test_a_large_cluster_sends_arp_pings_to_a_lost_node_but_not_to_a_suspected_one(size, pings_suspect):
+    members, peers = start_with_peers(*peer_names(size))
     members["n0"] = replace(members["n0"], state=State.SUSPECT)
     peers.notice("n0")
     peers.refresh(1.0)
-    assert bool(peers.tick(1.0)) is asks
+    assert bool(peers.tick(1.0)) is pings_suspect
     members["n0"] = replace(members["n0"], reachable=False)
     peers.notice("n0")
     peers.refresh(2.0)
     assert peers.tick(2.0) or peers.tick(2.01)
 
 
-def test_the_report_names_the_nodes_that_are_not_fit_or_do_not_run():
-    members, peers = know("b", "c", "d")
+def test_the_report_of_members_shows_faults_that_arise_after_it_was_cached():
+    members, peers = start_with_peers("b", "c", "d")
     report = MemberReport("a")
     assert all(each.reachable for each in report.make(peers.view, MemberMetadata())[0])
     members.add("b", abilities=int(Ability.LACKS_KUBE_PROXY), unheard=(7,))
@@ -205,11 +234,11 @@ def test_the_report_names_the_nodes_that_are_not_fit_or_do_not_run():
     ]
 
 
-def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
-    announcer = member("d", "a", "b", "c", "d", others="abc", tiers=(4,))
-    take(announcer, "a", 0.0)
-    sees(announcer, {"c"}, 1.0, away={"b": {"eth0"}})
-    assert announcer.vip(VIP).owner == find_owner(announcer.peers, "abcd", 0, (4,), "a") == "c"
+def test_find_owner_and_ownership_both_skip_a_next_candidate_whose_speaker_is_down():
+    ownership = joined_speaker("d", "a", "b", "c", "d", others="abc", tiers=(4,))
+    receive_record_from(ownership, "a", 0.0)
+    set_reachable(ownership, {"c"}, 1.0, away={"b": {"eth0"}})
+    assert ownership.vip(VIP).owner == find_owner(ownership.peers, "abcd", 0, (4,), "a") == "c"
 
 
 def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_no_more_members():
@@ -226,32 +255,32 @@ def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_n
 
 
 @pytest.mark.parametrize("returning", [1, 20])
-def test_a_node_that_was_alone_takes_over_when_no_more_members_return(returning):
-    others = {f"n{number}" for number in range(100)}
-    announcer = member("a", "n99", "a", others=others)
-    take(announcer, "n99", 0.0)
-    speakers = announcer.peers.abilities
-    sees(announcer, set(), 1.0, speakers=speakers)
-    sees(announcer, {f"n{number}" for number in range(returning)}, 5.0, speakers=speakers)
-    announcer.tick(5.9)
-    assert not announcer.owns(VIP)
-    announcer.tick(6.0)
-    assert announcer.owns(VIP)
+def test_a_node_that_was_alone_takes_over_a_second_after_the_last_member_has_returned(returning):
+    others = set(peer_names(100))
+    ownership = joined_speaker("a", "n99", "a", others=others)
+    receive_record_from(ownership, "n99", 0.0)
+    speakers = ownership.peers.abilities
+    set_reachable(ownership, set(), 1.0, speakers=speakers)
+    set_reachable(ownership, set(peer_names(returning)), 5.0, speakers=speakers)
+    ownership.tick(5.9)
+    assert not ownership.owns(VIP)
+    ownership.tick(6.0)
+    assert ownership.owns(VIP)
 
 
 def test_the_last_node_of_a_large_cluster_takes_over_when_gossip_has_forgotten_the_others():
-    announcer = member("a", "n99", "a", others={f"n{number}" for number in range(100)})
-    take(announcer, "n99", 0.0)
-    sees(announcer, set(), 1.0, speakers=announcer.peers.abilities)
-    announcer.tick(60.0)
-    assert not announcer.owns(VIP)
-    sees(announcer, set(), 60.0, speakers={})
-    announcer.tick(61.0)
-    assert announcer.owns(VIP)
+    ownership = joined_speaker("a", "n99", "a", others=set(peer_names(100)))
+    receive_record_from(ownership, "n99", 0.0)
+    set_reachable(ownership, set(), 1.0, speakers=ownership.peers.abilities)
+    ownership.tick(60.0)
+    assert not ownership.owns(VIP)
+    set_reachable(ownership, set(), 60.0, speakers={})
+    ownership.tick(61.0)
+    assert ownership.owns(VIP)
 
 
-def test_a_node_whose_kernel_answers_counts_as_reached():
-    members, peers = know("b", "c", "d")
+def test_a_node_whose_kernel_replies_to_arp_counts_as_reached_without_its_speaker():
+    members, peers = start_with_peers("b", "c", "d")
     for name in "bc":
         members[name] = replace(members[name], reachable=False)
         peers.notice(name)
@@ -262,7 +291,7 @@ def test_a_node_whose_kernel_answers_counts_as_reached():
     assert peers.refresh(2.0).connectivity == Connectivity(reached=3, known=4)
 
 
-def test_a_member_that_reaches_few_others_does_not_watch_all():
+def test_a_gossip_member_that_reaches_only_one_peer_does_not_ping_all_others():
     core = Simulation(seed=1, size=60, watch=True).hosts["n0"].core
     for entry in list(core.table.others())[1:]:
         entry.unreachable = True
@@ -271,32 +300,35 @@ def test_a_member_that_reaches_few_others_does_not_watch_all():
 
 
 @pytest.mark.parametrize(
-    ("size", "was_away", "tells"), [(100, True, False), (100, False, True), (5, True, True)]
+    ("size", "only_speaker_was_down", "receivers"), [(100, True, []), (100, False, ["b"]), (5, True, ["b"])]
 )
-def test_the_owners_of_a_large_cluster_do_not_flood_a_speaker_that_starts(size, was_away, tells):
-    others = {f"n{number}" for number in range(size)}
-    owner = member("a", "a", "b", others=others)
-    sees(owner, others, 1.0, away={"b": {"eth0"}} if was_away else {})
-    assert (told(sees(owner, {"b", *others}, 2.0)) == ["b"]) is tells
+def test_the_owners_of_a_large_cluster_send_no_records_to_a_restarted_speaker(
+    size, only_speaker_was_down, receivers
+):
+    others = set(peer_names(size))
+    owner = joined_speaker("a", "a", "b", others=others)
+    set_reachable(owner, others, 1.0, away={"b": {"eth0"}} if only_speaker_was_down else {})
+    effects = set_reachable(owner, {"b", *others}, 2.0)
+    assert record_receivers(effects) == receivers
 
 
 def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
-    names, announcer = [f"n{number}" for number in range(100)], Ownership("a", has_gossip=True)
+    names, ownership = peer_names(100), Ownership("a", has_gossip=True)
     vips = tuple(Vip(f"10.0.0.{each}", (), (*names, "a")) for each in range(200))
-    apply(announcer, DesiredState(1, vips), 0.0)
-    while announcer.busy:
-        announcer.tick(0.0)
-    announcer.update_members(PeerView({"a", "n0"}), 1.0)
-    before = announcer.decided
+    apply_state(ownership, DesiredState(1, vips), 0.0)
+    while ownership.busy:
+        ownership.tick(0.0)
+    ownership.update_members(PeerView({"a", "n0"}), 1.0)
+    before = ownership.decided
     for _ in range(2):
-        announcer.handle_records([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
-    assert (announcer.decided - before, announcer.vip("10.0.0.199").owner) == (1, "n0")
-    assert announcer.busy
+        ownership.handle_records([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
+    assert (ownership.decided - before, ownership.vip("10.0.0.199").owner) == (1, "n0")
+    assert ownership.busy
 
 
 @pytest.mark.parametrize("size", [5, 100])
-def test_a_message_makes_no_new_view(size):
-    members, peers = know(*(f"n{number}" for number in range(size)))
+def test_a_message_does_not_make_the_speaker_read_the_changed_members(size):
+    members, peers = start_with_peers(*peer_names(size))
     peer_protocol = PeerProtocol(Ownership("a", has_gossip=True), peers, random.Random(1))
     peer_protocol.handle(Reachable(members["n0"]), 1.0, 1.0)
     peer_protocol.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
@@ -305,12 +337,12 @@ def test_a_message_makes_no_new_view(size):
 
 @pytest.mark.parametrize("size", [20, 100])
 def test_only_a_few_speakers_of_a_large_cluster_correct_an_old_record(size):
-    names = [f"n{number}" for number in range(size)]
+    names = peer_names(size)
     former, owner = names[-2:]
 
     def corrects(name):
-        announcer = member(name, *names, others=names, tiers=(size,))
-        announcer.handle_records([(VIP, Record(5, owner, owner))], 1.0)
-        return "x" in told(announcer.handle_records([(VIP, Record(4, former, former))], 2.0, "x"))
+        ownership = joined_speaker(name, *names, others=names, tiers=(size,))
+        ownership.handle_records([(VIP, Record(5, owner, owner))], 1.0)
+        return "x" in record_receivers(ownership.handle_records([(VIP, Record(4, former, former))], 2.0, "x"))
 
     assert list(filter(corrects, names)) == (names if size == 20 else [*names[:WITNESSES], former, owner])

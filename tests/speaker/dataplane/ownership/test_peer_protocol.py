@@ -21,16 +21,16 @@ from speaker.dataplane.ownership.messages import (
 from speaker.dataplane.ownership.peer_protocol import REPLY_TIMEOUT, PeerProtocol
 from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group
 from speaker.dataplane.peers.view import Peers
-from tests.speaker.announcers import OLDER, VIP, apply, desired, member, sees
+from tests.speaker.announcers import OLDER, VIP, apply_state, desired, joined_speaker, set_reachable
 
 PACKED = pack(VIP)
 
 
 class Speaker:
-    def __init__(self, announcer):
-        self.ownership = announcer
+    def __init__(self, ownership):
+        self.ownership = ownership
         self.peer_protocol = PeerProtocol(
-            announcer, Peers(announcer.me, lambda _: None, 0.0), random.Random(1)
+            ownership, Peers(ownership.me, lambda _: None, 0.0), random.Random(1)
         )
         self.peer_protocol.texts = {PACKED: VIP}
 
@@ -47,23 +47,23 @@ class Speaker:
 
 def handing_over():
     """Return a speaker that waits for the confirmation of b, and its question."""
-    announcer = member("a", "a", "b", abilities=OLDER)
-    sees(announcer, {"b"}, 0.0, speakers={"b": OLDER})
-    a = Speaker(announcer)
-    (question,) = a.sends(apply(announcer, desired("b", "a"), 1.0))
+    ownership = joined_speaker("a", "a", "b", abilities=OLDER)
+    set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER})
+    a = Speaker(ownership)
+    (question,) = a.sends(apply_state(ownership, desired("b", "a"), 1.0))
     assert (question.sender, question.addresses) == ("a", (PACKED,))
     return a, question
 
 
 def test_a_speaker_replies_for_which_vips_it_answers():
-    a = Speaker(member("a"))
+    a = Speaker(joined_speaker("a"))
     assert a.sends(a.gets(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
         OwnershipReply(7, (PACKED,))
     ]
 
 
 def test_a_speaker_that_starts_gives_no_reply():
-    a = Speaker(member("a", now=1.0))
+    a = Speaker(joined_speaker("a", now=1.0))
     assert a.gets(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
 
 
@@ -84,13 +84,13 @@ def test_only_the_first_answer_to_a_recent_question_counts(fault):
 
 
 def test_a_report_of_missing_answers_causes_a_check():
-    a = Speaker(member("a"))
+    a = Speaker(joined_speaker("a"))
     assert a.gets(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
     assert a.gets(VipRepliesMissing("b", bytes(4))) == []
 
 
 def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
-    a = Speaker(member("a", "b", "c", "a", others="bc"))
+    a = Speaker(joined_speaker("a", "b", "c", "a", others="bc"))
 
     def tell(version, name, unix_time):
         a.gets(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
@@ -105,9 +105,9 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
     ("told", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
 )
 def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_it(told, announces):
-    a = Speaker(member("a", "a", "b"))
+    a = Speaker(joined_speaker("a", "a", "b"))
     a.ownership.tick(1.0), a.ownership.tick(2.0)
-    sees(a.ownership, {"b"}, 5.0)
+    set_reachable(a.ownership, {"b"}, 5.0)
     if told is not None:
         a.gets(Records("b", group({PACKED: told})), 5.0)
     assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -21,7 +21,7 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.ownership.machine import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, reported, told
+from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, record_receivers, reported
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,
     STARTS,
@@ -82,7 +82,7 @@ def follow_or_await_turn() -> None:
 @prevents("All peers follow a speaker that runs, but does not respond.")
 def release_while_silent() -> None:
     node = settled("d", "abc")
-    assert None in told(node.learns("d", "d"))
+    assert None in record_receivers(node.learns("d", "d"))
     assert node.holders == ("", "")
 
 
@@ -241,7 +241,7 @@ def lose_partition() -> None:
     node.sees("a")
     effects = node.learns("b", "b", "b")
     assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
-    assert None in told(effects), "the winner announces the VIP again when it gets its own record"
+    assert None in record_receivers(effects), "the winner announces the VIP again when it gets its own record"
     assert STARTS in node.wait(TURN_TIMEOUT), "gossip has not confirmed that the winner is back"
 
 

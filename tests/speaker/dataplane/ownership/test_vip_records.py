@@ -34,7 +34,19 @@ from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState
-from tests.speaker.announcers import MAC, OLDER, VIP, acts, apply, desired, member, phase, record, sees, told
+from tests.speaker.announcers import (
+    MAC,
+    OLDER,
+    VIP,
+    acts,
+    apply_state,
+    desired,
+    joined_speaker,
+    phase,
+    record,
+    record_receivers,
+    set_reachable,
+)
 
 STARTS = [StartResponding(VIP, None)]
 OTHERS = {"a", "b", "c"}
@@ -42,206 +54,208 @@ OTHERS = {"a", "b", "c"}
 
 def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
     """Return an announcer that knows from the record that another node has the VIP."""
-    announcer = member(me, *candidates, others=OTHERS - {me}, tiers=tiers)
-    announcer.handle_records([(VIP, Record(5, owner, owner))], 0.0)
-    assert phase(announcer) is Idle
-    return announcer
+    ownership = joined_speaker(me, *candidates, others=OTHERS - {me}, tiers=tiers)
+    ownership.handle_records([(VIP, Record(5, owner, owner))], 0.0)
+    assert phase(ownership) is Idle
+    return ownership
 
 
 # ------------------------------------------------------------------------------------------------ failures
 
 
 def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
-    announcer = idle("b", "a", "b", "c")
-    effects = sees(announcer, {"c"}, 1.0)
-    assert (acts(effects), told(effects)) == (STARTS, [None])
-    assert record(announcer) == Record(6, "b", "b")
-    again = [announcer.tick(announcer.next_deadline()) for _ in RETRANSMIT_DELAYS]
+    ownership = idle("b", "a", "b", "c")
+    effects = set_reachable(ownership, {"c"}, 1.0)
+    assert (acts(effects), record_receivers(effects)) == (STARTS, [None])
+    assert record(ownership) == Record(6, "b", "b")
+    again = [ownership.tick(ownership.next_deadline()) for _ in RETRANSMIT_DELAYS]
     assert again == [[SendRecord(VIP)], [SendRecord(VIP)]], "a datagram can be lost"
-    assert announcer.next_deadline() == float("inf")
+    assert ownership.next_deadline() == float("inf")
 
 
 def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
     """It may know another order of the candidates, because the API server failed during a change."""
     for name, turns in (("c", 1), ("d", 2)):
-        announcer = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
-        announcer.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
-        assert sees(announcer, set("bcd"), 1.0) == []
-        assert acts(announcer.tick(0.99 + turns * TURN_TIMEOUT)) == []
-        assert acts(announcer.tick(1.0 + turns * TURN_TIMEOUT)) == STARTS
-        prompt = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
+        ownership = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
+        ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
+        assert set_reachable(ownership, set("bcd"), 1.0) == []
+        assert acts(ownership.tick(0.99 + turns * TURN_TIMEOUT)) == []
+        assert acts(ownership.tick(1.0 + turns * TURN_TIMEOUT)) == STARTS
+        prompt = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         prompt.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
-        sees(prompt, set("bcd"), 1.0)
+        set_reachable(prompt, set("bcd"), 1.0)
         prompt.handle_records([(VIP, Record(6, "b", "b"))], 1.01)
         assert prompt.next_deadline() == float("inf")
 
 
 def test_a_vip_stays_when_the_failed_node_returns() -> None:
-    announcer = idle("b", "a", "b", "c")
-    sees(announcer, {"c"}, 1.0)
-    effects = sees(announcer, {"a", "c"}, 9.0)
-    assert (acts(effects), told(effects)) == ([], ["a"]), "the returned node learns who has it"
-    effects = apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
+    ownership = idle("b", "a", "b", "c")
+    set_reachable(ownership, {"c"}, 1.0)
+    effects = set_reachable(ownership, {"a", "c"}, 9.0)
+    assert (acts(effects), record_receivers(effects)) == ([], ["a"]), "the returned node learns who has it"
+    effects = apply_state(ownership, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
     assert acts(effects) == [], "the API names the new node"
-    effects = apply(announcer, desired("a", "b", "c", tiers=(3,), generation=3), 20.0)
+    effects = apply_state(ownership, desired("a", "b", "c", tiers=(3,), generation=3), 20.0)
     assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")], "a user moves it back"
 
 
 def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
-    announcer = Ownership("a", has_gossip=True)
-    apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
-    announcer.handle_gossip_start(0.0)
-    sees(announcer, {"b", "c"}, 0.1)
-    announcer.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
-    assert announcer.handle_first_contact(0.1) == []
-    assert announcer.next_deadline() == float("inf")
-    assert announcer.handle_query([VIP], "b", 7.1, wants_to_start=False) == ([], [])
-    assert acts(announcer.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
+    ownership = Ownership("a", has_gossip=True)
+    apply_state(ownership, desired(*"abc", tiers=(3,)), 0.0)
+    ownership.handle_gossip_start(0.0)
+    set_reachable(ownership, {"b", "c"}, 0.1)
+    ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
+    assert ownership.handle_first_contact(0.1) == []
+    assert ownership.next_deadline() == float("inf")
+    assert ownership.handle_query([VIP], "b", 7.1, wants_to_start=False) == ([], [])
+    assert acts(ownership.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
 
 
 def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() -> None:
-    announcer = idle("b", "a", "b", "c")
-    apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
-    assert announcer.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
-    assert acts(sees(announcer, {"c"}, 1.001)) == STARTS
-    effects = apply(announcer, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
+    ownership = idle("b", "a", "b", "c")
+    apply_state(ownership, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
+    assert ownership.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
+    assert acts(set_reachable(ownership, {"c"}, 1.001)) == STARTS
+    effects = apply_state(ownership, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
     assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
-    assert acts(announcer.tick(announcer.next_deadline())) == [QuerySuccessor(VIP, "c")], "it asks again"
+    assert acts(ownership.tick(ownership.next_deadline())) == [QuerySuccessor(VIP, "c")], "it asks again"
 
 
 def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
-    announcer = idle("b", "a", "b", "c")
-    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert QuerySuccessor(VIP, "a") in sees(announcer, {"a"}, 2.0)
-    announcer.handle_records([(VIP, Record(8, "c", "c"))], 2.001)
-    effects = [effect for step in range(1, 40) for effect in announcer.tick(2.0 + step / 10)]
-    assert record(announcer) == Record(9, "a", "b")
+    ownership = idle("b", "a", "b", "c")
+    set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a"}, 2.0)
+    ownership.handle_records([(VIP, Record(8, "c", "c"))], 2.001)
+    effects = [effect for step in range(1, 40) for effect in ownership.tick(2.0 + step / 10)]
+    assert record(ownership) == Record(9, "a", "b")
     assert effects.count(QuerySuccessor(VIP, "a")) > 2
 
 
 def test_a_record_from_before_the_last_start_changes_nothing() -> None:
     """Another speaker, which hung meanwhile, still knows it."""
-    announcer = idle("b", "a", "b", "c")
-    sees(announcer, set(), 1.0, away={"a": {"eth0"}})
-    assert record(announcer) == Record(6, "a", "b")
-    effects = announcer.handle_records([(VIP, Record(8, "c", "b"))], 2.0, "c")
-    assert (acts(effects), told(effects)) == ([], [None])
-    assert record(announcer) == Record(9, "a", "b")
+    ownership = idle("b", "a", "b", "c")
+    set_reachable(ownership, set(), 1.0, away={"a": {"eth0"}})
+    assert record(ownership) == Record(6, "a", "b")
+    effects = ownership.handle_records([(VIP, Record(8, "c", "b"))], 2.0, "c")
+    assert (acts(effects), record_receivers(effects)) == ([], [None])
+    assert record(ownership) == Record(9, "a", "b")
 
 
 def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
     """Meanwhile the other one has taken it back."""
-    announcer = idle("b", "b", "a", "c")
-    announcer.handle_query([VIP], "a", 1.0, wants_to_start=False)
-    announcer.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
-    assert acts(announcer.tick(1.0 + OFFER_DELAY)) == []
-    assert phase(announcer) is Idle
+    ownership = idle("b", "b", "a", "c")
+    ownership.handle_query([VIP], "a", 1.0, wants_to_start=False)
+    ownership.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
+    assert acts(ownership.tick(1.0 + OFFER_DELAY)) == []
+    assert phase(ownership) is Idle
 
 
 def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
-    announcer = member("a", "a", "b", "c", others={"b"}, tiers=(3,))
-    assert acts(apply(announcer, desired("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
-    assert QuerySuccessor(VIP, "c") in sees(announcer, {"b", "c"}, 2.0)
+    ownership = joined_speaker("a", "a", "b", "c", others={"b"}, tiers=(3,))
+    assert acts(apply_state(ownership, desired("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
+    assert QuerySuccessor(VIP, "c") in set_reachable(ownership, {"b", "c"}, 2.0)
 
 
 def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate() -> None:
     for tiers, moves in (((1, 2), True), ((), True), ((3,), False)):
-        announcer = idle("b", "a", "b", "c", tiers=tiers)
-        sees(announcer, {"c"}, 1.0)
-        assert (QuerySuccessor(VIP, "a") in sees(announcer, {"a", "c"}, 2.0)) is moves
+        ownership = idle("b", "a", "b", "c", tiers=tiers)
+        set_reachable(ownership, {"c"}, 1.0)
+        assert (QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a", "c"}, 2.0)) is moves
 
 
 def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
-    announcer = Ownership("b", has_gossip=True)
-    apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
-    announcer.handle_gossip_start(0.0)
-    sees(announcer, {"a", "c"}, 0.1)
-    announcer.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
-    assert acts(announcer.handle_first_contact(0.1)) == STARTS
+    ownership = Ownership("b", has_gossip=True)
+    apply_state(ownership, desired(*"abc", tiers=(3,)), 0.0)
+    ownership.handle_gossip_start(0.0)
+    set_reachable(ownership, {"a", "c"}, 0.1)
+    ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
+    assert acts(ownership.handle_first_contact(0.1)) == STARTS
 
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
-    announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
-    effects = sees(announcer, {"b"}, 1.0, {"a": {0}})
-    assert (acts(effects), told(effects)) == ([StopResponding(VIP)], [None])
-    released = record(announcer)
+    ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
+    effects = set_reachable(ownership, {"b"}, 1.0, {"a": {0}})
+    assert (acts(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
+    released = record(ownership)
     other = idle("b", "a", "b", "c")
     assert released is not None
     assert (released.node, released.speaker) == ("", "")
     effects = other.handle_records([(VIP, Record(6, "", ""))], 1.0)
     assert acts(effects) == [], "a works, as far as b knows"
-    assert acts(sees(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
+    assert acts(set_reachable(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
 
 
 def test_a_stand_in_answers_with_the_nodes_address_and_hands_back() -> None:
-    announcer = idle("b", "a", "b", "c")
-    effects = sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    ownership = idle("b", "a", "b", "c")
+    effects = set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     assert acts(effects) == [StartResponding(VIP, None, "a")]
-    assert record(announcer) == Record(6, "a", "b")
-    effects = sees(announcer, {"a", "c"}, 2.0)
+    assert record(ownership) == Record(6, "a", "b")
+    effects = set_reachable(ownership, {"a", "c"}, 2.0)
     assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
-    assert acts(announcer.handle_records([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopResponding(VIP)]
+    assert acts(ownership.handle_records([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopResponding(VIP)]
 
 
 def test_a_stand_in_takes_over_when_the_kernel_is_silent() -> None:
-    announcer = idle("b", "a", "b", "c")
-    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert acts(sees(announcer, {"c"}, 2.0)) == STARTS
-    assert record(announcer) == Record(7, "b", "b")
+    ownership = idle("b", "a", "b", "c")
+    set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert acts(set_reachable(ownership, {"c"}, 2.0)) == STARTS
+    assert record(ownership) == Record(7, "b", "b")
 
 
 def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
     """A user moves the VIP to `c` while neither the speaker of `a` nor that of `c` runs."""
-    announcer = idle("b", "a", "b", "c")
-    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
-    sees(announcer, set(), 2.0, away={"a": {"eth0"}})
-    apply(announcer, desired(*"cab", tiers=(3,), generation=2), 3.0)
-    assert phase(announcer) is StandingIn
-    assert QuerySuccessor(VIP, "c") in sees(announcer, {"c"}, 4.0, away={"a": {"eth0"}})
+    ownership = idle("b", "a", "b", "c")
+    set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
+    set_reachable(ownership, set(), 2.0, away={"a": {"eth0"}})
+    apply_state(ownership, desired(*"cab", tiers=(3,), generation=2), 3.0)
+    assert phase(ownership) is StandingIn
+    assert QuerySuccessor(VIP, "c") in set_reachable(ownership, {"c"}, 4.0, away={"a": {"eth0"}})
 
 
 # ------------------------------------------------------------------------------------------------ two owners
 
 
 def test_the_highest_record_wins_and_the_sender_of_a_lower_one_gets_it() -> None:
-    announcer = member("b", others=OTHERS, tiers=(1,))
-    mine = record(announcer)
+    ownership = joined_speaker("b", others=OTHERS, tiers=(1,))
+    mine = record(ownership)
     assert mine is not None
-    effects = announcer.handle_records([(VIP, NO_RECORD)], 1.0, "a")
+    effects = ownership.handle_records([(VIP, NO_RECORD)], 1.0, "a")
     assert effects == [SendRecord(VIP, "a")]
-    assert announcer.handle_records([(VIP, NO_RECORD)], 1.0) == [], "a push/pull goes both ways"
-    apply(announcer, desired("b", "a", tiers=(2,), generation=2), 1.0)
+    assert ownership.handle_records([(VIP, NO_RECORD)], 1.0) == [], "a push/pull goes both ways"
+    apply_state(ownership, desired("b", "a", tiers=(2,), generation=2), 1.0)
     higher = Record(mine.version + 1, "a", "a")
-    assert acts(announcer.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
+    assert acts(ownership.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
 
 
 def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
     """The minority has an owner of its own, whose record is newer."""
-    announcer = idle("a", "a", "b", "c", owner="c")
-    announcer.handle_records([(VIP, Record(6, "a", "a"))], 0.0)
-    sees(announcer, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    sees(announcer, {"b", "c"}, 9.0)
-    effects = announcer.handle_records([(VIP, Record(7, "c", "c"))], 9.01, "c")
-    assert (acts(effects), told(effects)) == ([RepeatGratuitous(VIP, None)], [None])
-    assert record(announcer) == Record(8, "a", "a")
+    ownership = idle("a", "a", "b", "c", owner="c")
+    ownership.handle_records([(VIP, Record(6, "a", "a"))], 0.0)
+    set_reachable(ownership, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    set_reachable(ownership, {"b", "c"}, 9.0)
+    effects = ownership.handle_records([(VIP, Record(7, "c", "c"))], 9.01, "c")
+    assert (acts(effects), record_receivers(effects)) == ([RepeatGratuitous(VIP, None)], [None])
+    assert record(ownership) == Record(8, "a", "a")
 
 
 def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
     """A third node was first on the side of the one, and then on that of the other."""
-    nodes = {name: member(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
+    nodes = {name: joined_speaker(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
     for name, other in ("ab", "ba"):
         speakers = dict.fromkeys(OTHERS, ABILITIES)
-        sees(nodes[name], OTHERS - {other}, 5.0, speakers=speakers)
-        sees(nodes[name], OTHERS, 9.0, speakers=speakers)
+        set_reachable(nodes[name], OTHERS - {other}, 5.0, speakers=speakers)
+        set_reachable(nodes[name], OTHERS, 9.0, speakers=speakers)
     sender, messages = "a", 0
     while messages < 20:
         receiver = "b" if sender == "a" else "a"
         newest = record(nodes[sender])
         assert newest is not None
-        if not told(nodes[receiver].handle_records([(VIP, newest)], 9.001 + messages / 1000, sender)):
+        if not record_receivers(
+            nodes[receiver].handle_records([(VIP, newest)], 9.001 + messages / 1000, sender)
+        ):
             break
         sender, messages = receiver, messages + 1
     assert messages < 5
@@ -249,37 +263,37 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
 
 
 def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
-    announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
-    sees(announcer, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    sees(announcer, {"a", "b"}, 9.0)
-    assert acts(announcer.handle_records([(VIP, Record(9, "a", "a"))], 9.0 + CONVERGENCE_TIME / 2)) == [
+    ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
+    set_reachable(ownership, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    set_reachable(ownership, {"a", "b"}, 9.0)
+    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0 + CONVERGENCE_TIME / 2)) == [
         StopResponding(VIP)
     ]
 
 
 def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
     """It meets that one first.  Gossip reports the return of the new owner only a round later."""
-    announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
+    ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
     speakers = dict.fromkeys(OTHERS, ABILITIES)
-    sees(announcer, set(), 1.0, speakers=speakers)
-    sees(announcer, {"b"}, 9.0, speakers=speakers)
-    assert acts(announcer.handle_records([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
-    assert acts(announcer.handle_records([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopResponding(VIP)]
+    set_reachable(ownership, set(), 1.0, speakers=speakers)
+    set_reachable(ownership, {"b"}, 9.0, speakers=speakers)
+    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
+    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopResponding(VIP)]
 
 
 def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
-    announcer = member("a", "a", "b", others=set(), tiers=(2,))
-    assert announcer.handle_records([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
-    assert acts(announcer.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
-    assert record(announcer) == Record(10, "a", "a")
+    ownership = joined_speaker("a", "a", "b", others=set(), tiers=(2,))
+    assert ownership.handle_records([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
+    assert acts(ownership.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
+    assert record(ownership) == Record(10, "a", "a")
 
 
 def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
-    announcer = member("a", others={"b"})
+    ownership = joined_speaker("a", others={"b"})
     effects = [
         effect
         for number in range(300)
-        for effect in announcer.handle_frame(VIP, Sender(MAC, "b"), 5.0 + number / 100)
+        for effect in ownership.handle_frame(VIP, Sender(MAC, "b"), 5.0 + number / 100)
     ]
     assert effects == [SendRecord(VIP, "b")] * round(3.0 / CONFLICT_INTERVAL)
 
@@ -288,21 +302,21 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 
 
 def test_a_speaker_that_starts_waits_for_records() -> None:
-    announcer = Ownership("a", has_gossip=True)
-    apply(announcer, desired("a", "b"), 0.0)
-    announcer.handle_gossip_start(0.0)
-    sees(announcer, {"b"}, 0.0)
-    assert announcer.handle_first_contact(0.0) == []
-    assert acts(announcer.tick(RECORD_SYNC_TIME - 0.01)) == []
-    assert acts(announcer.tick(RECORD_SYNC_TIME)) == STARTS
+    ownership = Ownership("a", has_gossip=True)
+    apply_state(ownership, desired("a", "b"), 0.0)
+    ownership.handle_gossip_start(0.0)
+    set_reachable(ownership, {"b"}, 0.0)
+    assert ownership.handle_first_contact(0.0) == []
+    assert acts(ownership.tick(RECORD_SYNC_TIME - 0.01)) == []
+    assert acts(ownership.tick(RECORD_SYNC_TIME)) == STARTS
 
 
 def test_a_record_can_come_before_its_vip() -> None:
     for seconds, answers in ((1.0, False), (UNKNOWN_VIP_TTL, True)):
-        announcer = member("a", others={"b"})
-        apply(announcer, DesiredState(2, ()), 1.0)
-        announcer.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
-        assert bool(acts(apply(announcer, desired("a", "b", generation=3), 2.0 + seconds))) is answers
+        ownership = joined_speaker("a", others={"b"})
+        apply_state(ownership, DesiredState(2, ()), 1.0)
+        ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
+        assert bool(acts(apply_state(ownership, desired("a", "b", generation=3), 2.0 + seconds))) is answers
 
 
 def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
@@ -323,121 +337,124 @@ def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatc
 
 def test_a_vip_that_returns_gets_a_higher_record_than_it_had() -> None:
     """A speaker that has missed the gap still has the old one."""
-    announcer = idle("b", "a", "b", "c")
-    apply(announcer, DesiredState(2, ()), 1.0)
-    assert acts(apply(announcer, desired("b", tiers=(1,), generation=3), 2.0)) == STARTS
-    assert announcer.record(VIP) > Record(6, "", "")
+    ownership = idle("b", "a", "b", "c")
+    apply_state(ownership, DesiredState(2, ()), 1.0)
+    assert acts(apply_state(ownership, desired("b", tiers=(1,), generation=3), 2.0)) == STARTS
+    assert ownership.record(VIP) > Record(6, "", "")
 
 
 def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_go() -> None:
     """The only pod moves from `a` to `b`, and only `a` sees the moment without a pod."""
     for pods in ((), ("b",)):  # what `a` knows now
-        old, new = member("a", others={"b"}, tiers=(1,)), member("b", "a", others={"a"}, tiers=(1,))
+        old, new = (
+            joined_speaker("a", others={"b"}, tiers=(1,)),
+            joined_speaker("b", "a", others={"a"}, tiers=(1,)),
+        )
         new.handle_records([(VIP, old.record(VIP))], 0.0, "a")
-        apply(old, DesiredState(2, ()), 1.0)
-        apply(old, desired(*pods, tiers=(1,), generation=3), 2.0 + UNKNOWN_VIP_TTL)
-        assert apply(new, desired("b", tiers=(1,), generation=3), 3.0 + UNKNOWN_VIP_TTL) == []
+        apply_state(old, DesiredState(2, ()), 1.0)
+        apply_state(old, desired(*pods, tiers=(1,), generation=3), 2.0 + UNKNOWN_VIP_TTL)
+        assert apply_state(new, desired("b", tiers=(1,), generation=3), 3.0 + UNKNOWN_VIP_TTL) == []
         now = 3.0 + UNKNOWN_VIP_TTL + REMIND_INTERVAL
         assert new.tick(now) == [SendRecord(VIP, "a")]
-        assert told(old.handle_records([(VIP, new.record(VIP))], now, "b"))
+        assert record_receivers(old.handle_records([(VIP, new.record(VIP))], now, "b"))
         assert acts(new.handle_records([(VIP, old.record(VIP))], now, "a")) == STARTS
 
 
 def test_speakers_that_know_different_orders_take_turns_for_a_released_vip() -> None:
-    announcer = idle("b", "a", "b", "c")
-    assert acts(announcer.handle_records([(VIP, Record(6, "", ""))], 1.0)) == []
-    assert acts(announcer.tick(1.0 + TURN_TIMEOUT)) == STARTS
+    ownership = idle("b", "a", "b", "c")
+    assert acts(ownership.handle_records([(VIP, Record(6, "", ""))], 1.0)) == []
+    assert acts(ownership.tick(1.0 + TURN_TIMEOUT)) == STARTS
 
 
 def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
     """Its kernel answers now, so no other speaker must."""
-    announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
-    assert announcer.update_node_addresses({VIP: "eth0"}, 1.0)[0] == StopResponding(VIP)
-    sees(announcer, {"b", "c"}, 2.0)
-    assert announcer.record(VIP) == Record(1, "a", "a")
-    assert acts(announcer.update_node_addresses({}, 3.0)) == STARTS
+    ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
+    assert ownership.update_node_addresses({VIP: "eth0"}, 1.0)[0] == StopResponding(VIP)
+    set_reachable(ownership, {"b", "c"}, 2.0)
+    assert ownership.record(VIP) == Record(1, "a", "a")
+    assert acts(ownership.update_node_addresses({}, 3.0)) == STARTS
 
 
 def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
     """The record may come from a third speaker, and the one that it names may not know it."""
-    announcer = member("a", "a", "b", others=OTHERS, tiers=(2,))
-    effects = announcer.handle_records([(VIP, Record(5, "b", "b"))], 2.0, "c")
-    assert (acts(effects), told(effects)) == ([StopResponding(VIP)], [None])
+    ownership = joined_speaker("a", "a", "b", others=OTHERS, tiers=(2,))
+    effects = ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0, "c")
+    assert (acts(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
 
 
 # ------------------------------------------------------------------------------ speakers that keep no records
 
 
 def starting(**speakers: Ability) -> Ownership:
-    announcer = Ownership("b", has_gossip=True)
-    apply(announcer, desired("b", "a", "c"), 0.0)
-    announcer.handle_gossip_start(0.0)
-    sees(announcer, set(speakers), 0.0, speakers=speakers)
-    return announcer
+    ownership = Ownership("b", has_gossip=True)
+    apply_state(ownership, desired("b", "a", "c"), 0.0)
+    ownership.handle_gossip_start(0.0)
+    set_reachable(ownership, set(speakers), 0.0, speakers=speakers)
+    return ownership
 
 
 def test_a_speaker_that_starts_asks_those_that_keep_no_records() -> None:
-    announcer = starting(a=OLDER, c=OLDER)
-    assert acts(announcer.handle_first_contact(0.0)) == [
+    ownership = starting(a=OLDER, c=OLDER)
+    assert acts(ownership.handle_first_contact(0.0)) == [
         QueryPredecessor(VIP, "a"),
         QueryPredecessor(VIP, "c"),
     ]
-    assert announcer.handle_reply([VIP], "a", 0.1, responds=False) == []
-    assert acts(announcer.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
+    assert ownership.handle_reply([VIP], "a", 0.1, responds=False) == []
+    assert acts(ownership.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
 
 
 def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over() -> None:
-    announcer = starting(a=OLDER, c=OLDER)
-    announcer.handle_first_contact(0.0)
-    assert acts(announcer.handle_reply([VIP], "c", 0.1, responds=True)) == []
-    assert phase(announcer) is Idle
-    assert announcer.next_deadline() == float("inf")
-    assert announcer.handle_query([VIP], "c", 3.0, wants_to_start=False) == ([], [])
-    assert acts(announcer.tick(3.0 + OFFER_DELAY)) == STARTS
+    ownership = starting(a=OLDER, c=OLDER)
+    ownership.handle_first_contact(0.0)
+    assert acts(ownership.handle_reply([VIP], "c", 0.1, responds=True)) == []
+    assert phase(ownership) is Idle
+    assert ownership.next_deadline() == float("inf")
+    assert ownership.handle_query([VIP], "c", 3.0, wants_to_start=False) == ([], [])
+    assert acts(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
 
 
 def test_it_answers_if_they_do_not_reply() -> None:
-    announcer = starting(a=OLDER)
-    announcer.handle_first_contact(0.0)
-    while (now := announcer.next_deadline()) < HANDOVER_TIMEOUT:
-        assert acts(announcer.tick(now)) == [QueryPredecessor(VIP, "a")]
-    assert acts(announcer.tick(now)) == STARTS
+    ownership = starting(a=OLDER)
+    ownership.handle_first_contact(0.0)
+    while (now := ownership.next_deadline()) < HANDOVER_TIMEOUT:
+        assert acts(ownership.tick(now)) == [QueryPredecessor(VIP, "a")]
+    assert acts(ownership.tick(now)) == STARTS
 
 
 def test_speakers_of_metallb_are_not_asked() -> None:
     """They stop as soon as their election names another node."""
     assert acts(starting(a=Ability(0)).handle_first_contact(0.0)) == STARTS
-    announcer = starting(a=Ability(0))
-    announcer.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
-    assert acts(announcer.handle_first_contact(0.0)) == STARTS
+    ownership = starting(a=Ability(0))
+    ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
+    assert acts(ownership.handle_first_contact(0.0)) == STARTS
 
 
 def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
-    announcer = idle("c", "a", "b", "c")
+    ownership = idle("c", "a", "b", "c")
     speakers = {"a": ABILITIES, "b": OLDER}
-    assert sees(announcer, {"b"}, 1.0, speakers=speakers) == []
-    effects = announcer.tick(1.0 + TURN_TIMEOUT)
-    assert (acts(effects), told(effects)) == ([], [None])
-    assert record(announcer) == Record(6, "b", "b")
+    assert set_reachable(ownership, {"b"}, 1.0, speakers=speakers) == []
+    effects = ownership.tick(1.0 + TURN_TIMEOUT)
+    assert (acts(effects), record_receivers(effects)) == ([], [None])
+    assert record(ownership) == Record(6, "b", "b")
 
 
 def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
     for name, other in ("ab", "ba"):
-        announcer = member(name, name, other, others={other}, abilities=OLDER)
-        if phase(announcer) is Waiting:
-            announcer.handle_reply([VIP], other, 0.1, responds=False)
-        assert acts(announcer.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
-        assert announcer.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
-        effects = acts(announcer.handle_reply([VIP], other, 2.1, responds=True))
+        ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER)
+        if phase(ownership) is Waiting:
+            ownership.handle_reply([VIP], other, 0.1, responds=False)
+        assert acts(ownership.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
+        assert ownership.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
+        effects = acts(ownership.handle_reply([VIP], other, 2.1, responds=True))
         assert effects == ([StopResponding(VIP)] if name == "b" else [])
 
 
 def test_if_each_of_two_nodes_wants_to_hand_over_to_the_other_one_of_them_stops() -> None:
     confirmed = {}
     for name, other in ("ab", "ba"):
-        announcer = member(name, others={other})
-        apply(announcer, desired(other, name), 1.0)
-        confirmed[name], _ = announcer.handle_query([VIP], other, 1.1, wants_to_start=False)
+        ownership = joined_speaker(name, others={other})
+        apply_state(ownership, desired(other, name), 1.0)
+        confirmed[name], _ = ownership.handle_query([VIP], other, 1.1, wants_to_start=False)
     assert confirmed == {"a": [VIP], "b": []}
 
 

@@ -17,7 +17,7 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.ownership.handover import OFFER_DELAY
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import OTHER_HOST, VIP, acts, told
+from tests.speaker.announcers import OTHER_HOST, VIP, acts, record_receivers
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,
     STARTS,
@@ -264,4 +264,4 @@ def test_a_provisional_take_over_matters_only_while_this_node_has_the_vip() -> N
     node.sees("bcd")
     node.wants("bacd")
     node.learns("d", "d", sender="d")
-    assert "d" not in told(node.wait(2)), "it does not ask for the VIP"
+    assert "d" not in record_receivers(node.wait(2)), "it does not ask for the VIP"

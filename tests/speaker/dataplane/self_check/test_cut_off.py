@@ -17,18 +17,18 @@ from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.monitor import SHORT_ROUND_INTERVAL, Query, VipMonitor
 from speaker.dataplane.self_check.own_node import OwnNodeTests
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import MAC, apply, member, sees
+from tests.speaker.announcers import MAC, apply_state, joined_speaker, set_reachable
 
 NETWORK = 7
 
 
 class Speaker:
     def __init__(self, name: str, nodes: str, owners: dict[str, str]) -> None:
-        self.ownership = member(name, others=set(nodes) - {name})
+        self.ownership = joined_speaker(name, others=set(nodes) - {name})
         self.ownership.handle_records([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
         orders = {vip: (node, *nodes.replace(node, "")) for vip, node in owners.items()}
         vips = (Vip(vip, (), order, None, NETWORK, (len(nodes),), True) for vip, order in orders.items())
-        apply(self.ownership, DesiredState(2, tuple(vips)), 0.0)
+        apply_state(self.ownership, DesiredState(2, tuple(vips)), 0.0)
         self.monitor = VipMonitor(name, 60.0, random.Random(name))
         self.tests = OwnNodeTests(self.ownership, self.monitor)
         self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
@@ -59,7 +59,7 @@ class Lan:
             for network in each.tests.faulty_networks
         }
         if unheard != speaker.ownership.peers.unheard:
-            sees(speaker.ownership, set(self.speakers), self.now, unheard=unheard)
+            set_reachable(speaker.ownership, set(self.speakers), self.now, unheard=unheard)
         speaker.monitor.evaluate(self.now, self.owners.get)
         self._deliver(speaker.tests.evaluate(self.now))
         for vip in speaker.monitor.choose(self.owners.keys(), self.now):
@@ -115,7 +115,7 @@ def test_no_node_blames_itself_if_the_fault_may_be_elsewhere(
 
 def test_a_node_without_carrier_is_not_also_cut_off() -> None:
     lan = Lan("abc", "b")
-    sees(lan.speakers["a"].ownership, set("abc"), lan.now, unable={"a": {NETWORK}})
+    set_reachable(lan.speakers["a"].ownership, set("abc"), lan.now, unable={"a": {NETWORK}})
     assert lan.run(90, "a", "bc") == ""
 
 
