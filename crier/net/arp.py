@@ -92,8 +92,8 @@ def gratuitous(mac: bytes, address: bytes) -> tuple[bytes, bytes]:
     Some receivers update their table on requests only, others on replies only.  The target MAC address
     is the broadcast address, as in MetalLB.
     """
-    request, reply_frame = (
-        encode(Arp(BROADCAST, mac, ETHERNET_IPV4, operation, mac, address, BROADCAST, address))
-        for operation in (Operation.REQUEST, Operation.REPLY)
+    head, addresses = (BROADCAST, mac, ETHERNET_IPV4), (mac, address, BROADCAST, address)
+    return (
+        _LAYOUT.pack(*head, Operation.REQUEST, *addresses) + _PADDING,
+        _LAYOUT.pack(*head, Operation.REPLY, *addresses) + _PADDING,
     )
-    return request, reply_frame

@@ -95,7 +95,7 @@ class Subnets:
         """
         if interfaces is not None:
             return interfaces
-        names = next((names for _, names in self._list(address, lan, None) if names), ())
+        names = self._find_in_best_subnet(address, lan)
         if in_subnet:
             # Only the preferred interface, or none if this node is not in the subnet.
             return frozenset(names[:1])
@@ -104,7 +104,15 @@ class Subnets:
 
     def find_interface(self, address: bytes) -> str | None:
         """Return the interface that this node uses in the subnet of an address; None if it has none there."""
-        return next((names[0] for _, names in self._list(address, (), None) if names), None)
+        names = self._find_in_best_subnet(address, ())
+        return names[0] if names else None
+
+    def _find_in_best_subnet(self, address: bytes, lan: Sequence[Subnet]) -> tuple[str, ...]:
+        """Return this node's interfaces in the first of an address's subnets in which it has any."""
+        for _, names in self._list(address, lan, None):
+            if names:
+                return names
+        return ()
 
     def lacks(self, named: Iterable[str] | None) -> bool:
         """Return whether L2Advertisements name interfaces, and this node has none of them."""

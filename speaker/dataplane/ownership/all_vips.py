@@ -20,7 +20,7 @@ message or a frame causes decisions only about the VIPs that it names.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import cache
@@ -486,7 +486,7 @@ class Ownership:
         vip = self._vips.get(address)
         return vip is None or self._election.is_witness(vip.entry)
 
-    def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
+    def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
         """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
         entries.
         """

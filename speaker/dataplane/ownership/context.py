@@ -9,7 +9,7 @@ it.  An address has several entries if Services with different candidates share 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, get_args
 
 from speaker.dataplane.l2.links import Interfaces
@@ -84,18 +84,17 @@ class Context:
         own = [one for one in vip.entries if self.election.me in one.candidates]
         return self.select_interfaces(own or vip.entries)
 
-    def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
+    def select_interfaces(self, entries: Sequence[Vip]) -> Interfaces:
         """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
-        entries.
-
-        None means all interfaces.
+        entries.  None means all interfaces.
         """
-        entries = tuple(entries)
-        names: Interfaces = None
-        if all(entry.interfaces is not None for entry in entries):
-            names = frozenset(name for entry in entries for name in entry.interfaces or ())
-        # If the L2Advertisements name no interfaces, the subnets on the VIP's LAN decide.  `in_subnet` says
-        # that several nodes are in the VIP's subnet.
-        in_subnet = any(entry.in_subnet for entry in entries)
-        lan = parse_subnets(next((entry.subnets for entry in entries if entry.subnets), ()))
+        names: Interfaces = frozenset()
+        in_subnet = False  # True if several nodes are in the VIP's subnet
+        subnets_on_lan: tuple[str, ...] = ()
+        for entry in entries:
+            names = None if names is None or entry.interfaces is None else names.union(entry.interfaces)
+            in_subnet = in_subnet or entry.in_subnet
+            subnets_on_lan = subnets_on_lan or entry.subnets
+        # If an L2Advertisement names no interfaces, the subnets decide.
+        lan = parse_subnets(subnets_on_lan)
         return self.subnets.select(pack(entries[0].address), names, in_subnet=in_subnet, lan=lan)
