@@ -51,6 +51,48 @@ and so on.  Turns are needed because speakers may know different orders of the c
 """
 
 
+class Result(Enum):
+    """The result of `decide`.  The values label the diagram in `docs/ownership.md`."""
+
+    FOLLOW = "follow"
+    """A peer responds."""
+    STAY_OUT = "stay out"
+    """This speaker must not respond."""
+    AWAIT_TURN = "await turn"
+    """A peer should respond, but does not seem to.  The peer has some more time."""
+    AWAIT_RECORD = "await record"
+    """It is this speaker's turn, but a peer's record may still be on its way."""
+    PROBE = "probe"
+    """Send ARP probes, to detect another host with the address."""
+    YIELD = "yield"
+    """Leave the address to the host that has it."""
+    RESPOND = "respond"
+    """Respond with this node's MAC address."""
+    STAND_IN = "stand in"
+    """Respond with the MAC address of the owner, whose speaker is away."""
+    REASSERT = "reassert"
+    """Keep responding, and outbid the record that says otherwise."""
+    HAND_OVER = "hand over"
+    """Respond until a peer does."""
+    RELEASE = "release"
+    """Write a record which says that this speaker does not respond."""
+    ASSIGN = "assign"
+    """Write the record on behalf of the owner's speaker."""
+
+
+class Decision(msgspec.Struct, frozen=True, gc=False):
+    """What this speaker should do about a VIP, and why."""
+
+    result: Result
+    owner: str | None
+    """The node that has the VIP, or will have it soon; None if this speaker knows none."""
+    why: str
+    until: float = NEVER
+    """When the decision expires, even if nothing happens."""
+    queried: frozenset[str] = frozenset()
+    """The peers that are asked by gossip whether they respond for the VIP.  In a handover, the successor."""
+
+
 class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The input of `decide`.  Facts that cannot matter keep their defaults."""
 
@@ -115,137 +157,7 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """True if this node received frames from the LAN during the partition, although its speaker was alone."""
 
 
-def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
-    """Return the facts about a VIP."""
-    election, record = context.election, vip.record or NO_RECORD
-    me, peers, network_id = election.me, election.peers, vip.entry.network_id
-    owner_works = peers.works(record.node, network_id)
-    has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
-    # To a speaker that is still starting, the owner may seem dead only because the list of members is
-    # missing.
-    may_elect = context.may_respond or owner_works
-    facts = Facts(
-        me=me,
-        has_joined=context.may_respond,
-        stays_out_until=election.stays_out_until(vip.entry) if may_elect else NEVER,
-        may_start=context.may_start(vip),
-        can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
-        is_stopping=election.is_stopping,
-        node_stays=election.node_stays and election.has_gossip,
-        record=record,
-        is_untried=context.is_untried(vip),
-        owner_works=owner_works,
-        owner_runs=peers.can_respond(record.node, network_id),
-        responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
-    )
-    if has_other_responder and now < vip.responder_spoke_at + TURN_TIMEOUT:
-        # After a partition, the responder's record can arrive before gossip knows that the responder is back.
-        facts.responder_runs, facts.responder_runs_until = True, vip.responder_spoke_at + TURN_TIMEOUT
-    # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
-    # for a working candidate would be slow.
-    if vip.is_responding or record.speaker == me or now >= facts.stays_out_until:
-        _add_election(facts, context, vip, election.find_desired_node(vip))
-        if vip.is_responding or (facts.may_start and not facts.responder_runs):
-            _add_partition(facts, context, vip, now)
-    # A speaker that has just started waits for records, if another candidate runs that could send one.
-    if facts.may_start and now < context.awaits_records_until and any(election.list_speakers(vip.entry, me)):
-        facts.awaits_records_until = context.awaits_records_until
-    return facts
-
-
-def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
-    """Add the facts about which node should own the VIP, which speaker should respond, and this speaker's
-    turn.
-    """
-    election = context.election
-    facts.desired_node = desired_node
-    if desired_node is not None and desired_node in election.peers.away:
-        facts.desired_node_is_away = True
-        facts.desired_node_is_on_lan = election.reaches(desired_node, vip.entry, context.select_own(vip))
-    desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
-    facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
-    if election.has_gossip:
-        # The node of a leaving speaker may keep the VIP.  Then the successor is a stand-in on another node.
-        facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
-    lacks_responder = not (facts.responder_runs or vip.is_responding)
-    if lacks_responder and facts.may_start and facts.first_speaker != facts.me:
-        facts.turn = _count_turn(election, vip, facts.first_speaker)
-
-
-def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
-    """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
-    running = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
-    # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first few running
-    # ones counts all candidates before it, also the failed ones.
-    queue = running if election.me in running else vip.entry.candidates
-    return 1 + queue.index(election.me)
-
-
-def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) -> None:
-    """Add the facts that decide a split brain: this speaker's side of a partition, and when it lost the
-    rival.
-    """
-    election, speaker = context.election, facts.record.speaker
-    rival = speaker if vip.is_responding and speaker not in ("", facts.me) else None
-    # After a partition, peers return one by one.  A speaker that was alone must go on saying so in the
-    # records that it writes meanwhile.
-    was_alone = facts.record.was_alone and speaker == facts.me
-    # Without a rival, and with a reachable peer, no partition matters.  `reachable` includes this speaker.
-    if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
-        return
-    interfaces = vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own(vip)
-    # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
-    sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
-    facts.side = sides.side
-    facts.is_alone = sides.side is Side.ALONE and sides.known > 2
-    if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
-        facts.partitioned_at = gap.began
-        # Of two speakers, each was alone.
-        facts.rival_was_alone = facts.record.was_alone or sides.known == 2
-        # Frames from the LAN count only if they arrived while the rival was missing.
-        facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)
-
-
-class Result(Enum):
-    """The result of `decide`.  The values label the diagram in `docs/ownership.md`."""
-
-    FOLLOW = "follow"
-    """A peer responds."""
-    STAY_OUT = "stay out"
-    """This speaker must not respond."""
-    AWAIT_TURN = "await turn"
-    """A peer should respond, but does not seem to.  The peer has some more time."""
-    AWAIT_RECORD = "await record"
-    """It is this speaker's turn, but a peer's record may still be on its way."""
-    PROBE = "probe"
-    """Send ARP probes, to detect another host with the address."""
-    YIELD = "yield"
-    """Leave the address to the host that has it."""
-    RESPOND = "respond"
-    """Respond with this node's MAC address."""
-    STAND_IN = "stand in"
-    """Respond with the MAC address of the owner, whose speaker is away."""
-    REASSERT = "reassert"
-    """Keep responding, and outbid the record that says otherwise."""
-    HAND_OVER = "hand over"
-    """Respond until a peer does."""
-    RELEASE = "release"
-    """Write a record which says that this speaker does not respond."""
-    ASSIGN = "assign"
-    """Write the record on behalf of the owner's speaker."""
-
-
-class Decision(msgspec.Struct, frozen=True, gc=False):
-    """What this speaker should do about a VIP, and why."""
-
-    result: Result
-    owner: str | None
-    """The node that has the VIP, or will have it soon; None if this speaker knows none."""
-    why: str
-    until: float = NEVER
-    """When the decision expires, even if nothing happens."""
-    queried: frozenset[str] = frozenset()
-    """The peers that are asked by gossip whether they respond for the VIP.  In a handover, the successor."""
+# ------------------------------------------------------------------------------------------------- the rules
 
 
 def decide(vip: VipState, facts: Facts, cause: Cause, now: float) -> Decision:
@@ -393,3 +305,93 @@ def _find_turn(vip: VipState, turn: int, now: float) -> float:
     `turn`: the number of peers that get `TURN_TIMEOUT` each to act first, counted from the start of the wait.
     """
     return (now if vip.awaits_turn_since is None else vip.awaits_turn_since) + turn * TURN_TIMEOUT
+
+
+# ---------------------------------------------------------------------------------------- collecting the
+# facts
+
+
+def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
+    """Return the facts about a VIP."""
+    election, record = context.election, vip.record or NO_RECORD
+    me, peers, network_id = election.me, election.peers, vip.entry.network_id
+    owner_works = peers.works(record.node, network_id)
+    has_other_responder = record.speaker not in ("", me)  # "" means that there is no responder
+    # A starting speaker has no list of members yet, so it must not replace an owner that only seems dead.
+    may_elect = context.may_respond or owner_works
+    facts = Facts(
+        me=me,
+        has_joined=context.may_respond,
+        stays_out_until=election.stays_out_until(vip.entry) if may_elect else NEVER,
+        may_start=context.may_start(vip),
+        can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
+        is_stopping=election.is_stopping,
+        node_stays=election.node_stays and election.has_gossip,
+        record=record,
+        is_untried=context.is_untried(vip),
+        owner_works=owner_works,
+        owner_runs=peers.can_respond(record.node, network_id),
+        responder_runs=has_other_responder and peers.can_respond(record.speaker, network_id),
+    )
+    if has_other_responder and now < vip.responder_spoke_at + TURN_TIMEOUT:
+        # After a partition, the responder's record can arrive before gossip knows that the responder is back.
+        facts.responder_runs, facts.responder_runs_until = True, vip.responder_spoke_at + TURN_TIMEOUT
+    # Skip the election if this speaker may not take the VIP anyway.  It reaches few peers then, so the search
+    # for a working candidate would be slow.
+    if vip.is_responding or record.speaker == me or now >= facts.stays_out_until:
+        _add_election(facts, context, vip, election.find_desired_node(vip))
+        if vip.is_responding or (facts.may_start and not facts.responder_runs):
+            _add_partition(facts, context, vip, now)
+    # A speaker that has just started waits for records, if another candidate runs that could send one.
+    if facts.may_start and now < context.awaits_records_until and any(election.list_speakers(vip.entry, me)):
+        facts.awaits_records_until = context.awaits_records_until
+    return facts
+
+
+def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
+    """Add which node should own the VIP, which speaker should respond, and this speaker's turn."""
+    election = context.election
+    facts.desired_node = desired_node
+    if desired_node is not None and desired_node in election.peers.away:
+        facts.desired_node_is_away = True
+        facts.desired_node_is_on_lan = election.reaches(desired_node, vip.entry, context.select_own(vip))
+    desired_node_runs = desired_node is not None and election.can_respond(desired_node, vip.entry)
+    facts.first_speaker = desired_node if desired_node_runs else election.find_speaker(vip.entry)
+    if election.has_gossip:
+        # The node of a stopping speaker may keep the VIP.  Then the successor is a stand-in on another node.
+        facts.successor = election.find_successor(vip.entry) if election.is_stopping else desired_node
+    lacks_responder = not (facts.responder_runs or vip.is_responding)
+    if lacks_responder and facts.may_start and facts.first_speaker != facts.me:
+        facts.turn = _count_turn(election, vip, facts.first_speaker)
+
+
+def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
+    """Return how many speakers get their turn before this speaker: `first`, and all better candidates."""
+    running = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
+    # To test each of 1,000 candidates would be slow.  So a speaker that is not among the first few running
+    # ones counts all candidates before it, also the failed ones.
+    queue = running if election.me in running else vip.entry.candidates
+    return 1 + queue.index(election.me)
+
+
+def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) -> None:
+    """Add what decides a split brain: this speaker's side of a partition, and when it lost the rival."""
+    election, speaker = context.election, facts.record.speaker
+    rival = speaker if vip.is_responding and speaker not in ("", facts.me) else None
+    # After a partition, peers return one by one.  A speaker that was alone must go on saying so in the
+    # records that it writes meanwhile.
+    was_alone = facts.record.was_alone and speaker == facts.me
+    reaches_no_peer = len(election.peers.reachable or ()) == 1  # `reachable` includes this speaker
+    if rival is None and not was_alone and not reaches_no_peer:
+        return
+    interfaces = vip.phase.interfaces if isinstance(vip.phase, Responding) else context.select_own(vip)
+    # The keys of `abilities` are all known speakers.  `sides.known` counts both sides of the partition.
+    sides = election.history.count_side(election.peers.abilities, rival, interfaces, now)
+    facts.side = sides.side
+    facts.is_alone = sides.side is Side.ALONE and sides.known > 2
+    if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
+        facts.partitioned_at = gap.began
+        # Of two speakers, each was alone.
+        facts.rival_was_alone = facts.record.was_alone or sides.known == 2
+        # Frames from the LAN count only if they arrived while the rival was missing.
+        facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)

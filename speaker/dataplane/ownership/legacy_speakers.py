@@ -55,11 +55,9 @@ def adapt_decision(
     election: OwnerElection, vip: VipState, facts: Facts, cause: Cause, decision: Decision, now: float
 ) -> Decision:
     """Keep this speaker from starting while a legacy speaker may respond without a record."""
-    begins = (
-        decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD) and not vip.is_responding
-    )
+    wants_to_respond = decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD)
     # Every other trigger, such as a handover or the end of ARP probes, already shows that the VIP is free.
-    if not begins or cause.trigger is not Trigger.CHANGE:
+    if vip.is_responding or not wants_to_respond or cause.trigger is not Trigger.CHANGE:
         return decision
     if vip.record is None:
         # Without a record, ask the legacy speakers first, and wait for their replies.

@@ -70,10 +70,12 @@ class LostRepliesTest:
         # Without `in_subnet`, the nodes do not share the VIP's subnet, so a missing reply proves nothing.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
-        others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
+        other_candidates = [
+            name for name in vip.entry.candidates if name in speakers and name != self._ownership.me
+        ]
         network_id = vip.entry.network_id
         # Only a node that may own the VIP counts as a reporter, because it should be on the VIP's LAN.
-        if reporter not in others or network_id in self.network_ids:
+        if reporter not in other_candidates or network_id in self.network_ids:
             return []
         suspicion = self._suspicions.get(network_id)
         if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
@@ -82,12 +84,12 @@ class LostRepliesTest:
         suspicion = self._suspicions[network_id] = _Suspicion(
             address, now, self._pick_comparison_vips(vip), {reporter}
         )
-        for each in suspicion.comparison_vips:
-            self._monitor.check_soon(each, now)
+        for comparison_vip in suspicion.comparison_vips:
+            self._monitor.check_soon(comparison_vip, now)
         if not suspicion.comparison_vips:
             # No other node has a VIP to compare with, so query other nodes' own addresses.
             self._monitor.check_soon(address, now, with_control=True)
-        return [name for name in others if name != reporter][:MAX_PEERS_CONSULTED]
+        return [name for name in other_candidates if name != reporter][:MAX_PEERS_CONSULTED]
 
     def _pick_comparison_vips(self, vip: VipState) -> tuple[str, ...]:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""

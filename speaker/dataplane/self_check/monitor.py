@@ -286,7 +286,7 @@ class VipMonitor:
         if result is None:
             return
         history = self._histories.setdefault(address, _History())
-        own_name = {self._me} if owner == self._me else set()
+        own_name = {self._me} if owner == self._me else set()  # an owner does not get its own reply
         answered_by = tuple(sorted(own_name | {sender.name for sender in replies}))
         history.answered_by, history.evaluated_at = answered_by, now
         history.owner = owner
@@ -298,9 +298,10 @@ class VipMonitor:
             history.count += 1
         else:
             history.latest, history.count = result, 1
-        if result is CheckResult.UNANSWERED and history.count >= CONFIRMATIONS:
+        is_confirmed = result is CheckResult.OK or history.count >= CONFIRMATIONS
+        if is_confirmed and result is CheckResult.UNANSWERED:
             self.unanswered.append(query)
-        if result is not CheckResult.OK and history.count < CONFIRMATIONS:
+        if not is_confirmed:
             self._recheck_at[address] = now + RECHECK_AFTER
         elif result is not history.reported and not self.is_isolated(address):
             history.reported = result
