@@ -83,11 +83,17 @@ class Check:
     """
 
     name: str
+    """Name of the check.  A check with several findings appears several times."""
     state: State
+    """The result.  `fail` makes the exit status 1."""
     text: str
+    """What was found."""
     advice: str = ""
+    """What to do; "" if nothing needs to be done."""
     command: str = ""
+    """The shell command with which `advice` ends, ready to paste; "" if there is none."""
     grade: str = ""
+    """How sure the cause is: `seen`, `follows` or `possible`; "" if nothing was found."""
 
     @classmethod
     def of(cls, finding: Finding) -> Check:
@@ -100,6 +106,7 @@ class Report:
     """The result of `crier doctor`."""
 
     checks: tuple[Check, ...]
+    """The results of all checks."""
     counts: dict[str, int]
     """Number of checks by state."""
 

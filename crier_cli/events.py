@@ -27,6 +27,7 @@ class Events:
     """The JSON document of `crier events`."""
 
     events: list[Event]
+    """The Events of controller and speakers, the newest last."""
 
 
 def main(argv: list[str]) -> int:

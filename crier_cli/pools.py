@@ -31,7 +31,9 @@ class TakenLine:
     """An address of a pool for which another host has replied to an ARP probe."""
 
     address: str
+    """The address for which another host has replied."""
     pool: str
+    """Name of its IPAddressPool."""
     mac: str
     """The MAC address of this host."""
     until: float
@@ -43,8 +45,11 @@ class NodeAddressLine:
     """A node's own address that a pool offers to Services."""
 
     address: str
+    """The node's own address."""
     pool: str
+    """Name of its IPAddressPool."""
     node: str
+    """Name of the node."""
     protected_ports: tuple[str, ...]
     """The ports that no Service may have there, such as `TCP/22`."""
     obstacle: str
@@ -56,8 +61,11 @@ class Address:
     """An allocated address, with its pool and the Services that have it."""
 
     address: str
+    """The IP address."""
     pool: str
+    """Name of its IPAddressPool; "" if it is in none."""
     services: tuple[str, ...]
+    """The Services that have it, as `namespace/name`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,11 +73,15 @@ class Pools:
     """The JSON document of `crier pools`."""
 
     pools: list[PoolLine]
+    """All IPAddressPools, or the one that was named."""
     addresses: list[Address]
+    """The addresses that Services have."""
     taken: list[TakenLine]
+    """The pools' addresses for which another host has replied to an ARP probe."""
     gaps: dict[str, str]
     """The resources that could not be read, each with the reason."""
     node_addresses: tuple[NodeAddressLine, ...] = ()
+    """The nodes' own addresses that the pools offer to Services."""
 
 
 def main(argv: list[str]) -> int:

@@ -48,9 +48,13 @@ class Planned:
     """A move that `crier rebalance` makes, or would make without --dry-run."""
 
     addresses: tuple[str, ...]
+    """The addresses that move together: all of one Service, and of the Services that share one of them."""
     services: tuple[str, ...]
+    """The Services that have them, as `namespace/name`."""
     before: str
+    """The node that has them now."""
     after: str
+    """The node that should get them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +62,13 @@ class Rebalanced:
     """The result of `crier rebalance`."""
 
     complete: bool
+    """True if no planned move is stuck.  With `--dry-run`, true only if no move is needed."""
     planned: tuple[Planned, ...]
+    """The moves that spread the VIPs evenly."""
     moved: tuple[Moved, ...]
+    """The moves that were made."""
     stuck: tuple[Stuck, ...]
+    """The addresses whose move was refused, has failed or was undone, and why."""
 
 
 def main(argv: list[str]) -> int:

@@ -35,9 +35,8 @@ REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
 """Kinds of API objects that the simulation needs.  If one cannot be read, `crier simulate` ends with an
 error."""
 
+
 Outcome: TypeAlias = Literal["stays", "moves", "lost", "none"]
-"""`lost`: clients can no longer reach the address.  `none`: no node announces the address, neither before nor
-after the drain or failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,17 +44,22 @@ class Shift:
     """The effect of the cordon, drain or failure on the addresses of one Service."""
 
     service: str
+    """The Service, as `namespace/name`."""
     addresses: tuple[str, ...]
+    """Its addresses."""
     before: str
     """The owner in layer 2 now; "" if there is none."""
     after: str
+    """The owner in layer 2 afterwards; "" if there is none."""
     outcome: Outcome
+    """`lost`: clients lose the address.  `none`: no node announces it, before or after."""
     why: str
     """The reason if there is no owner afterwards, if it cannot serve the address, or if the address stays on
     a cordoned node."""
     bgp_before: tuple[str, ...]
     """Nodes that announce the addresses to BGP peers now."""
     bgp_after: tuple[str, ...]
+    """Nodes that announce them afterwards.  For a cordon, those that routers prefer."""
     later: str = ""
     """The node to which the addresses move on from `after`, for their pods or a cordon; or ""."""
 
@@ -65,11 +69,17 @@ class Simulation:
     """The result of `crier simulate`."""
 
     action: str
+    """`cordon`, `drain` or `fail`."""
     node: str
+    """The node that is cordoned, is drained or fails."""
     shifts: tuple[Shift, ...]
+    """The effect on each Service with an address."""
     moves: int
+    """Number of shifts with the outcome `moves`."""
     lost: int
+    """Number of shifts with the outcome `lost`."""
     assumptions: tuple[str, ...]
+    """What the prediction assumes, such as that pods stay on the node."""
 
 
 def main(argv: list[str]) -> int:

@@ -65,6 +65,7 @@ class SupportBundle:
     """The JSON document of `crier support-bundle`."""
 
     file: str
+    """Path of the archive."""
     files: list[str]
     """Names of the files in it."""
     gaps: dict[str, str]

@@ -37,11 +37,17 @@ class Undrained:
     """The result of `crier undrain`."""
 
     node: str
+    """The node that may have addresses again."""
     complete: bool
+    """True if no address is stuck."""
     moved: tuple[Moved, ...]
+    """The addresses that the node announces again."""
     stuck: tuple[Stuck, ...]
+    """The addresses that should have returned to the node and have not, and why."""
     label: str | None
-    """Value of the label `EXCLUDE_LABEL` if the node keeps it, because `crier drain` did not set it."""
+    """Value of the label `node.kubernetes.io/exclude-from-external-load-balancers` if the node keeps it,
+    because `crier drain` did not set it.
+    """
 
 
 def main(argv: list[str]) -> int:

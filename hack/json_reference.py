@@ -1,12 +1,14 @@
 """Describes the documents that `crier -o json` prints, for hack/reference.py.
 
-Names and types come from the dataclasses, and a field's meaning from its docstring or from `MEANINGS`.
+Names and types come from the dataclasses, and a field's meaning from its docstring, which each must have.
 """
 
 from __future__ import annotations
 
 import ast
 import inspect
+import re
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from enum import StrEnum
@@ -44,37 +46,6 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
 }
 """The subcommand and the class for each `kind`."""
 
-GRADE: Final = '[How sure it is](cli.md#how-sure-is-a-finding); "" if nothing was found.'
-CHECK: Final = "Its name in `crier doctor`."
-COMMAND: Final = "The command with which the fix ends, to paste."
-MEANINGS: Final = {
-    "Overview.versions": "The versions that run, the newest first. There are several during an upgrade.",
-    "NodeLine.away": "True if the speaker does not run, but the node works and keeps its VIPs.",
-    "NodeLine.failure_timeout_ms": "Milliseconds for which the node [may be silent](failover.md) until other "
-    "nodes take over its VIPs; 0 if unknown.",
-    "VipLine.answering": "Nodes whose speakers report that they answer ARP or NDP queries for the VIP.",
-    "Cause.check": CHECK,
-    "Cause.detail": "More about this address.",
-    "Cause.grade": GRADE,
-    "Problem.severity": "`info` is a hint, and no problem.",
-    "Problem.addresses": "The VIPs that it affects.",
-    "Problem.check": CHECK,
-    "Problem.command": COMMAND,
-    "Problem.grade": GRADE,
-    "VersionLine.speakers": "Number of speakers that run it.",
-    "VersionLine.controllers": "Number of controllers that run it.",
-    "Step.grade": GRADE,
-    "Check.command": COMMAND,
-    "Check.grade": GRADE,
-    "Shift.outcome": "`lost`: clients lose the address. `none`: no node announces it, before or after.",
-    "Drained.connections": "Number of open connections that still need the node; null if the drain is not "
-    "complete, the node keeps no connections, or its speaker does not answer.",
-    "Simulation.moves": "Number of shifts with the outcome `moves`.",
-    "Simulation.lost": "Number of shifts with the outcome `lost`.",
-    "Undrained.label": "Value of the label `node.kubernetes.io/exclude-from-external-load-balancers` if the "
-    "node keeps it, because `crier drain` did not set it.",
-}
-"""Meanings of the fields that have no docstring, or one that only a developer understands."""
 
 SCALARS: Final[Mapping[object, str]] = {
     str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null",
@@ -103,8 +74,10 @@ def table(form: type, parts: list[type]) -> Iterator[str]:
     hints, docstrings = get_type_hints(form), read_docstrings(form)
     yield "\n| field | type | meaning |\n|---|---|---|\n"
     for field in fields(form):
-        meaning = MEANINGS.get(f"{form.__name__}.{field.name}") or docstrings.get(field.name, "")
-        yield f"| `{field.name}` | {describe(hints[field.name], parts)} | {' '.join(meaning.split())} |\n"
+        if field.name not in docstrings:
+            sys.exit(f"{form.__module__}: {form.__name__}.{field.name} needs a docstring for docs/json.md")
+        meaning = re.sub(r"\bNone\b", "null", " ".join(docstrings[field.name].split()))
+        yield f"| `{field.name}` | {describe(hints[field.name], parts)} | {meaning} |\n"
 
 
 def describe(hint: object, parts: list[type]) -> str:

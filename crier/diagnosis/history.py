@@ -29,8 +29,11 @@ class Move:
     at: str
     """Time of the event, as text (RFC 3339)."""
     service: str
+    """The Service, as `namespace/name`."""
     node: str
+    """The node that started to announce it."""
     protocol: str
+    """`layer2` or `bgp`."""
     before: str
     """The node that announced the Service before; "" if the Events do not show it."""
     why: str = ""
@@ -44,10 +47,13 @@ class Outage:
     """A period in which no node served a Service.  The times are text (RFC 3339)."""
 
     service: str
+    """The Service, as `namespace/name`."""
     begin: str
+    """Time at which the outage began (RFC 3339)."""
     end: str
-    """Empty while the outage lasts."""
+    """Time at which it ended; "" while it lasts."""
     why: str
+    """The reason that the speaker gives; "" if it gives none."""
 
 
 def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})) -> tuple[Move, ...]:

@@ -34,6 +34,7 @@ class SessionLine:
     """One BGP session of a node."""
 
     peer: str
+    """Name of the BGPPeer."""
     state: str
     """State of the session as in RFC 4271, such as `Established`."""
     prefixes: int
@@ -47,9 +48,11 @@ class NodeLine:
     """One node and its speaker, as a row of the table of nodes."""
 
     name: str
+    """Name of the node."""
     speaker: str
     """Name of the speaker's pod; "" if the node has none."""
     version: str
+    """Crier's version on the node; "" if its speaker did not respond."""
     responding: bool
     """True if the speaker responded to the request of `crier`."""
     error: str
@@ -67,6 +70,7 @@ class NodeLine:
     vips: int
     """Number of VIPs for which the node responds to ARP or NDP."""
     bgp: tuple[SessionLine, ...]
+    """The node's BGP sessions."""
     loop_late_ms: float
     """The longest delay of the speaker's event loop since its start, in milliseconds."""
     failure_timeout_ms: float
@@ -105,9 +109,13 @@ class FamilyLine:
     name: str
     """`IPv4` or `IPv6`."""
     addresses: tuple[str, ...]
+    """The pool's entries of this family."""
     assigned: int
+    """Number of addresses that Services have."""
     available: int
+    """Number of free addresses, at most 2^63 - 1."""
     used_percent: float
+    """The assigned addresses, in percent of all."""
     origin: str = ""
     """For addresses that come from the LAN: what they stand for at present, such as the IPv6 prefix."""
 
@@ -117,12 +125,19 @@ class PoolLine:
     """One IPAddressPool, and how full it is."""
 
     name: str
+    """Name of the IPAddressPool."""
     addresses: tuple[str, ...]
+    """Its ranges and CIDRs, as in `spec.addresses`."""
     assigned: int
+    """Number of addresses that Services have."""
     available: int
+    """Number of free addresses, at most 2^63 - 1."""
     used_percent: float
+    """The assigned addresses, in percent of all."""
     auto_assign: bool
+    """True if Services get its addresses without asking for them."""
     families: tuple[FamilyLine, ...] = ()
+    """The same numbers for IPv4 and IPv6; empty until the controller has counted them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,11 +145,17 @@ class ControllerLine:
     """One pod of the controller, which allocates the VIPs."""
 
     pod: str
+    """Name of the pod."""
     node: str
+    """The node on which the pod runs."""
     ready: bool
+    """True if the pod is ready."""
     leading: bool
+    """True if this controller allocates the addresses now."""
     error: str
+    """The reason if the pod did not respond."""
     version: str = ""
+    """Crier's version; "" if the pod did not respond."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,9 +163,11 @@ class VersionLine:
     """One version of Crier, and how many pods run it."""
 
     version: str
-    """Empty for pods that did not respond, or that are MetalLB's."""
+    """The version; "" for pods that did not respond, or that are MetalLB's."""
     speakers: int
+    """Number of speakers that run it."""
     controllers: int
+    """Number of controllers that run it."""
 
 
 # ------------------------------------------------------------------------------------------------ nodes

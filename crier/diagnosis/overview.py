@@ -42,13 +42,21 @@ class Problem:
     """The result of a check (a `Finding`), in the form that the JSON of `crier status` has."""
 
     severity: StatusSeverity
+    """An `error` makes the exit status 1.  `info` is a hint, and no problem."""
     about: str
+    """What is affected, such as nodes or an address; otherwise the check's name."""
     text: str
+    """What is wrong, with the evidence."""
     remedy: str = ""
+    """What to do; "" if nothing needs to be done."""
     addresses: tuple[str, ...] = ()
+    """The VIPs that it affects."""
     check: str = ""
+    """Name of the check in `crier doctor`."""
     command: str = ""
+    """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
     grade: str = ""
+    """How sure the cause is: `seen`, `follows` or `possible`."""
 
     @classmethod
     def of(cls, finding: Finding) -> Problem:
@@ -90,15 +98,21 @@ class Overview:
     at: str
     """Time at which the cluster was read, as text (RFC 3339)."""
     namespace: str
+    """The namespace in which Crier runs."""
     nodes: tuple[NodeLine, ...]
+    """Each node that the API server or gossip knows."""
     pools: tuple[PoolLine, ...]
+    """The IPAddressPools."""
     vips: tuple[VipLine, ...]
+    """Each address of a Service that Crier serves."""
     controllers: tuple[ControllerLine, ...]
+    """The pods of the controller."""
     moves: tuple[Move, ...]
     """The last changes of the nodes that announce Services, the newest first."""
     outages: tuple[Outage, ...] = field(default=(), kw_only=True)
     """The times in which no node served a Service."""
     problems: tuple[Problem, ...]
+    """One entry for each cause, the most important first."""
     versions: tuple[VersionLine, ...] = ()
     """The versions that run, the newest first.  There are several during an update."""
     unchecked: tuple[str, ...] = ()

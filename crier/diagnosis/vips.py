@@ -28,11 +28,17 @@ class Cause:
     """Why a VIP does not work: a `Finding` in the form that the JSON of `crier status` has."""
 
     about: str
+    """The faulty node, host or object; "" if the cause names none."""
     text: str
+    """What is wrong."""
     remedy: str
+    """What to do, perhaps with a shell command at its end."""
     check: str = ""
+    """`duplicates` for an address conflict; otherwise ""."""
     detail: str = ""
+    """The evidence, and the possible causes."""
     grade: str = ""
+    """How sure the cause is: `seen`, `follows` or `possible`."""
 
     @classmethod
     def of(cls, finding: Finding) -> Cause:
@@ -45,8 +51,11 @@ class VipLine:
     """One VIP with its Services, its owner and its health, as a row of the table of VIPs."""
 
     address: str
+    """The IP address."""
     services: tuple[str, ...]
+    """The Services that have it, as `namespace/name`."""
     pool: str
+    """Name of its IPAddressPool; "" if it is in none."""
     protocols: tuple[str, ...]
     """The protocols that announce the VIP now: `layer2`, `bgp` or both; `node` for a node's own address."""
     owner: str
@@ -62,7 +71,9 @@ class VipLine:
     bgp_nodes: tuple[str, ...]
     """Nodes that have sent its route to a BGP peer.  BGP does not say whether the peer accepts it."""
     health: Health
+    """Whether clients reach it, by what the speakers have observed."""
     note: str
+    """What is wrong or unusual, in a few words; "" if nothing is."""
     shares: Mapping[str, float] = field(default_factory=dict)
     """The part of the connections that each node serves; empty without layer 2 balancing."""
     seen: str = ""

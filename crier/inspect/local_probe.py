@@ -19,7 +19,9 @@ class Answer:
     """The hosts that replied to the ARP requests or neighbor solicitations for one address."""
 
     address: str
+    """The address that was asked for."""
     macs: tuple[str, ...]
+    """The MAC address in each reply."""
     problem: str = ""
     """Why the request could not be sent; "" if it was."""
     nodes: tuple[str, ...] = ()

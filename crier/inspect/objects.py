@@ -70,24 +70,35 @@ class Event:
     """A core/v1 Event."""
 
     namespace: str
+    """Namespace of the Event object."""
     name: str
+    """Name of the Event object."""
     about_kind: str
+    """Kind of the object that the Event is about, such as `Service`."""
     about: str
     """The object that the Event is about: `namespace/name`, or `name` if it is cluster-scoped."""
     type: str
+    """`Normal` or `Warning`."""
     reason: str
+    """What has happened, in one word, such as `IPAllocated`."""
     message: str
+    """The text for people, cut to 2,048 characters."""
     count: int
+    """Number of occurrences."""
     first: str
+    """Time of the first occurrence (RFC 3339)."""
     last: str
-    """Times of the first and the last occurrence, in RFC 3339."""
+    """Time of the last occurrence (RFC 3339)."""
     component: str
+    """`metallb-controller` or `metallb-speaker`."""
     host: str
+    """The node of the program that wrote it; "" if the Event names none."""
     revision: int = 0
     """The resource version, by which Events of the same second are sorted; 0 if it is not a number."""
     facts: Mapping[str, str] = field(default_factory=dict)
     """The annotations of Crier, such as the node that announces a Service."""
     about_uid: str = ""
+    """UID of the object that the Event is about."""
 
     @classmethod
     def decode(cls, data: bytes) -> Event:

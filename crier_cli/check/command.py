@@ -106,12 +106,17 @@ class Finding:
     """One mistake in the input, with its place and its fix."""
 
     file: str
+    """Path of the file; `-` for standard input."""
     line: int
+    """Line of the mistake, from 1."""
     severity: str
     """`error` or `warning`."""
     object: str
+    """Kind and name of the object; "" if the mistake is in no object."""
     cause: str
+    """What is wrong."""
     fix: str
+    """What to do."""
 
 
 @dataclass(slots=True)
@@ -594,8 +599,11 @@ class Checked:
     objects: int
     """Number of objects that were checked."""
     errors: int
+    """Number of findings that are errors.  Any error makes the exit status 1."""
     warnings: int
+    """Number of findings that are warnings."""
     findings: list[Finding]
+    """The mistakes, sorted by file and line."""
 
 
 def main(argv: list[str]) -> int:

@@ -51,8 +51,11 @@ class Drained:
     """The result of `crier drain`."""
 
     node: str
+    """The node to drain."""
     complete: bool
+    """True if the node is drained: all addresses have moved, or `--force` was given."""
     moved: tuple[Moved, ...]
+    """The addresses that have left the node."""
     stuck: tuple[Stuck, ...]
     """Addresses that are still on the node, and why."""
     connections: int | None = None

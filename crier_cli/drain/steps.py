@@ -51,13 +51,17 @@ class Moved:
     """The result of moving the addresses of some Services to another node."""
 
     addresses: tuple[str, ...]
+    """The addresses that move together: all of one Service, and of the Services that share one of them."""
     services: tuple[str, ...]
+    """The Services that have them, as `namespace/name`."""
     before: str
+    """The node that had the addresses.  If several announced them by BGP, their names with commas."""
     after: str
     """The node that has the addresses after the move.  If only BGP announces them: all nodes that announce
     them.
     """
     seconds: float
+    """Time until the speakers confirmed the move."""
     unverified: str = ""
     """Why the move could not be checked; "" if it was checked."""
 
@@ -71,8 +75,11 @@ class Stuck:
     """Addresses that did not move."""
 
     addresses: tuple[str, ...]
+    """The addresses that did not move."""
     services: tuple[str, ...]
+    """The Services that have them, as `namespace/name`."""
     why: str
+    """The reason."""
 
 
 # ------------------------------------------------------------------------------------------- the Node

@@ -47,6 +47,7 @@ class Verification(Report):
     """The result of `crier verify`."""
 
     seconds: float
+    """Duration of the whole test."""
 
 
 def main(argv: list[str]) -> int:

@@ -70,12 +70,17 @@ class Step:
     """One step of the path with its result: a `Finding` in the form that the JSON of `crier why` has."""
 
     step: str
+    """Name of the step, such as `allocation`, or of a check of `crier doctor`."""
     state: State
+    """The result of the step."""
     text: str
+    """What was found."""
     remedy: str = ""
+    """What to do; "" if nothing needs to be done."""
     grade: str = ""
+    """How sure the cause is: `seen`, `follows` or `possible`; "" if nothing was found."""
     command: str = ""
-    """The command with which the remedy ends."""
+    """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
 
     @classmethod
     def of(cls, finding: Finding, cause: Finding) -> Step:
@@ -89,15 +94,21 @@ class Explanation:
     """The result of `crier why`."""
 
     service: str
+    """The Service, as `namespace/name`."""
     addresses: tuple[str, ...]
+    """The addresses in the Service's status."""
     owner: str
+    """The node that should get the packets in layer 2; "" if there is none."""
     steps: tuple[Step, ...]
+    """The result of each stage on the path from a client to the pods."""
     nodes: tuple[NodeRole, ...]
     """The nodes in election order, best first."""
     vips: tuple[VipLine, ...]
+    """The health of each address, as in `crier status`."""
     answers: tuple[Answer, ...]
     """The hosts that replied to this machine's ARP or NDP requests."""
     events: tuple[str, ...]
+    """The last five Events about the Service, each as time, reason and message."""
     verdict: Verdict = "unconfirmed"
     """`works` only with proof from where a client is.  `partial` and `broken` are faults."""
     conclusion: str = ""
@@ -105,7 +116,7 @@ class Explanation:
     remedy: str = ""
     """The next step: it ends the fault or, if there is none, tests from elsewhere."""
     command: str = ""
-    """The command with which the remedy ends."""
+    """The shell command with which `remedy` ends, ready to paste; "" if there is none."""
     grade: Grade | Literal[""] = ""
     """How well the cause in the conclusion is known; "" if it names no fault."""
     untested: tuple[str, ...] = ()

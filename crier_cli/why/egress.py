@@ -42,6 +42,7 @@ class SourcePorts:
     """One node's SNAT source ports for an address, and its evidence of replies."""
 
     address: str
+    """The Service's address from which the pods send."""
     ports: int
     """The number of source ports that the node has for new flows."""
     used_ports: int
@@ -67,11 +68,13 @@ class Sender:
     """A node with pods of a Service that has `crier.dev/egress`."""
 
     node: str
+    """Name of the node."""
     pods: tuple[str, ...]
     """The pods that send from the Service's addresses."""
     waiting: tuple[str, ...]
     """The pods that will: they have no IP address yet, or the node has no ports."""
     addresses: tuple[SourcePorts, ...]
+    """The node's source ports and replies, for each address of the Service."""
     problems: tuple[str, ...]
     """The kinds of the node's problems, such as `no_path`. The steps named `egress` explain them."""
 

@@ -26,9 +26,11 @@ class NodeRole:
     """The role of one node for the Service."""
 
     node: str
+    """Name of the node."""
     rank: int
     """Place in the election, from 1; 0 if the node is not a candidate."""
     reachable: bool
+    """True if most speakers reach its speaker by gossip."""
     answers: bool
     """True if the node's speaker responds to ARP or NDP for the address."""
     objection: str

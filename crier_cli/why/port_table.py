@@ -44,8 +44,11 @@ class PortRow:
     """The outcomes of one port of one address.  An empty outcome means that there was no test."""
 
     address: str
+    """An address of the Service."""
     protocol: str
+    """`TCP`, `UDP` or `SCTP`."""
     port: int
+    """The Service's port."""
     this_machine: Outcome = ""
     """The connections of the machine on which `crier` runs."""
     clients: Outcome = ""

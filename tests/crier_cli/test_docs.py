@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import shlex
 import subprocess
@@ -10,22 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from crier.diagnosis.history import Move, Outage
-from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, SessionLine, VersionLine
-from crier.diagnosis.overview import Overview, Problem
-from crier.diagnosis.vips import Cause, VipLine
-from crier.inspect.local_probe import Answer
-from crier.inspect.objects import Event
-from crier_cli import rebalance, undrain
 from crier_cli.common.command import Exit
-from crier_cli.doctor import Check, Report
-from crier_cli.drain import command as drain
-from crier_cli.drain.steps import Moved, Stuck
 from crier_cli.main import verbs
-from crier_cli.simulate import Shift, Simulation
-from crier_cli.verify import command as verify
-from crier_cli.why import command as why
-from crier_cli.why.egress import Sender, SourcePorts
 from tests.crier_cli.command import TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
 
@@ -82,21 +67,6 @@ def test_a_kubectl_command(stage: Stage, command: str) -> None:
 def test_every_verb_is_documented() -> None:
     told = set(re.findall(r"^\| `crier ([a-z-]+)|, `crier ([a-z-]+)", TEXT, re.MULTILINE))
     assert {one or other for one, other in told} == set(verbs())
-
-
-@pytest.mark.parametrize(
-    "record",
-    [
-        Overview, VersionLine, NodeLine, SessionLine, PoolLine, FamilyLine, VipLine, ControllerLine, Move,
-        Outage, Problem, Cause, why.Explanation, why.Step, why.NodeRole, Answer, Event, Simulation, Shift,
-        drain.Drained, undrain.Undrained, Moved, rebalance.Rebalanced, rebalance.Planned, Stuck, Report,
-        Check, verify.Verification, Sender, SourcePorts,
-    ],
-)  # fmt: skip
-def test_every_json_field_is_documented(record: type) -> None:
-    described = DOCUMENT.with_name("json.md").read_text(encoding="utf-8")
-    missing = [each.name for each in dataclasses.fields(record) if f"`{each.name}`" not in described]
-    assert missing == []
 
 
 @pytest.mark.parametrize("status", list(Exit))

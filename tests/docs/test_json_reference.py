@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import json
 from collections.abc import Iterator
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from pathlib import Path
 
 import pytest
@@ -47,9 +47,13 @@ def test_the_reference_has_the_keys_of_crier_check(
     assert list(json.loads(capsys.readouterr().out)) == ["apiVersion", "kind", *list_fields("Check")]
 
 
-def test_each_meaning_belongs_to_a_field() -> None:
-    forms = [form for _, form in REFERENCE.DOCUMENTS.values()]
-    for form in forms:  # the list grows meanwhile
-        list(REFERENCE.table(form, forms))
-    known = {f"{form.__name__}.{field.name}" for form in forms for field in fields(form)}
-    assert set(REFERENCE.MEANINGS) <= known
+@dataclass
+class HalfDescribed:
+    described: int
+    """Number of things."""
+    bare: int
+
+
+def test_the_generator_refuses_a_field_without_a_meaning() -> None:
+    with pytest.raises(SystemExit, match=r"HalfDescribed\.bare needs a docstring"):
+        list(REFERENCE.table(HalfDescribed, []))

@@ -23,6 +23,7 @@ class Route:
     """The BGP sessions with one peer that carry a route to one address."""
 
     address: str
+    """An address of the Service."""
     peer: str
     """Name of the BGPPeer."""
     nodes: tuple[str, ...]
@@ -38,11 +39,13 @@ class Announcement:
     """The addresses of a Service, and who announces them."""
 
     addresses: tuple[str, ...]
+    """The Service's addresses."""
     layer2: tuple[str, ...] = ()
     """The nodes that may respond to ARP and NDP, in the order of MetalLB's election.  With MetalLB the first
     one responds; Crier may later choose another one.
     """
     bgp: tuple[Route, ...] = ()
+    """The routes to its addresses, for each BGP peer."""
 
     @property
     def nodes(self) -> frozenset[str]:
@@ -54,10 +57,13 @@ class ServiceAnnouncement:
     """One Service before and after the migration."""
 
     service: str
+    """The Service, as `namespace/name`."""
     has_endpoints: bool
     """If false, nothing announces the Service. Both sides then assume that it has pods on all nodes."""
     before: Announcement
+    """What MetalLB announces now."""
     after: Announcement
+    """What Crier would announce."""
 
 
 class Explainer(Protocol):

@@ -62,8 +62,11 @@ class Deletion:
     """An object that the migration deletes."""
 
     kind: str
+    """Kind of the object."""
     namespace: str
+    """Its namespace; "" if it is cluster-scoped."""
     name: str
+    """Its name."""
     origin: Origin
     """`metallb` and `frr-k8s` ship the object or write it; `user` stands for all other objects."""
 

@@ -38,8 +38,11 @@ class ClusterFinding:
     severity: Literal["error", "warning"]
     """An `error` can harm a Service or an object of yours, unless you follow `fix`."""
     object: str
+    """Kind and name of what it concerns, such as `DaemonSet speaker`."""
     cause: str
+    """What stands in the way, or would change."""
     fix: str
+    """What to do."""
 
 
 def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[ClusterFinding]:

@@ -33,11 +33,17 @@ class ServiceChange:
     """A Service whose clients would notice the migration."""
 
     service: str
+    """The Service, as `namespace/name`."""
     change: Literal["loses", "moves", "gains", "unannounced"]
-    """`unannounced`: the Service keeps its addresses, but the LAN or a BGP peer no longer learns of one."""
+    """What happens to its addresses.  `unannounced`: they stay, but the LAN or a BGP peer no longer learns of
+    one.
+    """
     before: tuple[str, ...]
+    """Its addresses now."""
     after: tuple[str, ...]
+    """Its addresses after the migration."""
     why: str
+    """The reason for the change."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -47,6 +47,9 @@ class Installation:
     """How MetalLB was installed, and how to migrate it."""
 
     tool: Tool = Tool.UNKNOWN
+    """The installer.  `other` is a program for which there are no steps; `unknown` means no MetalLB workload
+    was found.
+    """
     version: str = ""
     """The tag of MetalLB's image."""
     release: str = ""

@@ -53,9 +53,13 @@ class Preflight:
     services: int
     """Number of Services of type LoadBalancer that Crier would serve."""
     changes: tuple[ServiceChange, ...]
+    """The Services whose clients would notice the migration."""
     findings: tuple[ClusterFinding, ...]
+    """What you must know or do before the migration, the errors first."""
     installation: Installation
+    """How MetalLB was installed, and the steps that migrate it."""
     not_checked: tuple[str, ...]
+    """What the prediction cannot cover."""
     announcements: tuple[ServiceAnnouncement, ...]
     """Each Service that MetalLB serves or Crier would serve."""
     deletions: tuple[Deletion, ...]
