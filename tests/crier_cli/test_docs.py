@@ -1,4 +1,4 @@
-"""Runs every command in docs/cli.md, and checks that the output has every field that the document names."""
+"""Runs every command in the guide to `crier`, and checks its reference for completeness."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ from crier_cli.main import verbs
 from tests.crier_cli.command import TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
 
-DOCUMENT = Path(__file__).parents[2] / "docs" / "cli.md"
-TEXT = DOCUMENT.read_text(encoding="utf-8")
+DOCS = Path(__file__).parents[2] / "docs"
+GUIDE = (DOCS / "cli.md").read_text(encoding="utf-8")
+REFERENCE = (DOCS / "cli-reference.md").read_text(encoding="utf-8")
 COMMANDS = [
     line
-    for block in re.findall(r"^```sh\n(.*?)^```", TEXT, re.DOTALL | re.MULTILINE)
+    for block in re.findall(r"^```sh\n(.*?)^```", GUIDE + REFERENCE, re.DOTALL | re.MULTILINE)
     for line in block.splitlines()
     if line
 ]
@@ -64,11 +65,11 @@ def test_a_kubectl_command(stage: Stage, command: str) -> None:
         )
 
 
-def test_every_verb_is_documented() -> None:
-    told = set(re.findall(r"^\| `crier ([a-z-]+)|, `crier ([a-z-]+)", TEXT, re.MULTILINE))
-    assert {one or other for one, other in told} == set(verbs())
+def test_every_subcommand_is_documented() -> None:
+    # The first cell of a row names one subcommand, or two with a comma.
+    assert set(re.findall(r"(?:^\||,) `crier ([a-z-]+)", REFERENCE, re.MULTILINE)) == set(verbs())
 
 
 @pytest.mark.parametrize("status", list(Exit))
 def test_every_exit_status_is_documented(status: Exit) -> None:
-    assert f"| {status.value} |" in TEXT
+    assert f"| {status.value} |" in REFERENCE
