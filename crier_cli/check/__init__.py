@@ -1,4 +1,5 @@
 """`crier check`: finds mistakes in manifests before they are applied, without a cluster.
 
+`command.py` reads the files, and `checker.py` examines their objects with the help of the other modules.
 `preflight/` is `crier check --cluster`, which predicts what a migration from MetalLB to Crier would change.
 """

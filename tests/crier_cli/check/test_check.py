@@ -11,7 +11,8 @@ import pytest
 import yaml
 
 from crier.kube.model.annotations import CRIER_EQUIVALENTS, ON_ANY_KIND
-from crier_cli.check.command import Checker, Finding
+from crier_cli.check.checker import Checker
+from crier_cli.check.manifests import Finding
 from crier_cli.main import main
 
 ROOT = Path(__file__).parents[3]

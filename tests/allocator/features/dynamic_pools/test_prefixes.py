@@ -12,7 +12,7 @@ from allocator.features.dynamic_pools.prefixes import choose_prefixes
 from crier.kube.model.dynamic_pools import DynamicState, LanReport, PoolReport, decode_report, encode
 from crier.kube.model.pool import read_pools
 from crier.policy.dynamic_pools import resolve_pools
-from crier_cli.check.command import Checker
+from crier_cli.check.checker import Checker
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
 
 ONE, TWO, LOCAL = (IPv6Network(f"{each}::/64") for each in ("2001:db8:1", "2001:db8:2", "fd00:1"))
