@@ -31,6 +31,7 @@ from crier.diagnosis.checks import (
     ports,
     programs,
     return_path,
+    routes,
     serving,
 )
 from crier.diagnosis.checks.survey import DeclaredCheck, Survey
@@ -53,6 +54,7 @@ ALL_CHECKS: Final = tuple(
         failover,
         nodes,
         hosts,
+        routes,
         kernel,
         serving,
         placement,

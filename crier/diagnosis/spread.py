@@ -18,9 +18,9 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import cache
 from itertools import accumulate
-from typing import NamedTuple
 
 from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.vips import NODE_PROTOCOL, VipLine
 from crier.election.candidate_list import Candidates, Tiers
@@ -29,15 +29,6 @@ from crier.election.cluster_state import group_by_service
 from crier.election.moves import GroupMember, find_move, find_ready_nodes
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
-
-
-class Mobility(NamedTuple):
-    """The size of a group, and where it may go.  Groups with equal values are interchangeable."""
-
-    size: int
-    """Number of addresses, which move together."""
-    nodes: frozenset[str]
-    """The nodes that may have them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,78 +175,6 @@ def _find_tiers(report: SpeakerVip) -> Tiers:
 def _find_preferred(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
     """Return the usable nodes that the L2Advertisements prefer most for a VIP."""
     return next(filter(None, (tier.intersection(usable) for tier in tiers)), frozenset())
-
-
-def spread_evenly(
-    vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed_counts: Mapping[str, int]
-) -> dict[AddressGroup, str]:
-    """Return a node for each group, so that no series of moves can make the numbers of VIPs more equal.
-
-    `vips`: the present node of each group.  `fixed_counts`: the number of VIPs on each node that cannot move.
-    """
-    load = Counter(fixed_counts)
-    groups_on: dict[str, dict[Mobility, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
-    for group, (node, mobility) in vips.items():
-        load[node] += mobility.size
-        groups_on[node][mobility].append(group)
-    for mobility in {mobility for _, mobility in vips.values()}:
-        load.update(dict.fromkeys(mobility.nodes, 0))
-    sizes = sorted({mobility.size for _, mobility in vips.values()})
-    while path := _find_move_chain(load, groups_on, sizes):
-        for source, mobility, target in path:
-            groups_on[target][mobility].append(groups_on[source][mobility].pop())
-            load[source] -= mobility.size
-            load[target] += mobility.size
-    return {
-        group: node
-        for node, by_mobility in groups_on.items()
-        for groups in by_mobility.values()
-        for group in groups
-    }
-
-
-def _find_move_chain(
-    load: Mapping[str, int],
-    groups_on: Mapping[str, Mapping[Mobility, list[AddressGroup]]],
-    sizes: Sequence[int],
-) -> list[tuple[str, Mobility, str]]:
-    """Return the shortest series of moves from a full node to an emptier one; [] if there is none.
-
-    For example, if no VIP of node a may move to c, a VIP moves from a to b, and another one from b to c.
-    """
-    least = min(load.values(), default=0)
-    for source in sorted(load, key=lambda node: (-load[node], node)):
-        for size in sizes:
-            # Moving `size` VIPs helps only if the two nodes differ by more than that.
-            if load[source] - least <= size:
-                continue
-            # Search breadth first.  For each reached node: the node before it, and the kind of group that
-            # moves from there.
-            reached: dict[str, tuple[str, Mobility] | None] = {source: None}
-            queue = [source]
-            for node in queue:
-                for mobility, groups in list(groups_on.get(node, {}).items()):
-                    if mobility.size != size or not groups:
-                        continue
-                    for target in sorted(
-                        mobility.nodes - reached.keys(), key=lambda name: (load[name], name)
-                    ):
-                        reached[target] = node, mobility
-                        queue.append(target)
-                        if load[source] - load[target] > size:
-                            return _trace_move_chain(reached, target)
-    return []
-
-
-def _trace_move_chain(
-    reached: Mapping[str, tuple[str, Mobility] | None], target: str
-) -> list[tuple[str, Mobility, str]]:
-    """Return the moves by which the breadth-first search of `_find_move_chain` has reached `target`."""
-    path = []
-    while step := reached[target]:
-        path.append((step[0], step[1], target))
-        target = step[0]
-    return path
 
 
 def uneven_vips(

@@ -1,4 +1,4 @@
-"""Checks the nodes' sysctls: IP forwarding, and the kernel limits that a large cluster needs.
+"""Checks the nodes' kernels: real-time priority, IP forwarding, and the limits that a large cluster needs.
 
 Each speaker (Crier's pod on a node) reports the values, which `survey.cluster.hosts` has by node.  The
 speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
@@ -30,6 +30,19 @@ RECEIVE_BUFFER: Final = 2 * 1024 * 1024
 def _advise_sysctl(settings: dict[str, int]) -> Remedy:
     command = shell("sysctl", *(f"{name}={value}" for name, value in settings.items()))
     return Remedy("add this to sysctl.conf, and run it, on each of these nodes", command)
+
+
+@check("realtime", ok="no speaker was refused real-time priority", needs=["hosts"])
+def realtime(survey: Survey) -> Iterator[Finding]:
+    """Report speakers to which the kernel has refused real-time scheduling priority."""
+    remedy = Remedy(
+        "give the speaker CAP_SYS_NICE; if it has it, the kernel gives pods none (CONFIG_RT_GROUP_SCHED), "
+        "and a larger CPU request helps on a busy node"
+    )
+    hint = Finding("hint", "the speaker has no real-time priority", remedy, grade="seen")
+    return merge_findings(
+        "Node", ((node, hint) for node, host in survey.cluster.hosts.items() if host.realtime_refused)
+    )
 
 
 @check("forwarding", ok="every node forwards packets to its pods", needs=["hosts"])

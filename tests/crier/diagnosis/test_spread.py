@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 
 from crier.diagnosis.address_groups import AddressGroup
 from crier.diagnosis.checks.vip.all_vips import vip_lines
+from crier.diagnosis.even_counts import Mobility, spread_evenly
 from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
-from crier.diagnosis.spread import Mobility, spread_evenly, uneven_vips
+from crier.diagnosis.spread import uneven_vips
 from crier.inspect.cluster import ClusterState
 from tests.crier_cli.builders import NODES, avoid, cluster, cordon
 from tests.speaker.controlplane.builders import endpoint, slice_of

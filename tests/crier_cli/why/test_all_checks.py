@@ -73,7 +73,7 @@ ERRORS: dict[str, Callable[[], ClusterState]] = {
     "egress.unready": lambda: replace(
         sending(has_component=True), slices=(slice_of("web", endpoint("iris1", ready=False)),)
     ),
-    "hosts.subnet_edges": lambda: with_host(
+    "routes.subnet_edges": lambda: with_host(
         cluster({"web": ("10.20.30.0",)}), "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),)
     ),
     "nodes.same_address": lambda: with_same_address(cluster(answering={WEB: NODES})),

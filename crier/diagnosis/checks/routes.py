@@ -1,0 +1,217 @@
+"""Checks that the VIPs (addresses of Services) fit the subnets and routes of the nodes.
+
+For example, a pool has 198.51.100.0/28, but the nodes are in 192.0.2.0/24 and have no default route.  A node
+then replies to ARP for 198.51.100.1, but cannot send a packet back to a client in that subnet.
+
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
+`cluster.hosts` has each node's main routing table, which its speaker (Crier's pod there) reports.  In layer
+2, a VIP's candidates are the nodes that may announce it, and its owner is the one that does.
+
+A finding's `grade` says how sure its cause is: `follows` (the configuration proves it) or `possible` (it is a
+guess).  `explains` names the symptoms, found by other checks, that the fault causes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import ip_network
+
+from crier.diagnosis.checks.hosts import CONTAINER_INTERFACE, find_without_strict_arp
+from crier.diagnosis.checks.survey import Survey, check
+from crier.diagnosis.checks.vip.unannounced import add_command
+from crier.diagnosis.finding import Finding, Symptom, named
+from crier.diagnosis.observer import try_parse
+from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix
+from crier.diagnosis.vips import VipLine
+from crier.inspect.speaker_documents import HostDocument, KernelRoute
+from crier.kube.model.addresses import Network
+from crier.ops.remedies import Remedy, edit, edit_service, shell
+from crier.ops.subnet_edge import subnet_edge
+from crier.ops.text import some
+from crier.policy.network_policy import is_within
+
+
+def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
+    """Return the route of each node to each network.
+
+    Routes to a single address are left out, because kube-proxy and dummy interfaces create one to the VIP.
+    """
+    texts: dict[str, dict[str, KernelRoute]] = {}
+    for node, host in survey.cluster.hosts.items():
+        for route in host.routes:
+            texts.setdefault(route.network, {}).setdefault(node, route)
+    networks = {}
+    for text, routes in texts.items():
+        with suppress(ValueError):
+            networks[ip_network(text)] = routes
+    return {network: routes for network, routes in networks.items() if network.num_addresses > 1}
+
+
+@check("routes", ok="every VIP is in a subnet of the nodes that may announce it", needs=["hosts"])
+def routes_back(survey: Survey) -> Iterator[Finding]:
+    """Report layer 2 VIPs whose subnet a candidate node reaches only through a router, or not at all."""
+    # A VIP in the subnet of a symmetric routing gateway needs no route in the main table.
+    subnets = survey.cluster.gateway_subnets
+    in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
+    for best_routes, vips in _group_by_routes(survey, in_layer2):
+        # First, the nodes without any route to these VIPs.  A node that reports no routes at all is unknown.
+        others = (
+            (node, host)
+            for node, host in survey.cluster.hosts.items()
+            if host.routes and node not in best_routes
+        )
+        nodes_without_route = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
+        nodes_without_route = [node for node in nodes_without_route if not _cannot_serve(survey, node, vips)]
+        where, found = _find_affected(vips, nodes_without_route)
+        if found:
+            yield _explain_no_route(where, found)
+        # Second, the nodes whose best route to these VIPs goes through a router.
+        where, found = _find_affected(vips, [node for node, route in best_routes.items() if route.gateway])
+        if found:
+            text = (
+                f"{some(found)} is in no subnet of {some(where)}: a router needs an on-link route for it, "
+                "and replies to clients in its subnet go through a router, where a firewall may drop them"
+            )
+            subjects = named("Address", *found)
+            yield Finding(
+                "hint",
+                text,
+                Remedy(USE_NODE_SUBNET),
+                subjects,
+                grade="follows",
+                explains=Symptom.CLIENTS_FAIL,
+            )
+
+
+def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
+    """Return whether a node reports that it cannot serve these VIPs, and owns none.
+
+    Such a node gets no traffic for them, so it needs no route.  A speaker reports one fault for each network,
+    and names only one of the affected VIPs in it.
+    """
+    document = survey.cluster.documents.get(node)
+    if document is None or not document.cannot_serve:
+        return False
+    vips_in_faults = {fault.address for fault in document.cannot_serve}
+    return any(vip.address in vips_in_faults for vip in vips) and all(vip.owner != node for vip in vips)
+
+
+def _has_host_route(survey: Survey, host: HostDocument, vip: VipLine) -> bool:
+    """Return whether a node has a route to an address in the VIP's /24 or /64, such as a client or router.
+
+    A route to a VIP does not count, because kube-proxy and dummy interfaces create such routes.
+    """
+    vip_subnet = [f"{vip.address}/{64 if ':' in vip.address else 24}"]
+    targets = (route.network.partition("/")[0] for route in host.routes)
+    near = {target for target in targets if is_within(target, vip_subnet)}
+    return bool(near) and not near <= {each.address for each in survey.vips}
+
+
+def _group_by_routes(
+    survey: Survey, vips: Sequence[VipLine]
+) -> Iterator[tuple[Mapping[str, KernelRoute], list[VipLine]]]:
+    """Group the VIPs that match the same routes.  Yield each node's longest match, and the group's VIPs."""
+    routes = _read_routes(survey) if vips else {}
+    lengths = sorted({network.prefixlen for network in routes})
+    groups: dict[tuple[Network, ...], list[VipLine]] = {}
+    for vip in vips:
+        if address := try_parse(vip.address):
+            supernets = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
+            groups.setdefault(tuple(filter(routes.get, supernets)), []).append(vip)
+    for networks, group in groups.items():
+        # `networks` is sorted by prefix length, so a node's longest match overwrites its shorter ones.
+        yield {node: route for network in networks for node, route in routes[network].items()}, group
+
+
+def _find_affected(vips: Sequence[VipLine], nodes: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return those of `nodes` that may announce the VIPs, and the addresses that they may announce."""
+    # Test all nodes against the first VIP, and all VIPs against the first node.  All pairs would take too
+    # long.
+    where = sorted(filter(vips[0].candidates.__contains__, nodes))
+    affected = {*nodes}
+    found = [vip.address for vip in vips if vip.owner in affected or (where and where[0] in vip.candidates)]
+    return where or sorted(affected & {vip.owner for vip in vips}), found
+
+
+def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding:
+    """Return the finding for nodes without a route to the VIPs' subnet.
+
+    It is only a guess: speakers report only the main routing table, and the clients' addresses are unknown.
+    """
+    have = "have" if nodes[1:] else "has"
+    text = f"{some(nodes)} {have} no route back to clients in the subnet of {some(addresses)}"
+    return Finding(
+        "warning",
+        f"{text}, unless it is in another routing table",
+        Remedy(
+            f"look for a route to your clients; on {nodes[0]}", shell("ip", "route", "show", "table", "all")
+        ),
+        named("Address", *addresses),
+        grade="possible",
+        causes=("the pool is in no subnet of the nodes",),
+        explains=Symptom.VIP_UNREACHABLE,
+    )
+
+
+@check("routed-subnet", needs=["hosts"])
+def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
+    """Report VIPs that only BGP announces, although they are in a subnet of the nodes, where hosts
+    use ARP.
+    """
+    # With IPVS and without strictARP, the nodes' kernels reply to ARP for every VIP, so the hosts do get a
+    # reply.
+    if find_without_strict_arp(survey):
+        return
+    for best_routes, vips in _group_by_routes(
+        survey, [vip for vip in survey.vips if vip.protocols == ("bgp",)]
+    ):
+        subnets = [
+            route.network
+            for route in best_routes.values()
+            if not (
+                route.gateway or route.network.endswith("/0") or CONTAINER_INTERFACE.match(route.interface)
+            )
+        ]
+        if subnets:
+            addresses = [vip.address for vip in vips]
+            yield Finding(
+                "warning",
+                f"only BGP announces {some(addresses)}, but hosts in {subnets[0]} ask for it with "
+                f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
+                # The command creates an L2Advertisement for the pool.  "": for no Service in particular.
+                add_command(Fix.ADVERTISE, "", vips[0].pool, survey.cluster.namespace),
+                named("Address", *addresses),
+                grade="follows",
+                explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
+            )
+
+
+@check("subnets", ok="no VIP has a special meaning in its subnet", needs=["hosts"])
+def subnet_edges(survey: Survey) -> Iterator[Finding]:
+    """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
+    vips = survey.cluster.vips
+    for subnet, routes in _read_routes(survey).items():
+        # Only subnets to which a node is attached count, and no container networks.
+        if all(route.gateway or CONTAINER_INTERFACE.match(route.interface) for route in routes.values()):
+            continue
+        for edge in (subnet.network_address, subnet.broadcast_address):
+            # This is the warning text, or "" if the address is usable.
+            mistake = subnet_edge(edge, [subnet])
+            if mistake and (services := vips.get(str(edge))):
+                remedy = Remedy("request another address", edit_service(services[0]))
+                subjects = named("Address", str(edge))
+                yield Finding(
+                    "error",
+                    mistake,
+                    remedy,
+                    subjects,
+                    grade="follows",
+                    about=some(services),
+                    explains=Symptom.VIP_UNREACHABLE,
+                )
+            elif mistake and (pool := survey.pool_index.locate(edge)):
+                remedy = Remedy(
+                    f"remove {edge} from it", edit("ipaddresspool", survey.cluster.namespace, pool.name)
+                )
+                yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")

@@ -1,0 +1,99 @@
+"""Assigns groups of addresses to nodes, so that the nodes' numbers of addresses become as equal as possible.
+
+`spread.py` calls this for `crier rebalance`.  A group is the addresses that must move together, and each
+group may use only some nodes.  So a direct move is not always possible.  Say node-1 has four addresses that
+may go only to node-2, node-2 has two that may go anywhere, and node-3 has none.  Then an address moves from
+node-1 to node-2, and another one from node-2 to node-3.  The module repeats the search for such a chain of
+moves, like that for an augmenting path in a matching, until none is left.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, TypeAlias
+
+from crier.diagnosis.address_groups import AddressGroup
+
+
+class Mobility(NamedTuple):
+    """The size of a group, and where it may go.  Groups with equal values are interchangeable."""
+
+    size: int
+    """Number of addresses, which move together."""
+    nodes: frozenset[str]
+    """The nodes that may have them."""
+
+
+class _Hop(NamedTuple):
+    """One move in a chain: any group with this mobility goes from `source` to `target`."""
+
+    source: str
+    mobility: Mobility
+    target: str
+
+
+_GroupsByNode: TypeAlias = Mapping[str, Mapping[Mobility, list[AddressGroup]]]
+"""The groups that each node has, by their mobility."""
+
+
+def spread_evenly(
+    vips: Mapping[AddressGroup, tuple[str, Mobility]], fixed_counts: Mapping[str, int]
+) -> dict[AddressGroup, str]:
+    """Return a node for each group, so that no series of moves can make the nodes' loads more equal.
+
+    `vips` has the present node and the mobility of each group.  `fixed_counts` is the number of further
+    addresses on each node, which cannot move.
+    """
+    load = Counter(fixed_counts)
+    groups_on: dict[str, dict[Mobility, list[AddressGroup]]] = defaultdict(lambda: defaultdict(list))
+    for group, (node, mobility) in vips.items():
+        load[node] += mobility.size
+        groups_on[node][mobility].append(group)
+    for mobility in {mobility for _, mobility in vips.values()}:
+        load.update(dict.fromkeys(mobility.nodes, 0))  # empty nodes count, too
+    sizes = sorted({mobility.size for _, mobility in vips.values()})
+    while chain := _find_move_chain(load, groups_on, sizes):
+        for source, mobility, target in chain:
+            groups_on[target][mobility].append(groups_on[source][mobility].pop())
+            load[source] -= mobility.size
+            load[target] += mobility.size
+    return {
+        group: node
+        for node, by_mobility in groups_on.items()
+        for groups in by_mobility.values()
+        for group in groups
+    }
+
+
+def _find_move_chain(load: Mapping[str, int], groups_on: _GroupsByNode, sizes: Sequence[int]) -> list[_Hop]:
+    """Return a chain of moves from a full node to an emptier one; [] if there is none.
+
+    `load` is the number of addresses on each node.  All groups in a chain have the same size, so that the
+    nodes in its middle keep their load.
+    """
+    least = min(load.values(), default=0)
+    for source in sorted(load, key=lambda node: (-load[node], node)):
+        for size in sizes:
+            # Moving `size` addresses helps only if the two nodes differ by more than that.
+            if load[source] - least > size and (chain := _search_from(source, size, load, groups_on)):
+                return chain
+    return []
+
+
+def _search_from(source: str, size: int, load: Mapping[str, int], groups_on: _GroupsByNode) -> list[_Hop]:
+    """Return the shortest chain from `source` to a node that is empty enough, by breadth-first search."""
+    chains: dict[str, list[_Hop]] = {
+        source: []
+    }  # for each node that was reached, the moves to it, last first
+    queue = [source]
+    for node in queue:
+        for mobility, groups in groups_on.get(node, {}).items():
+            if mobility.size != size or not groups:
+                continue
+            for target in sorted(mobility.nodes - chains.keys(), key=lambda name: (load[name], name)):
+                chains[target] = [_Hop(node, mobility, target), *chains[node]]
+                queue.append(target)
+                if load[source] - load[target] > size:
+                    return chains[target]
+    return []
