@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, Final
 
 import msgspec
@@ -47,9 +47,10 @@ class Permission:
 
     verb: str
     resource: resources.Resource
-    in_own_namespace: bool
-    """True if it is needed only in Crier's namespace; False if it is needed in the whole cluster."""
     needed_by: str
+    _: KW_ONLY
+    in_own_namespace: bool = False
+    """True if it is needed only in Crier's namespace; False if it is needed in the whole cluster."""
     subresource: str = ""
     name: str = ""
 
@@ -57,22 +58,23 @@ class Permission:
         return f"{self.verb} {self.resource.plural}" + (f"/{self.subresource}" if self.subresource else "")
 
 
+_ASKING: Final = "every subcommand that asks speakers"
 PERMISSIONS: Final = (
     *(
-        Permission("list", each.resource, each.in_own_namespace, "every subcommand")
-        for each in SOURCES
-        if not each.optional
+        Permission("list", source.resource, "every subcommand", in_own_namespace=source.in_own_namespace)
+        for source in SOURCES
+        if not source.optional
     ),
-    Permission("list", resources.NETWORK_POLICIES, False, "doctor"),
-    *(Permission("list", kind, False, "doctor") for kind in WEBHOOK_KINDS),
-    Permission("list", resources.PODS, True, "every subcommand that asks speakers"),
-    Permission("get", resources.PODS, True, "every subcommand that asks speakers", "proxy"),
+    Permission("list", resources.NETWORK_POLICIES, "doctor"),
+    *(Permission("list", kind, "doctor") for kind in WEBHOOK_KINDS),
+    Permission("list", resources.PODS, _ASKING, in_own_namespace=True),
+    Permission("get", resources.PODS, _ASKING, in_own_namespace=True, subresource="proxy"),
     Permission(
-        "create", resources.SERVICE_ACCOUNTS, True, "every subcommand that asks speakers", "token", VIEWER
+        "create", resources.SERVICE_ACCOUNTS, _ASKING, in_own_namespace=True, subresource="token", name=VIEWER
     ),
-    Permission("get", resources.PODS, True, "support-bundle", "log"),
-    Permission("patch", resources.NODES, False, "drain, undrain"),
-    Permission("patch", resources.SERVICES, False, "rebalance", "status"),
+    Permission("get", resources.PODS, "support-bundle", in_own_namespace=True, subresource="log"),
+    Permission("patch", resources.NODES, "drain, undrain"),
+    Permission("patch", resources.SERVICES, "rebalance", subresource="status"),
 )
 
 
@@ -150,9 +152,9 @@ def print_checks(command: Command, report: Report) -> None:
 
 async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
-    found = (replace(each, check="permissions") for each in await check_permissions(command))
+    permissions = (replace(each, check="permissions") for each in await check_permissions(command))
     advice = (*without_pod_failover(cluster), *describe_bgp_failover(cluster))
-    checks = tuple(map(Check.of, (*found, *diagnose(cluster), *advice)))
+    checks = tuple(map(Check.of, (*permissions, *diagnose(cluster), *advice)))
     return Report(checks, count_states(checks))
 
 

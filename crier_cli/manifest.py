@@ -55,8 +55,10 @@ def main(argv: list[str]) -> int:
     is_pod = options.kind == "api-server"
     given = flag_names(argv)
     # Refuse the flag that belongs to the other kind of manifest.
-    if (other := "program" if is_pod else "image") in given:
-        Output(sys.stderr).say(f"crier manifest: --{other}: has no effect with {options.kind}; remove it")
+    if (foreign_flag := "program" if is_pod else "image") in given:
+        Output(sys.stderr).say(
+            f"crier manifest: --{foreign_flag}: has no effect with {options.kind}; remove it"
+        )
         return Exit.USAGE
     try:
         flags += _choose_defaults(flags, is_pod=is_pod)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
@@ -97,21 +98,23 @@ async def show(command: Command) -> Exit:
     vips = [vip for vip in vip_lines(cluster) if name is None or vip.pool == name]
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     of_nodes = tuple(line for line in _list_node_addresses(cluster) if name in (None, line.pool))
-    if command.options.json:
-        addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
-        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.read_errors), of_nodes))
-    else:
-        command.table(tables.pools_table(pools))
-        if name is not None:
-            rows = ((vip.address, tables.listed(vip.services)) for vip in vips)
-            command.table(Table("ADDRESS", "SERVICE", rows=rows))
-        if of_nodes:
-            command.table(_node_addresses_table(of_nodes))
-        if taken:
-            command.table(_taken_table(taken, cluster.at))
-        for plural, reason in cluster.read_errors.items():
-            command.say(f"cannot read {plural}: {reason}")
+    addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
+    result = Pools(list(pools), addresses, taken, dict(cluster.read_errors), of_nodes)
+    command.report("Pools", result, partial(_render, now=cluster.at))
     return Exit.PARTIAL if cluster.read_errors else Exit.OK
+
+
+def _render(command: Command, result: Pools, now: float) -> None:
+    command.table(tables.pools_table(result.pools))
+    if command.options.pool is not None:
+        rows = ((line.address, tables.listed(line.services)) for line in result.addresses)
+        command.table(Table("ADDRESS", "SERVICE", rows=rows))
+    if result.node_addresses:
+        command.table(_node_addresses_table(result.node_addresses))
+    if result.taken:
+        command.table(_taken_table(result.taken, now))
+    for plural, reason in result.gaps.items():
+        command.say(f"cannot read {plural}: {reason}")
 
 
 def _list_node_addresses(cluster: ClusterState) -> Iterator[NodeAddressLine]:

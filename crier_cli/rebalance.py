@@ -88,11 +88,8 @@ async def run(command: Command) -> Exit:
 
 
 async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]:
-    """Read the cluster, and find the moves.  Raises ApiError and CliError.
-
-    A VIP moves when its first candidate changes.  Just after a failover, the annotation still names the
-    failed node.  A move back to that node would change nothing, so this function waits until the controller
-    has written the new owner into the annotation.
+    """Read the cluster, and find the moves, once the last failover has settled.  Raises ApiError and
+    CliError.
     """
     deadline = trio.current_time() + command.options.move_timeout
     while True:
@@ -103,20 +100,29 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
             raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
         vips = vip_lines(cluster)
         moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
-        targets = {(address, move.after) for move in moves for address in move.group.addresses}
-        reports = (vip for document in cluster.documents.values() for vip in document.vips)
-        moving = {address for address, _ in targets}
-        first = {
-            (vip.address, vip.candidates[0]) for vip in reports if vip.address in moving and vip.candidates
-        }
-        # These nodes are the target of a move, but are the VIP's first candidate already.
-        waiting = {node for _, node in first & targets}
+        waiting = _find_unsettled_targets(cluster, moves)
         if not waiting or command.options.dry_run:
             return cluster, moves
         if trio.current_time() > deadline:
             text = f"other nodes still keep the VIPs of {', '.join(sorted(waiting))} after a failure"
             raise CliError(Exit.WRONG, f"{text}; try again")
         await trio.sleep(steps.POLL_INTERVAL)
+
+
+def _find_unsettled_targets(cluster: ClusterState, moves: tuple[Relocation, ...]) -> set[str]:
+    """Return the nodes to which a move would have no effect yet.
+
+    Say node-1 has failed and returned, and node-2 has taken over its VIP.  For a few seconds, the annotation
+    still names node-1, which therefore is the VIP's first candidate.  To write node-1 there again would
+    change nothing.  The controller must first write node-2.
+    """
+    targets = {address: move.after for move in moves for address in move.group.addresses}
+    return {
+        targets[vip.address]
+        for document in cluster.documents.values()
+        for vip in document.vips
+        if vip.address in targets and vip.candidates and vip.candidates[0] == targets[vip.address]
+    }
 
 
 async def rebalance(
@@ -131,11 +137,11 @@ async def rebalance(
     )
     if not moves:
         command.say("The VIPs are spread evenly.")
-        return Rebalanced(True, planned, (), ())
+        return Rebalanced(complete=True, planned=planned, moved=(), stuck=())
     if dry_run:
         rows = ((", ".join(p.addresses), ", ".join(p.services), p.before, p.after) for p in planned)
         command.table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
-        return Rebalanced(False, planned, (), ())
+        return Rebalanced(complete=False, planned=planned, moved=(), stuck=())
     moved: dict[Relocation, Moved] = {}
     stuck: list[Stuck] = []
     for move in moves:
@@ -168,10 +174,12 @@ async def _find_refusal(command: Command, cluster: ClusterState, move: Relocatio
         return ""
     # If the test fails through the present node, too, the cause is not the new node.  The Service may be
     # down, or a NetworkPolicy may refuse the nodes.
-    others = (
+    third_nodes = (
         each.node for each in cluster.speakers if each.document and each.node not in (move.before, move.after)
     )
-    failed -= await _test_node(command, cluster, service, sender=next(others, move.after), target=move.before)
+    failed -= await _test_node(
+        command, cluster, service, sender=next(third_nodes, move.after), target=move.before
+    )
     return f"test connections to {', '.join(sorted(failed))} through {move.after} fail" if failed else ""
 
 

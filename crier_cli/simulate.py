@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.election.candidates import ServiceDecision, find_only_nodes
@@ -112,10 +112,9 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     elect_after = {"cordon": elect_after_cordon, "drain": elect_after_drain, "fail": elect_after_failure}
     after = elect_after[action](before, node)
     planned_bgp_peers = planned_peers(cluster.bgp_statuses)
+    compare = _shift_by_cordon if action == "cordon" else _shift
     shifts = tuple(
-        (_shift_by_cordon if action == "cordon" else _shift)(
-            decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ())))
-        )
+        compare(decision, before, after, node, tuple(sorted(planned_bgp_peers.get(key, ()))))
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
@@ -179,6 +178,8 @@ def _shift_by_cordon(
     owner, view, key = before.owner(decision), after.view, decision.service
     slices = view.slices.get(key, ())
     ready_nodes, is_local = find_ready_nodes(slices), find_only_nodes(view.services[key], slices) is not None
+    # A substitute is a node that announces the Service, too, can serve it, and is neither cordoned nor
+    # unready.
     has_substitute = any(
         name in view.nodes and not view.nodes[name].leaving and after.speakers.judge(name).verdict
         for name in bgp_nodes
@@ -186,7 +187,11 @@ def _shift_by_cordon(
     )
     is_avoided = has_substitute and should_avoid(view.nodes[node], view.services[key], slices)
     bgp_after = tuple(name for name in bgp_nodes if name != node or not is_avoided)
-    outcome: Outcome = "stays" if owner else _compare(bgp_nodes, bgp_after) if bgp_nodes else "none"
+    outcome: Outcome = "none"
+    if owner:
+        outcome = "stays"
+    elif bgp_nodes:
+        outcome = _compare(bgp_nodes, bgp_after)
     why = before.why_no_owner(decision) if outcome == "none" else ""
     return Shift(key, decision.addresses, owner, owner, outcome, why, bgp_nodes, bgp_after)
 
@@ -198,32 +203,44 @@ def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str)
     """
     owners = {address: shift.after for shift in shifts for address in shift.addresses}
     counts = Counter(owners.values())
-    # For each address, the next node or why there is none.  Thousands of Services can share an address.
-    results: dict[str, tuple[str, str]] = {}
+    # Thousands of Services can share an address, and they all move with the first of them.
+    later_moves: dict[str, _LaterMove] = {}
     for shift in shifts:
         if not shift.after:
             yield shift
             continue
-        result = next((results[each] for each in shift.addresses if each in results), None)
-        if result is None:
-            result = _find_next_node(after, after.plan.decisions[shift.service], shift.after, counts)
-            if result[0]:
-                counts.update({shift.after: -len(shift.addresses), result[0]: len(shift.addresses)})
-        results |= dict.fromkeys(shift.addresses, result)
-        target, why_not = result
+        move = next((later_moves[address] for address in shift.addresses if address in later_moves), None)
+        if move is None:
+            move = _find_later_move(after, after.plan.decisions[shift.service], shift.after, counts)
+            if move.target:
+                counts.update({shift.after: -len(shift.addresses), move.target: len(shift.addresses)})
+        later_moves |= dict.fromkeys(shift.addresses, move)
         if shift.after != cordoned:
-            yield replace(shift, later=target)
+            yield replace(shift, later=move.target)
+        elif move.target:
+            yield replace(shift, after=move.target, outcome="moves")
         else:
-            yield replace(shift, after=target, outcome="moves") if target else replace(shift, why=why_not)
+            yield replace(shift, why=move.why_not)
 
 
-def _find_next_node(
+class _LaterMove(NamedTuple):
+    """The node to which the controller moves a Service's VIPs, or else why they stay."""
+
+    target: str = ""
+    why_not: str = ""
+
+
+def _find_later_move(
     election: Election, decision: ServiceDecision, owner: str, vip_counts: Counter[str]
-) -> tuple[str, str]:
-    """Return the node to which the controller moves a Service's VIPs, or else "" and why they stay."""
-    if (due := election.find_due_move(decision, owner)) is None:
-        return "", "its pods need this node" if decision.tiers else "a hash elects the owner"
-    return ("", due.why_not) if due.why_not else (due.move.rank_targets(vip_counts)[0], "")
+) -> _LaterMove:
+    if not decision.tiers:  # the speakers are in MetalLB's mode, and ignore the controller
+        return _LaterMove(why_not="a hash elects the owner")
+    due = election.find_due_move(decision, owner)
+    if due is None:
+        return _LaterMove(why_not="its pods need this node")
+    if due.why_not:
+        return _LaterMove(why_not=due.why_not)
+    return _LaterMove(target=due.move.rank_targets(vip_counts)[0])
 
 
 def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:

@@ -180,9 +180,9 @@ def logs_of(pod: ProgramPod) -> list[Log]:
         file = f"logs/{pod.name}" + (f".{container}" if len(pod.containers) > 1 else "")
         selected = f"&container={container}" if container else ""
         query = f"tailLines={LOG_LINES}&limitBytes={MAX_LOG}{selected}"
-        logs.append(Log(f"{file}.log", pod.name, query, True))
+        logs.append(Log(f"{file}.log", pod.name, query, required=True))
         if pod.restarts:
-            logs.append(Log(f"{file}.previous.log", pod.name, f"{query}&previous=true", False))
+            logs.append(Log(f"{file}.previous.log", pod.name, f"{query}&previous=true", required=False))
     return logs
 
 

@@ -148,11 +148,12 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
 
 def _find_addresses_that_avoid(cluster: ClusterState, node: str) -> set[str]:
     """Return the VIPs for which routers prefer other nodes even without a drain, as after a cordon."""
-    slices, found = group_by_service(cluster.slices), cluster.nodes.get(node)
+    slices, node_object = group_by_service(cluster.slices), cluster.nodes.get(node)
     return {
         address
         for address, keys in cluster.vips.items()
-        if found and all(should_avoid(found, cluster.services[key], slices.get(key, ())) for key in keys)
+        if node_object
+        and all(should_avoid(node_object, cluster.services[key], slices.get(key, ())) for key in keys)
     }
 
 
@@ -184,7 +185,8 @@ async def _restore(
                 return owner
         return await routes.check_announced(command, speakers, group, node, remaining)
 
-    peers, fault, seconds = result = await steps.wait_for_check(check, command.options.move_timeout)
+    result = await steps.wait_for_check(check, command.options.move_timeout)
+    peers, fault = result.names, result.fault
     # `fault` can be set without a failure, if the routes could not be checked because FRR runs the sessions.
     if result.failed:
         return Stuck(group.addresses, group.services, fault)
@@ -197,7 +199,7 @@ async def _restore(
         others = routes_before.list_other_nodes(group, node)
         before, after = ", ".join(others) or "no node", ", ".join(sorted({node, *others}))
         text = f"{node} announces it to {peers} again,"
-    move = Moved(group.addresses, group.services, before, after, round(seconds, 2), fault)
+    move = Moved(group.addresses, group.services, before, after, round(result.seconds, 2), fault)
     command.say(f"{group}: {text} {move.how}")
     return move
 

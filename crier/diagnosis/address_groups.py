@@ -32,8 +32,8 @@ def address_groups(cluster: ClusterState) -> tuple[AddressGroup, ...]:
             addresses.setdefault(service, []).append(address)
     # `shared.groups` yields the sets of Services that are linked by shared addresses, also indirectly.
     shared = SharedAddresses()
-    for service, found in addresses.items():
-        shared.put(service, tuple(found))
+    for service, service_addresses in addresses.items():
+        shared.put(service, tuple(service_addresses))
     groups = sorted(sorted(group) for group in shared.groups(cluster.vips))
     return tuple(
         AddressGroup(tuple(sorted(set(chain(*(addresses[service] for service in group))))), tuple(group))

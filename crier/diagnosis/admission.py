@@ -115,10 +115,10 @@ class Admissions:
         uncertain: list[NetworkPolicy] = []
         for policy, pods in self._policies.get(service.namespace, ()):
             # Only the policy's requirements about labels in the Service's selector can be decided.
-            known = [each for each in pods.requirements if each.key in service.selector]
-            if not all(each.matches(service.selector) for each in known):
+            decidable = [each for each in pods.requirements if each.key in service.selector]
+            if not all(each.matches(service.selector) for each in decidable):
                 continue
-            (certain if len(known) == len(pods.requirements) else uncertain).append(policy)
+            (certain if len(decidable) == len(pods.requirements) else uncertain).append(policy)
         ports = {port: None for each in self._slices.get(service.key, ()) for port in each.ports}
         return Admission(service, tuple(certain), tuple(uncertain), tuple(ports))
 

@@ -73,8 +73,11 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
     findings = _link_effects_to_causes(
         [finding for declared in ALL_CHECKS for finding in declared.run(survey)]
     )
-    order = get_args(Severity).index
-    return tuple(sorted(findings, key=lambda f: (order(f.severity), f.is_effect, -len(f.names("Address")))))
+    return tuple(sorted(findings, key=_by_importance))
+
+
+def _by_importance(finding: Finding) -> tuple[int, bool, int]:
+    return get_args(Severity).index(finding.severity), finding.is_effect, -len(finding.names("Address"))
 
 
 def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
@@ -89,13 +92,7 @@ def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
     # So the findings that explain nothing (C) are linked first, and B passes their subjects on to A
     # afterwards.
     for index, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
-        # For each subject or suspect of the effect: the index of the finding that explains the symptom there.
-        causes = {
-            subject: cause
-            for subject in (*effect.suspects, *effect.subjects)
-            for cause in reversed(causes_by_subject.get(subject, ()))  # the best cause overwrites the rest
-            if _can_cause(findings[cause], effect)
-        }
+        causes = _find_causes(effect, findings, causes_by_subject)
         if _is_explained(effect, causes):
             first = next(iter(causes.values()))
             # A merged finding has a remedy for each of its nodes or Services.  `with_remedy_for` picks one
@@ -116,6 +113,19 @@ def _index_causes(findings: Sequence[Finding]) -> dict[Subject, list[int]]:
             for subject in finding.subjects:
                 causes_by_subject.setdefault(subject, []).append(index)
     return causes_by_subject
+
+
+def _find_causes(
+    effect: Finding, findings: Sequence[Finding], causes_by_subject: Mapping[Subject, list[int]]
+) -> dict[Subject, int]:
+    """Return for each suspect and subject of `effect` the index of the best cause there."""
+    causes = {}
+    for subject in (*effect.suspects, *effect.subjects):
+        for index in causes_by_subject.get(subject, ()):
+            if _can_cause(findings[index], effect):
+                causes[subject] = index
+                break
+    return causes
 
 
 def _can_cause(cause: Finding, effect: Finding) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass, replace
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from crier.diagnosis.legacy_messages import read_announcement
 from crier.inspect.objects import Event
@@ -78,15 +78,17 @@ def _read_starts(events: Iterable[Event], owners: Mapping[str, str]) -> list[Mov
     starts: list[tuple[int, Move]] = []  # each with the resource version of its Event
     last_second: dict[str, str] = {}
     for event in events:
-        found = read_announcement(event) if event.reason == BEGAN else None
-        if found is None:
+        announced = read_announcement(event) if event.reason == BEGAN else None
+        if announced is None:
             continue
         last_second[event.about] = max(last_second.get(event.about, ""), event.first, event.last)
         for at in {event.first, event.last} - {""}:
             # The resource version dates only the Event's last occurrence.
             revision = event.revision if at == event.last else 0
             # `_add_predecessors` fills in `before`, which is "" here.
-            starts.append((revision, Move(at, event.about, found.node, found.protocol, "", found.why)))
+            starts.append(
+                (revision, Move(at, event.about, announced.node, announced.protocol, "", announced.why))
+            )
 
     def order(start: tuple[int, Move]) -> tuple[object, ...]:
         revision, move = start
@@ -140,21 +142,31 @@ def _count_second_owners(nodes: Sequence[str], owner: str) -> int:
     return 1 if len(nodes) == 1 else 0
 
 
+class _Occurrence(NamedTuple):
+    """The first or last time of an Event.  These sort by time, and within a second by resource version."""
+
+    at: str
+    revision: int
+    service: str
+    ends_outage: bool
+    why: str
+
+
 def outages(events: Iterable[Event]) -> tuple[Outage, ...]:
     """Return the periods in which no node served a Service, sorted by their start."""
-    # Each change is (time, resource version, Service, whether it ends an outage, reason).  `facts` are the
-    # Event's annotations.
-    changes = sorted(
-        (at, event.revision, event.about, event.reason in OUTAGE_END_REASONS, event.facts.get(WHY, ""))
+    occurrences = sorted(
+        _Occurrence(
+            at, event.revision, event.about, event.reason in OUTAGE_END_REASONS, event.facts.get(WHY, "")
+        )
         for event in events
         if event.reason in OUTAGE_START_REASONS | OUTAGE_END_REASONS
         for at in {event.first, event.last} - {""}
     )
     ongoing: dict[str, Outage] = {}
-    found = []
-    for at, _, service, is_end, why in changes:
-        if not is_end:
-            ongoing.setdefault(service, Outage(service, at, "", why))
-        elif service in ongoing:
-            found.append(replace(ongoing.pop(service), end=at))
-    return tuple(sorted([*found, *ongoing.values()], key=lambda outage: (outage.begin, outage.service)))
+    ended = []
+    for each in occurrences:
+        if not each.ends_outage:
+            ongoing.setdefault(each.service, Outage(each.service, begin=each.at, end="", why=each.why))
+        elif each.service in ongoing:
+            ended.append(replace(ongoing.pop(each.service), end=each.at))
+    return tuple(sorted([*ended, *ongoing.values()], key=lambda outage: (outage.begin, outage.service)))

@@ -115,10 +115,12 @@ class Observations:
     @property
     def responders(self) -> tuple[str, ...]:
         """The nodes whose speakers respond to ARP or NDP for the VIP, on at least one interface."""
-        found = (
-            node for node, each in self.reports.items() if each.answering and not each.missing_interfaces
+        nodes = (
+            node
+            for node, report in self.reports.items()
+            if report.answering and not report.missing_interfaces
         )
-        return tuple(sorted(found))
+        return tuple(sorted(nodes))
 
     @property
     def route_problem(self) -> str:
@@ -150,11 +152,8 @@ class Observations:
         """Return the seconds since a speaker's last self-check; None if there is no recent one."""
         if report.answered_at is None:
             return LEGACY_REPLY_AGE if report.answered_by else None
-        # A time of 0 means that there was no self-check.
+        if not report.answered_at:  # there was no self-check
+            return None
         age = max(0.0, self.now - report.answered_at)
-        return (
-            age
-            if report.answered_at
-            and age <= max(MAX_REPLY_AGE, VALID_ROUNDS * self.vip_count / SELF_CHECKS_PER_SECOND)
-            else None
-        )
+        seconds_per_round = self.vip_count / SELF_CHECKS_PER_SECOND
+        return age if age <= max(MAX_REPLY_AGE, VALID_ROUNDS * seconds_per_round) else None

@@ -197,33 +197,31 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
             continue
         document, why = speaker.document, speaker.why or WhyDocument(speaker.node)
         # The reports in `/why` follow newer self-checks, so they overwrite those in `/status`.
-        found = [*_correct_clock_skew(document.vips, document.time, cluster.at)]
-        for report in (*found, *_correct_clock_skew(why.vips, why.time, cluster.at)):
+        from_status = _correct_clock_skew(document.vips, document.time, cluster.at)
+        for report in (*from_status, *_correct_clock_skew(why.vips, why.time, cluster.at)):
             # `claimed_by` is the MAC address of a foreign host that also replies for the VIP.  Speakers learn
             # the nodes' MAC addresses by gossip, so one without gossip takes another node for such a host.
-            # That false conflict is removed here.
-            known = msgspec.structs.replace(report, claimed_by="") if report.claimed_by in macs else report
-            reports.setdefault(report.address, {})[speaker.node] = known
+            is_false_conflict = report.claimed_by in macs
+            corrected = msgspec.structs.replace(report, claimed_by="") if is_false_conflict else report
+            reports.setdefault(report.address, {})[speaker.node] = corrected
     return reports
 
 
 def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     """Return the state of each node's kube-proxy, with its time converted to this machine's clock.
 
-    If kube-proxy works on one node, it is expected on all.  If it works on none, a network plugin may have
-    replaced it.
+    `has_worked` in the result means that the node should have a kube-proxy.  If kube-proxy works on one node,
+    it is expected on all.  If it works on none, a network plugin may have replaced it.
     """
-    documents = cluster.documents
-    is_used = any(each.kube_proxy.state == "works" for each in documents.values())
-    is_configured = bool(cluster.surroundings.proxy_mode)
-    return {
-        node: KubeProxyStatus(
-            each.kube_proxy.state,
-            each.kube_proxy.at + (cluster.at - each.time if each.time else 0.0),
-            is_used or (is_configured and each.kube_proxy.has_worked),
-        )
-        for node, each in documents.items()
-    }
+    works_somewhere = any(document.kube_proxy.state == "works" for document in cluster.documents.values())
+    has_config_map = bool(cluster.surroundings.proxy_mode)
+    statuses = {}
+    for node, document in cluster.documents.items():
+        status = document.kube_proxy
+        clock_offset = cluster.at - document.time if document.time else 0.0  # older speakers report no time
+        is_expected = works_somewhere or (has_config_map and status.has_worked)
+        statuses[node] = KubeProxyStatus(status.state, status.at + clock_offset, has_worked=is_expected)
+    return statuses
 
 
 def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float) -> Iterable[SpeakerVip]:

@@ -32,12 +32,12 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
     _, pool_errors = read_pools(cluster.pools.values())
     if pool_errors:  # the controller uses an earlier version of that pool, whose addresses are unknown here
         oldest_valid = oldest_fresh
-    found: dict[str, str] = {}
+    overwritten: dict[str, str] = {}
     for event in cluster.events:
         service = cluster.services.get(event.about)
         if service is None or event.reason not in EVENT_REASONS or event.last < oldest_valid:
             continue
         # `find_own_addresses` returns the addresses in the status without those of the other load balancer.
         if event.last >= oldest_fresh or find_own_addresses(service, pools) != service.ingress_ips:
-            found[event.about] = f"another load balancer writes its status: {read_summary(event)}"
-    return found
+            overwritten[event.about] = f"another load balancer writes its status: {read_summary(event)}"
+    return overwritten

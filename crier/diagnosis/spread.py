@@ -72,7 +72,7 @@ def find_moves(
         if move is not None and move.targets:
             failed = {node for key in group.services for node in failed_targets.get((key, owner), ())}
             # A target whose test has failed comes last.  `crier rebalance` tests it again.
-            target = min(move.rank_targets(counts), key=failed.__contains__)
+            target = min(move.rank_targets(counts), key=lambda node: node in failed)
             due.append(Relocation(group, owner, target, is_due=True))
             counts.update({owner: -size, target: size})
         elif owner not in choices.leaving:

@@ -10,7 +10,7 @@ owner is the one of its candidate nodes that gets the packets.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -98,23 +98,15 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
     reports = observed.reports.values()
     owner = observed.serving_node or _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
-    protocols = []
-    if observed.serving_node:
-        protocols.append(NODE_PROTOCOL)
-    elif candidates or layer2:
-        protocols.append("layer2")
-    if observed.announced_by or observed.route_faults:
-        protocols.append("bgp")
+    interfaces = {name for report in reports if report.answering for name in report.interfaces or ()}
     return VipLine(
         address=observed.address,
         services=tuple(observed.services),
         pool=observed.pool,
-        protocols=tuple(protocols),
+        protocols=tuple(_list_protocols(observed, is_in_layer2=bool(candidates or layer2))),
         owner=owner,
         answering=observed.responders,
-        interfaces=tuple(
-            sorted({name for report in reports if report.answering for name in report.interfaces or ()})
-        ),
+        interfaces=tuple(sorted(interfaces)),
         answered_by=tuple(sorted({name for report in reports for name in report.answered_by})),
         candidates=candidates,
         bgp_nodes=tuple(observed.announced_by),
@@ -124,6 +116,15 @@ def make_vip_line(observed: Observations, layer2: Sequence[str], vip_health: Vip
         seen=vip_health.evidence,
         cause=Cause.of(vip_health.cause) if vip_health.cause else None,
     )
+
+
+def _list_protocols(observed: Observations, *, is_in_layer2: bool) -> Iterator[str]:
+    if observed.serving_node:
+        yield NODE_PROTOCOL
+    elif is_in_layer2:
+        yield "layer2"
+    if observed.announced_by or observed.route_faults:  # nodes have sent its route, or should have
+        yield "bgp"
 
 
 def _find_owner(observed: Observations, layer2: Sequence[str]) -> str:

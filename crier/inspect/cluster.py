@@ -194,27 +194,24 @@ class ClusterState:
 
         A speaker with a short view lists only unusual members, and says that it reaches the rest.
         """
-        # With `lacks_members`, a speaker's list is incomplete, so it says nothing about the members that it
-        # omits.
+        # With `lacks_members`, a speaker's list is incomplete, so it says nothing about omitted members.
         documents = {node: each for node, each in self.documents.items() if not each.lacks_members}
-        with_short_view = {node for node, each in documents.items() if each.reaches_others}
-        found: dict[str, Counter[SpeakerMember]] = {}
-        # For each member, the number of short views that list it.  A speaker's view of itself is not counted
-        # in `found`.
-        mentions = Counter[str]()
+        with_short_list = {node for node, document in documents.items() if document.reaches_others}
+        reports: dict[str, Counter[SpeakerMember]] = {}
+        short_lists_with = Counter[str]()  # for each member, the number of short lists that have it
         for node, document in documents.items():
             for member in document.members:
-                found.setdefault(member.name, Counter()).update([member] if member.name != node else [])
-                mentions[member.name] += node in with_short_view
-        # Each short view that omits a member reaches that member.  Add these votes to an existing "reachable"
-        # entry.
-        for name in {speaker.node for speaker in self.speakers} & found.keys():
-            if other_count := len(with_short_view) - mentions[name]:
-                default_view = SpeakerMember(name, state="alive", reachable=True)
-                found[name][next((each for each in found[name] if each.reachable), default_view)] += (
-                    other_count
-                )
-        return found
+                states = reports.setdefault(member.name, Counter())
+                if member.name != node:
+                    states[member] += 1
+                if node in with_short_list:
+                    short_lists_with[member.name] += 1
+        for name in {speaker.node for speaker in self.speakers} & reports.keys():
+            if omitted_by := len(with_short_list) - short_lists_with[name]:
+                usual_state = SpeakerMember(name, state="alive", reachable=True)
+                reachable_state = next((state for state in reports[name] if state.reachable), usual_state)
+                reports[name][reachable_state] += omitted_by
+        return reports
 
     def speaker_flag(self, name: str) -> str:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""

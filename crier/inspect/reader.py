@@ -314,7 +314,8 @@ class ClusterReader:
             why = await self._fetch_why(pod, options, view, document)
         except Unreachable as problem:
             if (newest := await self._reread_pod(pod)) is not None:
-                newest = replace(newest, terminating=newest.terminating or newest != pod)  # it was replaced
+                # A pod that has changed since it was listed is being replaced, as in a rolling update.
+                newest = replace(newest, terminating=newest.terminating or newest != pod)
                 self._speakers[pod.name] = Speaker(newest, error=str(problem))
             return
         speaker = Speaker(pod, document, why=why)
@@ -377,10 +378,10 @@ class ClusterReader:
         """
         failed = {port.name for port in host.gossip if port.is_faulty} - away
         with suppress(Unreachable):
-            again = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()
-            second = {port.name: port for port in again if port.name in failed}
+            new_tests = (await self._pods.fetch(pod, "/host", HostDocument)).gossip if failed else ()
+            retested = {port.name: port for port in new_tests if port.name in failed}
             host = msgspec.structs.replace(
-                host, gossip=tuple(second.get(each.name, each) for each in host.gossip)
+                host, gossip=tuple(retested.get(each.name, each) for each in host.gossip)
             )
         return host
 

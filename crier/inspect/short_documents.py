@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from crier.election.candidate_list import Candidates, Tiers
-from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip, WhyDocument, digest
+from crier.inspect.speaker_documents import CandidateGroup, SpeakerDocument, SpeakerVip, WhyDocument, digest
 
 FULL_VIEW_SPEAKERS: Final = 10
 """Number of speakers from which the view `all` is requested."""
@@ -54,30 +54,29 @@ class DocumentCompleter:
         """
         groups = [self._intern(group) for group in document.groups]
         vips = []
-        for vip in (*document.vips, *self._expand(document)):
-            key, rule = vip.address, vip.rule
-            # The view `all` has a rule.  `unable` are the group's nodes that are not known to be able to
-            # serve.
-            if rule is not None and 0 <= rule.group < len(groups):
-                group = groups[rule.group]
-                found = Candidates(group.tiers, rule.hashed, rule.placed_on, rule.only_on, rule.not_on)
-                completed = self._full_reports[key] = replace(vip, candidates=found, unable=group.unable)
-            elif vip.candidates:  # an older speaker
-                completed = self._full_reports[key] = replace(
-                    vip, candidates=self._intern(tuple(vip.candidates))
-                )
-            # The view `own` has no candidates, so take them from a full view.
-            elif known := self._full_reports.get(key):
-                completed = replace(vip, candidates=known.candidates, tiers=known.tiers, unable=known.unable)
-            else:  # the VIP is newer than the documents with the view `all`
-                completed = replace(vip, candidates=(vip.owner,) if vip.owner else ())
-            # The VIP is balanced, with equal shares for all candidates except these.
-            if vip.shares_without is not None:
-                completed = replace(
-                    completed, shares=self._compute_shares(completed.candidates, vip.shares_without)
-                )
-            vips.append(completed)
+        for short in (*document.vips, *self._expand(document)):
+            vip = self._add_candidates(short, groups)
+            if vip.shares_without is not None:  # it is balanced over all candidates except these
+                vip = replace(vip, shares=self._compute_shares(vip.candidates, vip.shares_without))
+            vips.append(vip)
         return replace(document, vips=tuple(vips), groups=tuple(groups), answers=())
+
+    def _add_candidates(self, vip: SpeakerVip, groups: Sequence[CandidateGroup]) -> SpeakerVip:
+        """Return a report with its candidates.  Remember one that brings them along, for the view `own`."""
+        rule = vip.rule
+        if rule is not None and 0 <= rule.group < len(groups):  # the view `all`
+            group = groups[rule.group]
+            candidates = Candidates(group.tiers, rule.hashed, rule.placed_on, rule.only_on, rule.not_on)
+            # `unable` are the group's nodes that are not known to be able to serve.
+            self._full_reports[vip.address] = replace(vip, candidates=candidates, unable=group.unable)
+            return self._full_reports[vip.address]
+        if vip.candidates:  # an older speaker, which lists them for each VIP
+            self._full_reports[vip.address] = replace(vip, candidates=self._intern(tuple(vip.candidates)))
+            return self._full_reports[vip.address]
+        if full := self._full_reports.get(vip.address):  # the view `own`
+            return replace(vip, candidates=full.candidates, tiers=full.tiers, unable=full.unable)
+        # The VIP is newer than the documents with the view `all`.
+        return replace(vip, candidates=(vip.owner,) if vip.owner else ())
 
     def _expand(self, document: SpeakerDocument) -> Iterator[SpeakerVip]:
         """Yield a report for each ARP or NDP reply that the speaker got for another node's VIP.
@@ -87,13 +86,13 @@ class DocumentCompleter:
         reported = {vip.address for vip in document.vips}
         # Each speaker sends ARP requests or neighbor solicitations for other nodes' VIPs, and lists the
         # replies here.
-        for each in document.answers:
-            known, age = self._full_reports.get(each.address), document.time - each.answered_at
-            if known and each.address not in reported and age < self._reply_ages.get(each.address, math.inf):
-                self._reply_ages[each.address] = age
-                hosts, at = (each.answered_by,), each.answered_at
+        for reply in document.answers:
+            full, age = self._full_reports.get(reply.address), document.time - reply.answered_at
+            if full and reply.address not in reported and age < self._reply_ages.get(reply.address, math.inf):
+                self._reply_ages[reply.address] = age
+                hosts, at = (reply.answered_by,), reply.answered_at
                 yield SpeakerVip(
-                    known.address, known.services, owner=each.owner, answered_by=hosts, answered_at=at
+                    full.address, full.services, owner=reply.owner, answered_by=hosts, answered_at=at
                 )
 
     def complete_why(self, document: WhyDocument) -> WhyDocument:

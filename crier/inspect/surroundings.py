@@ -95,7 +95,8 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
         try:
             return [bytes(item) async for page in api.list_pages(resource) for item in page.items]
         except Forbidden:
-            unread[name] = f"you may not list {resource.plural}" + " of all namespaces" * resource.namespaced
+            scope = " of all namespaces" if resource.namespaced else ""
+            unread[name] = f"you may not list {resource.plural}{scope}"
         except NotFound:
             pass  # the check `crds` reports it
         return []
@@ -120,7 +121,13 @@ async def read_surroundings(api: Api, namespace: str) -> Surroundings:
     strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None
     misplaced = tuple(name for name in names if name.namespace != namespace)
     return Surroundings(
-        misplaced, tuple(policies), mode[1] if mode else "", strict_arp, is_old, unread, tuple(webhooks)
+        misplaced=misplaced,
+        policies=tuple(policies),
+        proxy_mode=mode[1] if mode else "",
+        strict_arp=strict_arp,
+        has_old_configuration=is_old,
+        unread=unread,
+        webhooks=tuple(webhooks),
     )
 
 

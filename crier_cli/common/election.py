@@ -121,18 +121,11 @@ class Election:
             return DueMove(
                 move._replace(targets=frozenset()), f"a user has set the annotation {NODE_ANNOTATION}"
             )
-        wanted = move.ready_nodes if move.reason is not MoveReason.CORDON else self.view.nodes.keys()
+        # A move off a cordoned node may go anywhere.  The other moves go to the nodes with ready pods.
+        wanted = self.view.nodes.keys() if move.reason is MoveReason.CORDON else move.ready_nodes
         refusals = {node: self._explain_refusal(group, owner, node) for node in sorted({*wanted} - {owner})}
-        if targets := frozenset(node for node in move.targets if not refusals.get(node)):
-            return DueMove(move._replace(targets=targets))
-        # `find_move` has one more reason: with the policy Local, a target needs a ready pod.
-        reasons = {node: why or "it has no ready pod" for node, why in refusals.items()}
-        if move.reason is MoveReason.PODS:
-            (why,) = reasons.values()
-        else:
-            listed = some(f"{node}: {why}" for node, why in reasons.items())
-            why = f"no other node can take over ({listed})" if listed else "there is no other node"
-        return DueMove(move._replace(targets=targets), why)
+        targets = frozenset(node for node in move.targets if not refusals.get(node))
+        return DueMove(move._replace(targets=targets), "" if targets else _join_refusals(move, refusals))
 
     def _explain_refusal(self, group: Iterable[ServiceDecision], owner: str, node: str) -> str:
         """Return why the VIPs of some Services do not move from their owner to a node; "" if they may."""
@@ -183,6 +176,17 @@ class Election:
                 for name, objection in sorted(decision.excluded.items())
             )
         return decision.objection.text if decision.objection else ""
+
+
+def _join_refusals(move: Move, refusals: Mapping[str, str]) -> str:
+    """Return why a move has no target, from the reason of each node."""
+    # A node without a reason here was left out by `find_move`: with the policy Local, it needs a ready pod.
+    reasons = {node: why or "it has no ready pod" for node, why in refusals.items()}
+    if move.reason is MoveReason.PODS:  # the only target is the node with all ready pods
+        (why,) = reasons.values()
+        return why
+    listed = some(f"{node}: {why}" for node, why in reasons.items())
+    return f"no other node can take over ({listed})" if listed else "there is no other node"
 
 
 def _find_preferred(decision: ServiceDecision) -> frozenset[str] | None:
@@ -306,9 +310,9 @@ def _find_majority(name: str, reports: Counter[SpeakerMember]) -> MemberStatus:
     # its peers (`unheard`), or it also gets none from them (`cut_off`).
     return MemberStatus(
         name,
-        "",
-        0,
-        "",
+        address="",
+        port=0,
+        state="",
         reachable=any(majority(lambda each: [each.reachable])),
         unable=majority(lambda each: each.unable),
         away=any(majority(lambda each: [each.away])),

@@ -106,11 +106,11 @@ def vip_groups_table(vips: Iterable[VipLine]) -> Table:
         groups.setdefault((vip.pool or "-", listed(vip.protocols), vip.health), []).append(vip)
     table = Table("POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs")
     # Groups that are not healthy come first.
-    for (pool, protocols, health), found in sorted(
+    for (pool, protocols, health), group in sorted(
         groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
     ):
-        first, last = found[0].address, found[-1].address
-        table.add_row(pool, protocols, mark(health), str(len(found)), first, last)
+        first, last = group[0].address, group[-1].address
+        table.add_row(pool, protocols, mark(health), str(len(group)), first, last)
     return table
 
 

@@ -143,13 +143,15 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
     except Unreachable as problem:
         command.say(f"connections were not counted: {problem}")
         return None, Exit.PARTIAL if should_wait else Exit.OK
+    if count is None:
+        if should_wait:
+            command.say(f"{node} keeps no connections, so there are none to wait for")
+        return None, Exit.OK
     if count:
         more = f" after {timeout:g} s" if should_wait else "; --wait-for-connections waits for them"
         command.say(f"open connections that still need {node}: {count}{more}")
-    elif count == 0:
+    else:
         command.say(f"no {'incoming' if outgoing else 'open'} connection needs {node}")
-    elif should_wait:
-        command.say(f"{node} keeps no connections, so there are none to wait for")
     return count, Exit.WRONG if should_wait and count else Exit.OK
 
 
@@ -220,13 +222,14 @@ class _Drain:
                 reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
                 return self._report_stuck(group, f"stays: {reason}", reason)
         await self._hand_over(group)
-        new_nodes, fault, seconds = result = await steps.wait_for_check(
-            partial(self._check, group), self._timeout
-        )
+        result = await steps.wait_for_check(partial(self._check, group), self._timeout)
+        new_nodes, fault = result.names, result.fault
         # `fault` can be set without a failure, if the routes could not be checked because FRR runs the
         # sessions.
         if not result.failed:
-            move = Moved(group.addresses, group.services, self._node, new_nodes, round(seconds, 2), fault)
+            move = Moved(
+                group.addresses, group.services, self._node, new_nodes, round(result.seconds, 2), fault
+            )
             if self._is_in_layer2(group):
                 # Write the new node into the Services.  The controller does that, too, but only after a few
                 # seconds, and an earlier `crier undrain` would move the VIPs back.

@@ -54,7 +54,7 @@ class Announcements:
     def list_other_nodes(self, group: AddressGroup, node: str) -> tuple[str, ...]:
         """Return the other nodes that announce all addresses of the group without GRACEFUL_SHUTDOWN."""
         announcing = [
-            {name for name, found in self.nodes.get(address, {}).items() if found.normal_peers}
+            {name for name, announcement in self.nodes.get(address, {}).items() if announcement.normal_peers}
             for address in group.addresses
         ]
         return tuple(sorted(set.intersection(*announcing) - {node}))
@@ -75,9 +75,9 @@ async def read_announcements(
     }
     nodes = {
         address: {
-            node: found
+            node: announcement
             for node, routes_by_prefix in routes.items()
-            if (found := _find_announcement(address, routes_by_prefix)).peers
+            if (announcement := _find_announcement(address, routes_by_prefix)).peers
         }
         for address in addresses
     }
@@ -170,10 +170,10 @@ def _check_routes(
     routes_by_prefix = {route.prefix: route for route in routes.routes}
     missing = set(established)
     for address in group.addresses:
-        found = _find_announcement(address, routes_by_prefix, drained)
-        if shut_down := found.graceful_shutdown:
+        announcement = _find_announcement(address, routes_by_prefix, drained)
+        if shut_down := announcement.graceful_shutdown:
             return CheckResult(fault=f"{_join(shut_down)} is still asked to prefer other nodes for {address}")
-        missing -= found.peers
+        missing -= announcement.peers
     fault = f"{', '.join(group.addresses)} is not yet announced to {_join(missing)}" if missing else ""
     return CheckResult(_join(planned), fault)
 

@@ -75,15 +75,15 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     # prove that all speakers work, so such a speaker is an error here.
     survey = Survey(cluster)
     # `speakers` and `members` are checks of `crier doctor`, for the pods and for their gossip.
-    found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
+    problems = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
     # Of the other speakers that have reported (`asked`), `reachable_for` reach the node by gossip.
     not_joined = [
         node.name
         for node in survey.nodes
         if node.speaker and not (node.responding and node.reachable_for == node.asked)
     ]
-    if not_joined and not found:
-        found = [
+    if not_joined and not problems:
+        problems = [
             step(
                 StepName.SPEAKERS,
                 "error",
@@ -92,8 +92,8 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
                 grade="possible",
             )
         ]
-    yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in found)
-    if not found:
+    yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in problems)
+    if not problems:
         yield step(
             StepName.SPEAKERS, "ok", f"all {len(survey.cluster.documents)} answer and reach each other"
         )

@@ -43,10 +43,10 @@ def parse_log(text: str) -> tuple[tuple[Report, ...], str]:
     """Return the reports in a client's log, and the last line that is no report, such as an error;
     else "".
     """
-    reports, other = [], ""
+    reports, last_other_line = [], ""
     for line in text.splitlines():
         try:
             reports.append(msgspec.json.decode(line[:MAX_LINE], type=Report))
         except msgspec.MsgspecError:
-            other = line.strip() or other
-    return tuple(reports), other
+            last_other_line = line.strip() or last_other_line
+    return tuple(reports), last_other_line

@@ -46,17 +46,17 @@ class Stage:
         """Delete the leftovers of earlier runs, and create the namespace.  Raises ApiError."""
         selector = f"{MANAGED_BY}={LABELS[MANAGED_BY]}"
         async for page in self._api.list_pages(NAMESPACES, label_selector=selector):
-            for found in map(decode_meta, page.items):
-                if not objects.is_test_namespace(found.name):
+            for meta in map(decode_meta, page.items):
+                if not objects.is_test_namespace(meta.name):
                     continue
-                if not objects.is_left_over(found.creation_timestamp, time.time()):
+                if not objects.is_left_over(meta.creation_timestamp, time.time()):
                     self._say(
-                        f"another run may still use the namespace {found.name}; if there is none, delete it: "
-                        f"kubectl delete namespace {found.name}"
+                        f"another run may still use the namespace {meta.name}; if there is none, delete it: "
+                        f"kubectl delete namespace {meta.name}"
                     )
                     continue
-                self._say(f"deleting {found.name}, which an earlier run has left")
-                await self._delete(found.name, found.uid or "")
+                self._say(f"deleting {meta.name}, which an earlier run has left")
+                await self._delete(meta.name, meta.uid or "")
         with trio.CancelScope(shield=True):  # otherwise the API server could create it after `remove`
             try:
                 await self._api.create(NAMESPACES, objects.namespace(self.name, privileged=True))

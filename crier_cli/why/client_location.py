@@ -56,9 +56,8 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
     if route is None or route.gateway or route.network.endswith("/0"):
         # The address is in no subnet of this machine.  The test still counts if this machine is on the nodes'
         # LAN, and the nodes announce the address there although it is in none of their subnets.
-        lan = next(filter(None, map(machine.find_route, nodes)), None)
-        is_on_node_lan = lan is not None and not lan.gateway and _is_node_lan(cluster, machine, lan.network)
-        doubt = "" if is_on_node_lan and is_off_subnet(cluster, address) else "it may have no route there"
+        is_conclusive = _is_beside_nodes(cluster, machine, nodes) and is_off_subnet(cluster, address)
+        doubt = "" if is_conclusive else "it may have no route there"
         return ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")
     if _is_node_lan(cluster, machine, route.network):
         return ClientLocation(source, route.interface)
@@ -80,11 +79,17 @@ def _may_reach(machine: Machine, address: str, nodes: Sequence[str]) -> bool:
     return any(not route.network.endswith("/0") for route in routes)
 
 
+def _is_beside_nodes(cluster: ClusterState, machine: Machine, node_addresses: Sequence[str]) -> bool:
+    """Return whether this machine reaches the nodes without a router."""
+    route = next(filter(None, map(machine.find_route, node_addresses)), None)
+    return route is not None and not route.gateway and _is_node_lan(cluster, machine, route.network)
+
+
 def _is_node_lan(cluster: ClusterState, machine: Machine, subnet: str) -> bool:
     """Return whether a subnet of this machine is the nodes' LAN.
 
     The same prefix proves nothing, because many LANs use it.  The subnet must contain the API server, or the
     neighbor table must have the MAC address of a node or of a node's router.
     """
-    known = {*cluster.macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
-    return is_within(machine.api_host, [subnet]) or not known.isdisjoint(machine.neighbors)
+    macs_on_lan = {*cluster.macs, *cluster.routers} - {"", "00:00:00:00:00:00"}
+    return is_within(machine.api_host, [subnet]) or not macs_on_lan.isdisjoint(machine.neighbors)

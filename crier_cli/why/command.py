@@ -32,7 +32,7 @@ from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_subcommand, subcommand_parser
 from crier_cli.common.output import Styled, Table
 from crier_cli.why.causes import find_cause
-from crier_cli.why.client_path import ClientPath, TestsBySender, drop_disproved
+from crier_cli.why.client_path import ClientPath, Judgement, TestsBySender, drop_disproved
 from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
 from crier_cli.why.local_probes import probe_from_this_machine
@@ -226,20 +226,8 @@ def explain(
     # Drop the failures of a node's connections to itself if other hosts reach the same port.
     cluster, disproved = drop_disproved(cluster, tests or {}, local)
     path = ServicePath(cluster, service)
-    steps = [*path.steps(), *disproved]
-    local_probes = {each.address: each for each in local}
-    replies: list[ClientFlows] = []
-    rows: list[PortRow] = []
-    # An idle Service only provides egress, and has no pod at the moment, so no port has to be open.
-    for vip in () if path.is_idle else path.vips:
-        client_path = ClientPath(cluster, service, vip)
-        judgement = client_path.judge(tests or {}, local_probes.get(vip.address), clients or {})
-        steps += judgement.steps
-        rows += judgement.rows
-        replies += judgement.replies
-    # The addresses of another load balancer are no VIPs, but this machine may have connected to them.
-    for address in sorted((local_probes.keys() & path.addresses) - {vip.address for vip in path.vips}):
-        rows += (PortRow(address, "TCP", port, "ok") for port in sorted(local_probes[address].open_ports))
+    client_steps, rows, replies = _judge_client_tests(path, service, tests or {}, local, clients or {})
+    steps = [*path.steps(), *disproved, *client_steps]
     senders = find_senders(cluster, service)
     if {vip.protocols for vip in path.vips} != {(NODE_PROTOCOL,)}:  # a node's own address has no egress
         steps += describe_senders(cluster, service, senders, path.findings)
@@ -264,6 +252,29 @@ def explain(
         ports=tuple(rows),
         gaps=tuple(_list_gaps(cluster)),
     )
+
+
+def _judge_client_tests(
+    path: ServicePath,
+    service: Service,
+    tests: TestsBySender,
+    local: Sequence[LocalProbe],
+    clients: Mapping[str, Sequence[ClientFlows]],
+) -> Judgement:
+    """Return what the test connections, and the flows of real clients, show about all addresses."""
+    local_probes = {probe.address: probe for probe in local}
+    result = Judgement(steps=[], rows=[], replies=[])
+    # An idle Service only provides egress, and has no pod at the moment, so no port has to be open.
+    for vip in () if path.is_idle else path.vips:
+        of_vip = ClientPath(path.cluster, service, vip).judge(tests, local_probes.get(vip.address), clients)
+        result.steps.extend(of_vip.steps)
+        result.rows.extend(of_vip.rows)
+        result.replies.extend(of_vip.replies)
+    # The addresses of another load balancer are no VIPs, but this machine may have connected to them.
+    for address in sorted((local_probes.keys() & path.addresses) - {vip.address for vip in path.vips}):
+        open_ports = sorted(local_probes[address].open_ports)
+        result.rows.extend(PortRow(address, "TCP", port, this_machine="ok") for port in open_ports)
+    return result
 
 
 def _list_gaps(cluster: ClusterState) -> Iterator[str]:
@@ -301,21 +312,23 @@ def render(command: Command, explanation: Explanation) -> None:
 def choose_steps(explanation: Explanation) -> list[Step]:
     """Return the steps for the short form, in the order of the path, and then all about egress."""
     steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
-    # A failure of this machine is always shown, even if it proves no fault.
-    failed = [
-        each for each in steps if each.state == "fail" or (each.step, each.state) == (StepName.HERE, "warn")
-    ]
-    warnings = [
-        step
-        for step in steps
-        if step.state == "warn" and step not in failed and not _is_in_conclusion(step, explanation)
-    ]
+    egress_steps = [step for step in explanation.steps if step.step == StepName.EGRESS]
+    failed = list(filter(_is_always_shown, steps))
+    warnings = [step for step in steps if _is_further_warning(step, explanation)]
     # Of several steps with one name, show only the last, which is the nearest to the client.
-    last = {step.step: step for step in steps if step.state in ("ok", "skipped")}
-    main = [last[name] for name in MAIN_STEPS if name in last]
+    last_by_name = {step.step: step for step in steps if step.state in ("ok", "skipped")}
+    main = [last_by_name[name] for name in MAIN_STEPS if name in last_by_name]
     chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
-    in_order = sorted(explanation.steps, key=lambda step: step.step == StepName.EGRESS)
-    return [step for step in in_order if step in chosen or step.step == StepName.EGRESS]
+    return [step for step in steps if step in chosen] + egress_steps
+
+
+def _is_always_shown(step: Step) -> bool:
+    """Return True for a fault, and for a failed test from this machine, even if that proves no fault."""
+    return step.state == "fail" or (step.step, step.state) == (StepName.HERE, "warn")
+
+
+def _is_further_warning(step: Step, explanation: Explanation) -> bool:
+    return step.state == "warn" and not _is_always_shown(step) and not _is_in_conclusion(step, explanation)
 
 
 def _is_in_conclusion(step: Step, explanation: Explanation) -> bool:

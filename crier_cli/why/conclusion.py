@@ -55,6 +55,10 @@ PROGRESS: Final = {
     StepName.ANSWER: "a node answers for its address",
 }
 """How far the tests have got, by the step that has succeeded.  The step nearest to a client is first."""
+FAILS_ON_OTHER_NODE: Final = Finding(
+    "skipped", "a node's own connection to it fails", Remedy("run all checks", DOCTOR_COMMAND)
+)
+"""The reason if only the table of ports has a failure, that of a node which did not count as the owner."""
 
 
 class Conclusion(NamedTuple):
@@ -219,26 +223,29 @@ def _describe_unconfirmed(
     `risks` are findings that can keep clients away.  They are a better reason than a test that was only
     skipped, or has failed without a known cause.
     """
-    passed = {each.check for each in results.steps if each.severity == "ok"}
-    progress = next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
-    if any(each.open_ports for each in results.local):
+    progress = _describe_progress(results)
+    if any(probe.open_ports for probe in results.local):
         progress, risks = "this machine connects to it", ()
     # A warning of the step `ANSWER` says that it is uncertain which node replies to ARP or NDP.
-    unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
-    unproven = dict(_list_missing_proofs(results))
-    # Otherwise only the table has a failure, because the node did not count as the VIP's owner.
-    otherwise = Finding(
-        "skipped", "a node's own connection to it fails", Remedy("run all checks", DOCTOR_COMMAND)
+    uncertain = (
+        step for step in results.steps if (step.check, step.severity) == (StepName.ANSWER, "warning")
     )
-    reason = next(chain(doubts, risks, unknown, unproven), otherwise)
+    missing_proofs = dict(_list_missing_proofs(results))
+    reason = next(chain(doubts, risks, uncertain, missing_proofs), FAILS_ON_OTHER_NODE)
     text = f"Not confirmed: {progress}, but {reason}"
-    # Whatever the reason is, the first line names the ports that fail here, or that `crier` cannot test.
-    text += "".join(f"; {each}" for each, is_needed in unproven.items() if is_needed and each != reason)
+    for missing_proof, is_always_named in missing_proofs.items():
+        if is_always_named and missing_proof != reason:
+            text += f"; {missing_proof}"
     if asymmetry:
         text = f"{text.removesuffix('.')}. {asymmetry}"
     grade = "" if results.path.is_idle or reason.check == StepName.HERE else reason.shown_grade
-    untested = *_list_untested(results, asymmetry), *map(str, unproven or doubts[:1])
+    untested = *_list_untested(results, asymmetry), *map(str, missing_proofs or doubts[:1])
     return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
+
+
+def _describe_progress(results: Results) -> str:
+    passed = {step.check for step in results.steps if step.severity == "ok"}
+    return next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
 
 
 def _describe_success(results: Results, risks: Sequence[Finding], asymmetry: str) -> Conclusion:

@@ -11,8 +11,8 @@ a node's problem.  The grade `seen` marks an observed fact, and `follows` one th
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import asdict
@@ -23,7 +23,7 @@ from crier.diagnosis.finding import Finding, Symptom, step
 from crier.diagnosis.step_names import StepName
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
-from crier.kube.model.egress import EgressMistake, read_egress
+from crier.kube.model.egress import EgressMistake, EgressRequest, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import format_age, some
 from crier_cli.common.output import Table
@@ -97,11 +97,11 @@ def find_senders(cluster: ClusterState, service: Service) -> tuple[Sender, ...]:
 
 
 def describe_senders(
-    cluster: ClusterState, service: Service, senders: Sequence[Sender], found: Iterable[Finding]
+    cluster: ClusterState, service: Service, senders: Sequence[Sender], findings: Iterable[Finding]
 ) -> Iterator[Finding]:
     """Yield the steps for what works or is unknown about a Service's egress.
 
-    The faults are not repeated here: they are in `found`, the findings of the cluster's checks.
+    The faults are not repeated here: they are in `findings`, the findings of the cluster's checks.
     """
     try:
         request = read_egress(service) if requests_egress(cluster, service) else None
@@ -110,26 +110,31 @@ def describe_senders(
     if request is None:
         return
     addresses = ", ".join(filter(None, service.ingress_ips))
-    fails = any((each.check, each.severity) == (StepName.EGRESS, "error") for each in found)
-    sending = [each for each in senders if each.pods]
-    # With an egress error, describe only the nodes that it cannot concern.
-    if fails:
-        sending = [each for each in sending if _HARMLESS_PROBLEMS.issuperset(each.problems)]
-    if sending:
-        destinations = some(map(str, request.destinations)) or "the outside"
-        if exceptions := some(map(str, request.exceptions)):
-            destinations += f", except {exceptions}"
-        yield from _describe_evidence(sending, destinations)
+    has_error = any((finding.check, finding.severity) == (StepName.EGRESS, "error") for finding in findings)
+    if working := _select_working(senders, has_error=has_error):
+        yield from _describe_evidence(working, _describe_destinations(request))
     elif not addresses:
         yield step(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
     elif not any(sender.problems for sender in senders):
         yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
     yield from check_udp_source_ports(service)
-    silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
-    if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):
+    not_responding = {speaker.node for speaker in cluster.speakers if not speaker.document}
+    if nodes := some(sorted(not_responding & find_pod_nodes(cluster)[service.key])):
         yield step(
-            StepName.EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there"
+            StepName.EGRESS, "skipped", f"nothing is known of the pods on {nodes}: no speaker answers there"
         )
+
+
+def _select_working(senders: Sequence[Sender], *, has_error: bool) -> list[Sender]:
+    """Return the nodes whose pods send.  If egress has an error, leave out the nodes that it can concern."""
+    sending = [sender for sender in senders if sender.pods]
+    return [sender for sender in sending if not has_error or _HARMLESS_PROBLEMS.issuperset(sender.problems)]
+
+
+def _describe_destinations(request: EgressRequest) -> str:
+    destinations = some(map(str, request.destinations)) or "the outside"
+    exceptions = some(map(str, request.exceptions))
+    return f"{destinations}, except {exceptions}" if exceptions else destinations
 
 
 def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
@@ -140,23 +145,29 @@ def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator
     for sender in senders:
         for each in sender.addresses:
             groups[each.address, each.reply_age is None][sender] = each
-    for (address, is_untested), group in sorted(groups.items()):
-        count = sum(len(sender.pods) for sender in group)
-        pods = f"{count} {'pod' if count == 1 else 'pods'} on {some(sorted(sender.node for sender in group))}"
-        path = f"from {address} to {destinations}"
-        if is_untested:
-            text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(group.values())}"
-        else:
-            networks = some(sorted({network for each in group.values() for network in each.replying}))
-            age = format_age(max(each.reply_age or 0 for each in group.values()))
-            text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
-        if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
-            text += f"; no reply from {servers}"
-        found = step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
-        # Servers were tried, but none has replied.  Any symptom on an egress step keeps `crier why` from
-        # saying "It works".  `Symptom` has no value for silent servers, so `NODE_SILENT` is used for them,
-        # too.
-        yield replace(found, symptom=Symptom.NODE_SILENT) if is_untested and servers else found
+    for (address, lacks_replies), group in sorted(groups.items()):
+        yield _describe_group(group, f"from {address} to {destinations}", has_replies=not lacks_replies)
+
+
+def _describe_group(group: Mapping[Sender, SourcePorts], path: str, *, has_replies: bool) -> Finding:
+    """Return the step for some nodes that send from one address.  `path` is a text, "from A to B"."""
+    reports = group.values()
+    count = sum(len(sender.pods) for sender in group)
+    noun, verb = ("pod", "sends") if count == 1 else ("pods", "send")
+    pods = f"{count} {noun} on {some(sorted(sender.node for sender in group))}"
+    servers = some(sorted({server for report in reports for server in report.unreplied}))
+    unreplied = f"; no reply from {servers}" if servers else ""
+    if has_replies:
+        networks = some(sorted({network for report in reports for network in report.replying}))
+        age = format_age(max(report.reply_age or 0 for report in reports))
+        return step(
+            StepName.EGRESS, "ok", f"{pods} {verb} {path}; {networks} replied {age}{unreplied}", grade="seen"
+        )
+    text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(reports)}{unreplied}"
+    # If the pods have tried servers and none has replied, `crier why` must not say "It works".  Any symptom
+    # on an egress step prevents that; `Symptom` has no value of its own for silent servers.
+    symptom = Symptom.NODE_SILENT if servers else Symptom.NONE
+    return Finding("skipped", text, grade="seen", check=StepName.EGRESS, symptom=symptom)
 
 
 def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:

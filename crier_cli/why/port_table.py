@@ -75,9 +75,11 @@ class PortRow:
 
 def combine(outcomes: Iterable[Outcome]) -> Outcome:
     """Return the outcome of one port that was tested on several nodes."""
-    found = set(outcomes) - {""}
-    conclusive = found - {"inconclusive"}
-    return "partial" if len(conclusive) > 1 else min(conclusive or found, default="")
+    distinct = set(outcomes) - {""}
+    conclusive = distinct - {"inconclusive"}
+    if len(conclusive) > 1:
+        return "partial"
+    return next(iter(conclusive or distinct), "")
 
 
 def proves_all_ports(rows: Sequence[PortRow]) -> bool:
@@ -128,11 +130,13 @@ def find_unproven(rows: Sequence[PortRow]) -> dict[tuple[Unproven, str, str], li
 
 def has_differences(rows: Sequence[PortRow]) -> bool:
     """Return whether one sentence cannot describe all rows: ports or places disagree."""
-    # Each tuple has what is proven, and otherwise what is missing.
-    results = {
-        (row.has_failed, row.is_proven or (row.protocol, row.this_machine, row.clients)) for row in rows
+    proven = {row.has_failed for row in rows if row.is_proven}
+    # Rows without proof are alike only if they lack it for the same reason.
+    unproven = {
+        (row.has_failed, row.protocol, row.this_machine, row.clients) for row in rows if not row.is_proven
     }
-    return len(results) > 1 or any(row.serves_clients and not row.is_proven for row in rows)
+    fails_only_here = any(row.serves_clients and not row.is_proven for row in rows)
+    return len(proven) + len(unproven) > 1 or fails_only_here
 
 
 def make_ports_table(rows: Iterable[PortRow]) -> Table:

@@ -80,10 +80,10 @@ async def connect_as_client(
         each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
     }
     path = f"/why?{urlencode({'service': service.key, 'to': ','.join(serving[:MAX_TESTED_NODES])})}"
-    found, _ = await fetch_from_speakers(
+    reports, _ = await fetch_from_speakers(
         command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument
     )
-    return found
+    return reports
 
 
 def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:

@@ -29,9 +29,9 @@ from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.spread import uneven_vips
 from crier.diagnosis.vips import VipLine
 from crier.election.candidates import find_only_nodes
+from crier.election.cluster_state import group_by_service
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX, SHARE_ACROSS_NAMESPACES
-from crier.kube.model.endpoints import EndpointSlice
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
 from crier.policy.cluster_networks import find_pod_ranges
@@ -149,10 +149,10 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
         for address in valid_addresses(service.cluster_ips):
             if (containing_pool := pools.containing(address)) is not None:
                 overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
-    for name, found in sorted(overlaps.items()):
+    for name, overlapped in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
         remedy = Remedy(words, edit("ipaddresspool", cluster.namespace, name))
-        yield Finding("warning", f"pool {name} overlaps {some(found)}", remedy, grade="seen")
+        yield Finding("warning", f"pool {name} overlaps {some(overlapped)}", remedy, grade="seen")
 
 
 @check("services", ok="every Service of type LoadBalancer has an address", needs=["services"])
@@ -222,14 +222,12 @@ def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
     # With `--balance`, several nodes serve a VIP, and `shares` has each node's fraction of its connections.
     # Such a VIP does not depend on the pods of one node, so it is left out.
     shared = [vip for vip in survey.vips if len(vip.services) > 1 and not vip.shares]
-    slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
-    for each in survey.cluster.slices:
-        slices.get(each.service_key, []).append(each)
+    slices = group_by_service(survey.cluster.slices) if shared else {}
     for vip in shared:
         for key in vip.services:
             # With the policy Local, these are the nodes with the Service's pods; None means that any node
             # will do.
-            nodes = find_only_nodes(survey.cluster.services[key], slices[key])
+            nodes = find_only_nodes(survey.cluster.services[key], slices.get(key, ()))
             if nodes and (without := some(sorted(vip.serving.difference(nodes)))):
                 text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"
                 other_way = "use a pool without BGP" if vip.bgp_nodes else "add the component balance"
@@ -247,12 +245,12 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
         "stop the other load balancer (K3s: --disable servicelb), or create the Service again with a "
         "loadBalancerClass that only one of them serves"
     )
-    found = sorted(find_overwritten(survey.cluster, survey.pool_index).items())
+    overwritten = sorted(find_overwritten(survey.cluster, survey.pool_index).items())
     # The other load balancer may replace Crier's address in the status, or remove it.
     explains = Symptom.VIP_UNREACHABLE | Symptom.NO_ADDRESS
     return merge_findings(
         "Service",
-        ((key, Finding("error", text, remedy, grade="seen", explains=explains)) for key, text in found),
+        ((key, Finding("error", text, remedy, grade="seen", explains=explains)) for key, text in overwritten),
     )
 
 
@@ -265,7 +263,8 @@ def uneven(survey: Survey) -> Iterator[Finding]:
         return
     # A move with `is_due` follows pods or leaves a cordoned node, and is no sign of an uneven spread.
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
-    if sum(not move.is_due for move in moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
+    spreading_moves = sum(not move.is_due for move in moves)
+    if survey.vips and spreading_moves * VIPS_PER_REPORTED_MOVE >= len(survey.vips):
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
         remedy = Remedy("spread them evenly", shell("crier", "rebalance"))

@@ -46,24 +46,24 @@ class SessionFault(NamedTuple):
 @check("bgp")
 def sessions(survey: Survey) -> Iterator[Finding]:
     """Report BGP sessions that are down, lack routes, or still run with the old settings of their BGPPeer."""
-    found = [*_find_failed(survey), *_find_delayed_changes(survey)]
+    faults = [*_find_failed(survey), *_find_delayed_changes(survey)]
     count = sum(1 for _ in _find_sessions(survey))
-    if count and not found:
+    if count and not faults:
         yield Finding("ok", f"{count} sessions are up, and all routes were sent")
-    yield from found
+    yield from faults
 
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:
     """Yield the failed sessions.  The severity is only a warning if another node's session with the peer
     works.
     """
-    found = list(_find_sessions(survey))
-    reachable_peers = {session.peer for _, session, _ in found if not session_problem(session)}
+    all_sessions = list(_find_sessions(survey))
+    reachable_peers = {session.peer for _, session, _ in all_sessions if not session_problem(session)}
     failed = [
         SessionFault(
             node, session.peer, problem, session.error or read_session_error(session.last_error, addresses)
         )
-        for node, session, addresses in found
+        for node, session, addresses in all_sessions
         if (problem := session_problem(session))
     ]
     # Faults with a known remedy come first.
@@ -143,10 +143,10 @@ def _merge_faults(
     If the cause is unknown, the remedy is a packet capture with `tcpdump_filter`.
     """
     # For each peer, problem and error: the affected nodes, each with its local address.
-    found: dict[tuple[str, str, Explanation], dict[str, str]] = {}
+    groups: dict[tuple[str, str, Explanation], dict[str, str]] = {}
     for node, peer, problem, error in faults:
-        found.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
-    for (peer, problem, error), nodes in found.items():
+        groups.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
+    for (peer, problem, error), nodes in groups.items():
         text = describe_session_problem(problem, error, *nodes.values())
         subjects = named("Node", *nodes) + named("BGPPeer", peer)
         if error.is_guess or not error.remedy:

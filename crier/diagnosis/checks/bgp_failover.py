@@ -25,27 +25,32 @@ def describe_bgp_failover(
 
     `peers_of_node`: the sessions that carry one Service; None for all sessions.
     """
-    sessions = [
-        (node, session)
-        for node, document in cluster.documents.items()
-        for session in document.bgp
-        if session.state == ESTABLISHED
-        and (peers_of_node is None or session.peer in peers_of_node.get(node, ()))
-    ]
+    sessions = list(_list_established(cluster, peers_of_node))
     if len({node for node, _ in sessions}) < 2:
         return  # no other node could take the traffic
     annotated = {peer.name for peer in cluster.peers if peer.gossip_failover}
     peers = {peer.name: peer for peer in read_bgp_peers(cluster.peers, {}, None)[0]}
     findings: dict[str, Finding] = {}
-    # Sessions with a MED come first, so that one with only BFD replaces them.
+    # A peer's first hint stays, and a later `ok` replaces an earlier one.  Sessions with failover by gossip
+    # come first, so that the longer time of a session with only BFD is the one that remains.
     for _, session in sorted(sessions, key=lambda pair: not pair[1].med):
-        known = findings.get(session.peer)
-        if session.peer in peers and (known is None or known.severity == "ok"):
+        has_hint = session.peer in findings and findings[session.peer].severity != "ok"
+        if session.peer in peers and not has_hint:
             peer = peers[session.peer]
             findings[peer.name] = _describe(
                 session, peer, cluster.namespace, is_annotated=peer.name in annotated
             )
     yield from merge_findings("BGPPeer", sorted(findings.items()))
+
+
+def _list_established(
+    cluster: ClusterState, peers_of_node: Mapping[str, Collection[str]] | None
+) -> Iterator[tuple[str, SpeakerBgpSession]]:
+    for node, document in cluster.documents.items():
+        for session in document.bgp:
+            is_wanted = peers_of_node is None or session.peer in peers_of_node.get(node, ())
+            if is_wanted and session.state == ESTABLISHED:
+                yield node, session
 
 
 def _describe(session: SpeakerBgpSession, peer: BgpPeer, namespace: str, *, is_annotated: bool) -> Finding:

@@ -157,8 +157,10 @@ def webhooks(survey: Survey) -> Iterator[Finding]:
     """Report admission webhooks for pools, advertisements and peers that no pod serves."""
     cluster = survey.cluster
     idle_pods = {each.pod.ip for each in cluster.controllers if each.pod.flag("webhook-mode") == "disabled"}
-    found = find_unserved_webhooks(cluster.surroundings.webhooks, cluster.services, cluster.slices, idle_pods)
-    return (finding for _, finding in found)
+    unserved = find_unserved_webhooks(
+        cluster.surroundings.webhooks, cluster.services, cluster.slices, idle_pods
+    )
+    return (finding for _, finding in unserved)
 
 
 @check("annotations", ok="every annotation for the load balancer is known", needs=["annotations"])
@@ -247,13 +249,17 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     # With the policy Local, pods see the client's address, so the policy works as written.  With Cluster,
     # they usually see an address of the node or of the pod range instead (SNAT), and the policy must admit
     # that address.
-    admitted = () if admission.service.is_local else _find_admitted_sources(survey, admissions, admission)
-    if admission.service.is_local or all(admitted):
+    if admission.service.is_local:
+        return Finding("note", text, grade="follows")
+    admits_nodes, admits_pod_range = _find_admitted_sources(survey, admissions, admission)
+    if admits_nodes and admits_pod_range:
         return Finding("note", text, grade="follows")
     port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
     next_step = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
     evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT_EXPLANATION}"
-    if any(admitted):  # enough, unless SNAT uses the address that the policy does not admit
+    if (
+        admits_nodes or admits_pod_range
+    ):  # enough, unless SNAT uses the address that the policy does not admit
         return Finding(
             "note", text, next_step, grade="possible", evidence=evidence, explains=_POLICY_SYMPTOMS
         )
@@ -265,7 +271,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     return Finding("warning", text, remedy, grade="follows", evidence=evidence, explains=explains)
 
 
-def _find_admitted_sources(survey: Survey, admissions: Admissions, admission: Admission) -> tuple[bool, ...]:
+def _find_admitted_sources(survey: Survey, admissions: Admissions, admission: Admission) -> tuple[bool, bool]:
     """Return whether the policies admit the nodes' addresses, and whether they admit the pod range."""
     nodes = [address for node in survey.cluster.nodes.values() for address in node.internal_ips]
     admits_nodes = not nodes or any(map(admission.may_admit, nodes))

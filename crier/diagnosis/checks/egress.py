@@ -75,29 +75,37 @@ _PROPOSED_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|e
 @check(StepName.EGRESS.value)
 def egress(survey: Survey) -> Iterator[Finding]:
     """Report all faults of egress.  Without a fault, say for which Services replies were seen."""
-    egress_services, faults = [], []
+    egress_services, mistakes = _read_requests(survey)
+    faults = [
+        *mistakes,
+        *_find_nodes_without_egress(survey, egress_services),
+        *_find_unknown_pods(survey, egress_services),
+        *_find_reported_problems(survey),
+        *_find_unreplied_nodes(survey),
+    ]
+    yield from merge_findings("Service", faults)
+    if egress_services and survey.cluster.documents and not faults:
+        with_replies = {report.service for report in _list_reports(survey) if _has_replies(report)}
+        if working := some(key for key in egress_services if key in with_replies):
+            yield Finding("ok", f"replies reach the pods of {working}")
+        if untested := some(key for key in egress_services if key not in with_replies):
+            yield Finding("skipped", f"not tested: no speaker has seen a recent reply to {untested}")
+
+
+def _read_requests(survey: Survey) -> tuple[list[str], list[tuple[str, Finding]]]:
+    """Return the Services that ask for egress, and a finding for each one that does so wrongly."""
     # The check `annotations` says that egress from a node's own address has no effect.
     announced = {key for vip in survey.vips if NODE_PROTOCOL not in vip.protocols for key in vip.services}
-    on_nodes = {key for vip in survey.vips for key in vip.services} - announced
+    only_on_node_address = {key for vip in survey.vips for key in vip.services} - announced
+    egress_services, mistakes = [], []
     for key, service in sorted(survey.cluster.services.items()):
         try:
-            if requests_egress(survey.cluster, service) and key not in on_nodes:
+            if requests_egress(survey.cluster, service) and key not in only_on_node_address:
                 egress_services.append(key)
         except EgressMistake as mistake:
             remedy = Remedy(mistake.fix, edit_service(key))
-            faults.append((key, Finding("error", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
-    faults += (
-        *_find_nodes_without_egress(survey, egress_services),
-        *_find_unknown_pods(survey, egress_services),
-    )
-    faults += (*_find_reported_problems(survey), *_find_unreplied_nodes(survey))
-    yield from merge_findings("Service", faults)
-    if egress_services and survey.cluster.documents and not faults:
-        tested = {each.service for each in _list_reports(survey) if _has_replies(each)}
-        if working := some(key for key in egress_services if key in tested):
-            yield Finding("ok", f"replies reach the pods of {working}")
-        if untested := some(key for key in egress_services if key not in tested):
-            yield Finding("skipped", f"not tested: no speaker has seen a recent reply to {untested}")
+            mistakes.append((key, Finding("error", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
+    return egress_services, mistakes
 
 
 @check("endpoints")
@@ -112,7 +120,7 @@ def unready(survey: Survey) -> Iterator[Finding]:
     has_slices = "endpointslices" not in {*cluster.read_errors, *cluster.unread}
     if not has_slices or not any(each.egress.enabled for each in cluster.documents.values()):
         return
-    slices, found = group_by_service(cluster.slices), []
+    slices, faults = group_by_service(cluster.slices), []
     # `is_obstacle`: no node may announce the VIP, which the check `answers` reports.
     announced = {
         key
@@ -124,10 +132,10 @@ def unready(survey: Survey) -> Iterator[Finding]:
         service, own_slices = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):
             if is_idle_sender(cluster, service, own_slices):
-                found.append((key, describe_idle_sender(service)))
+                faults.append((key, describe_idle_sender(service)))
             elif requests_egress(cluster, service) and not any(serving_endpoints(own_slices)):
-                found.append((key, explain_endpoints(service, own_slices, cluster.nodes)))
-    yield from merge_findings("Service", found)
+                faults.append((key, explain_endpoints(service, own_slices, cluster.nodes)))
+    yield from merge_findings("Service", faults)
 
 
 def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[EndpointSlice]) -> bool:
@@ -178,15 +186,15 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
         return
     enabled_nodes = {node for node, document in survey.cluster.documents.items() if document.egress.enabled}
     # These speakers have not responded, so it is unknown whether they have the flag.
-    silent = {speaker.node for speaker in survey.cluster.speakers} - survey.cluster.documents.keys()
-    if not enabled_nodes and not silent:
-        off = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
-        yield from ((key, off) for key in egress_services)
+    not_responding = {speaker.node for speaker in survey.cluster.speakers} - survey.cluster.documents.keys()
+    if not enabled_nodes and not not_responding:
+        fault = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
+        yield from ((key, fault) for key in egress_services)
         return
     pod_nodes = find_pod_nodes(survey.cluster)
     wait = "wait until all speakers are updated, or run the pods only on nodes with a speaker"
     for key in egress_services:
-        if nodes := some(sorted(pod_nodes[key] - enabled_nodes - silent)):
+        if nodes := some(sorted(pod_nodes[key] - enabled_nodes - not_responding)):
             text = f"on {nodes}, {NO_EFFECT}: {NO_COMPONENT} there"
             yield key, Finding("error", text, Remedy(wait if enabled_nodes else ADD_COMPONENT), grade="seen")
 
@@ -197,14 +205,16 @@ def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[t
     The EndpointSlices show pods on the node, but the speaker's report does not list the Service.
     """
     pod_nodes = find_pod_nodes(survey.cluster) if egress_services else {}
-    known = {
+    reported_services = {
         node: {each.service for each in document.egress.services}
         for node, document in survey.cluster.documents.items()
         if document.egress.enabled
     }
     causes = "it lacks the permission to list and watch all pods", "it or the pods have just started"
     for key in egress_services:
-        nodes = sorted(node for node in pod_nodes[key] & known.keys() if key not in known[node])
+        nodes = sorted(
+            node for node in pod_nodes[key] & reported_services.keys() if key not in reported_services[node]
+        )
         if nodes and any(survey.cluster.services[key].ingress_ips):
             text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
             next_step = Remedy(
@@ -239,26 +249,23 @@ def _compare_nodes(
 ) -> Finding | None:
     """Return why some nodes get no replies; None if the servers may be down.
 
-    `reports` has all nodes that send from the VIP, and `silent` the servers that have not replied to a node.
+    For example, pods on node-2 get no reply from 203.0.113.5, but pods on node-1 get replies from that
+    network.  `reports` has all nodes that send from the VIP, and `silent` the servers that have not replied
+    to each node.
     """
-    working = {node: each for node, each in reports.items() if node not in silent}
-    replying = {network for each in working.values() for network in each.replying}
+    working = {node: report for node, report in reports.items() if node not in silent}
+    replying_networks = {network for report in working.values() for network in report.replying}
     # A server that does not reply to the working nodes either is probably down.
-    dead = {server for each in working.values() for server in each.unreplied}
-    # A pool's annotation `crier.dev/gateways` names the router for packets from its VIPs.  Each node reports
-    # it as `active` if it uses it; None means that the node reports no such gateway.
-    gateways = {
-        node: find_gateway(document.gateways, vip) for node, document in survey.cluster.documents.items()
-    }
-    gateway = next((each for each in gateways.values() if each and each.state == "active"), None)
+    dead_servers = {server for report in working.values() for server in report.unreplied}
     for node, servers in silent.items():
+        live_servers = set(servers) - dead_servers
         text = f"on {node}: connections from {vip.address} to {some(servers)} get no reply"
         gets_no_replies = reports[node].reply_age is None
-        if gateway and gateways[node] is None and gets_no_replies and not dead.issuperset(servers):
-            text += f", and the node has no interface to the pool's gateway {gateway.gateway}"
+        if live_servers and gets_no_replies and (gateway := _find_unreachable_gateway(survey, vip, node)):
+            text += f", and the node has no interface to the pool's gateway {gateway}"
             words = "run its pods only on nodes of that network, or connect this node to it"
             return Finding("error", text, Remedy(words), grade="follows")
-        if any(is_within(server, replying) and server not in dead for server in servers):
+        if any(is_within(server, replying_networks) for server in live_servers):
             next_step = watch_packets("see by which interface they leave", node, "host", servers[0])
             evidence = f"this network replies to the pods on {some(working)}"
             causes = (
@@ -267,6 +274,18 @@ def _compare_nodes(
             )
             return Finding("error", text, next_step, grade="possible", evidence=evidence, causes=causes)
     return None
+
+
+def _find_unreachable_gateway(survey: Survey, vip: VipLine, node: str) -> str:
+    """Return the router that other nodes use for packets from the VIP, if `node` does not have it; else "".
+
+    The pool's annotation `crier.dev/gateways` names that router.
+    """
+    documents = survey.cluster.documents
+    if find_gateway(documents[node].gateways, vip):
+        return ""
+    gateways = (find_gateway(document.gateways, vip) for document in documents.values())
+    return next((each.gateway for each in gateways if each and each.state == "active"), "")
 
 
 def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -279,7 +298,7 @@ def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
     # Missing replies are often the result of another problem, so `no_replies` comes last.
-    for key, _, kind in sorted((key, kind == "no_replies", kind) for key, kind in reports):
+    for key, kind in sorted(reports, key=lambda pair: (pair[0], pair[1] == "no_replies", pair[1])):
         yield key, _explain_problem(survey, key, reports[key, kind])
 
 

@@ -70,7 +70,7 @@ def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[s
     under the node that is in more such pairs.
     """
     missing = {
-        (node, other) for node in running for other in survey.cluster.documents[node].find_unreached(running)
+        (node, peer) for node in running for peer in survey.cluster.documents[node].find_unreached(running)
     }
     counts = Counter(node for pair in missing for node in pair)
     unreached: dict[str, set[str]] = {}
@@ -84,7 +84,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
     """Return the finding for a speaker that does not reach some peers, with what their port tests
     rule out.
     """
-    pairs = (pair for other in peers for pair in ((node, other), (other, node)))
+    pairs = (pair for peer in peers for pair in ((node, peer), (peer, node)))
     tests = [survey.gossip_tests[pair] for pair in pairs if pair in survey.gossip_tests]
     finding = Finding(
         "warning" if tests else "error",
@@ -129,9 +129,8 @@ def _select_tests(survey: Survey) -> PortTests:
     speakers.
     """
     running = {node for node, each in survey.cluster.documents.items() if not each.dataplane.gossip_problem}
-    running -= {
-        each.node for each in survey.cluster.speakers if each.pod.terminating
-    } | find_nodes_with_same_mac(survey)
+    running -= {speaker.node for speaker in survey.cluster.speakers if speaker.pod.terminating}
+    running -= find_nodes_with_same_mac(survey)
     return {pair: port for pair, port in survey.gossip_tests.items() if {*pair} <= running}
 
 
@@ -189,9 +188,10 @@ def _group_by_key(port_tests: PortTests) -> dict[str, set[str]]:
     """Return for each node the nodes that have the same gossip key, as successful tests over TCP show."""
     groups = {node: {node} for pair in port_tests for node in pair}
     for (source, target), port in port_tests.items():
-        if not port.tcp and not port.other_key and groups[source] is not groups[target]:
-            groups[source] |= groups[target]
-            groups |= dict.fromkeys(groups[target], groups[source])
+        share_key = not port.tcp and not port.other_key
+        if share_key and target not in groups[source]:
+            merged = groups[source] | groups[target]
+            groups.update(dict.fromkeys(merged, merged))
     return groups
 
 
@@ -222,19 +222,18 @@ def _explain_path(port_tests: PortTests, text: str, senders: list[str], receiver
     )
 
 
-def _find_lost_sender(here: str, there: str, port_tests: PortTests) -> str:
+def _find_lost_sender(first: str, second: str, port_tests: PortTests) -> str:
     """Return the one of two nodes whose packets get lost; "" if that is unknown, or if those of both do.
 
-    A TCP connection fails whichever direction loses packets, so each speaker also looks into its kernel.
-    `is_heard` says that the peer's SYNs arrive, and `is_neighbour` that ARP has resolved the peer's MAC
-    address.  If only one node has such a sign of its peer, that node's own packets are the lost ones.
+    A TCP connection fails whichever direction loses packets, so each speaker also looks into its kernel.  If
+    node-1 sees the SYNs of node-2 (`is_heard`), but node-2 sees none of node-1, then node-1's packets are the
+    lost ones.  A weaker sign is that only one of them has resolved its peer's MAC address (`is_neighbour`).
     """
-    for field_name in ("is_heard", "is_neighbour"):
-        hears_there, hears_here = (
-            getattr(port_tests[pair], field_name) for pair in ((here, there), (there, here))
-        )
-        if hears_there != hears_here:
-            return here if hears_there else there
+    by_first, by_second = port_tests[first, second], port_tests[second, first]
+    if by_first.is_heard != by_second.is_heard:
+        return first if by_first.is_heard else second
+    if by_first.is_neighbour != by_second.is_neighbour:
+        return first if by_first.is_neighbour else second
     return ""
 
 

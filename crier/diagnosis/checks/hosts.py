@@ -14,13 +14,14 @@ the fault causes.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.survey import Survey, check
 from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
 from crier.diagnosis.scales import Severity
+from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HostDocument
 from crier.ops.remedies import Remedy, edit, kubectl, shell
 from crier.ops.settings import go_regexp
@@ -36,6 +37,7 @@ SET_STRICT_ARP: Final = (
     f"| kubectl apply -f - && {RESTART_PROXIES}"
 )
 RP_FILTER_COUNTER: Final = "TcpExtIPReversePathFilter"
+_DROPPED_PACKETS: Final = "packets with an asymmetric return path"
 MAX_CLOCK_SKEW: Final = 1.0
 """Seconds by which a node's clock may differ from this machine's without a warning."""
 FATAL_CLOCK_SKEW: Final = 30.0
@@ -124,37 +126,18 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     """
     dropping: dict[str, str] = {}
     without_counter: dict[str, str] = {}
-    with_symmetric_routing = {
-        node
-        for node, document in survey.cluster.documents.items()
-        if any(each.state == "active" for each in document.gateways)
-    }
     for node, host in survey.cluster.hosts.items():
-        # `rp_filter_drops` is None if the speaker is too old to report the kernel's counter.
-        if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
-            (dropping if host.rp_filter_drops else without_counter)[node] = f"{node} ({', '.join(names)})"
-    what = "packets with an asymmetric return path"
+        if names := _find_strict_interfaces(host):
+            if host.rp_filter_drops is None:  # the speaker is too old to report the kernel's counter
+                without_counter[node] = f"{node} ({', '.join(names)})"
+            elif host.rp_filter_drops:
+                dropping[node] = f"{node} ({', '.join(names)})"
     if dropping:
-        # The kernel's counter is never reset.  On a node with symmetric routing, the drops may date from
-        # before `crier.dev/gateways` was set, so they only give a hint.
-        may_be_old_drops = dropping.keys() <= with_symmetric_routing
-        words = (
-            "if this is client traffic, use loose mode (an interface without an address needs "
-            f"rp_filter=0); on {some(dropping)}"
-        )
-        yield Finding(
-            "hint" if may_be_old_drops else "warning",
-            f"the kernel {'has dropped' if may_be_old_drops else 'drops'} {what}: {some(dropping.values())}",
-            Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
-            named("Node", *dropping),
-            grade="seen",
-            evidence=f"{sum(survey.cluster.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
-            explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
-        )
+        yield _explain_drops(survey.cluster, dropping)
     if without_counter:
         yield Finding(
             "warning",
-            f"rp_filter would drop {what}: {some(without_counter.values())}",
+            f"rp_filter would drop {_DROPPED_PACKETS}: {some(without_counter.values())}",
             Remedy(
                 f"see whether it does; on {some(without_counter)}", shell("nstat", "-asz", RP_FILTER_COUNTER)
             ),
@@ -162,6 +145,32 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
             grade="possible",
             explains=Symptom.CLIENTS_FAIL,
         )
+
+
+def _explain_drops(cluster: ClusterState, dropping: Mapping[str, str]) -> Finding:
+    """Return the finding for nodes whose rp_filter has dropped packets.  The values describe the nodes."""
+    # The pool annotation `crier.dev/gateways` makes the return path symmetric.  The kernel's counter is never
+    # reset, so on a node that uses such a gateway, the drops may date from before that.
+    with_gateway = {
+        node
+        for node, document in cluster.documents.items()
+        if any(gateway.state == "active" for gateway in document.gateways)
+    }
+    may_be_old_drops = dropping.keys() <= with_gateway
+    verb = "has dropped" if may_be_old_drops else "drops"
+    words = (
+        "if this is client traffic, use loose mode (an interface without an address needs "
+        f"rp_filter=0); on {some(dropping)}"
+    )
+    return Finding(
+        "hint" if may_be_old_drops else "warning",
+        f"the kernel {verb} {_DROPPED_PACKETS}: {some(dropping.values())}",
+        Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
+        named("Node", *dropping),
+        grade="seen",
+        evidence=f"{sum(cluster.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
+        explains=Symptom.NONE if may_be_old_drops else Symptom.CLIENTS_FAIL,
+    )
 
 
 def _find_strict_interfaces(host: HostDocument) -> list[str]:
@@ -201,10 +210,10 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
     networks.
     """
     remedy = Remedy("correct its ConfigMap", edit("configmap", survey.cluster.namespace, "metallb-excludel2"))
-    found = []
+    faults = []
     for node, host in survey.cluster.hosts.items():
         if why := host.exclude_l2_problem:
-            found.append(
+            faults.append(
                 (node, Finding("error", f"the speaker cannot start again: {why}", remedy, grade="seen"))
             )
         names = [interface.name for interface in host.interfaces if interface.name != "lo"]
@@ -212,13 +221,13 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
         used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
         if names and not used:
             text = f"announces on no interface, because all are excluded ({some(names)})"
-            found.append(
+            faults.append(
                 (node, Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY))
             )
         elif container := list(filter(CONTAINER_INTERFACE.match, used)):
             text = f"also announces to its container network ({some(container)}), which is not excluded"
-            found.append((node, Finding("hint", text, remedy, grade="follows")))
-    return merge_findings("Node", found)
+            faults.append((node, Finding("hint", text, remedy, grade="follows")))
+    return merge_findings("Node", faults)
 
 
 def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:

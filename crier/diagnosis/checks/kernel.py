@@ -11,6 +11,7 @@ it) or `possible` (only a symptom was observed).  `explains` names the symptoms 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -60,12 +61,14 @@ def forwarding(survey: Survey) -> Iterator[Finding]:
                 scope=scope,
             )
             off = (
-                node for node, host in survey.cluster.hosts.items() if _is_forwarding_off(host, name, is_ipv6)
+                node
+                for node, host in survey.cluster.hosts.items()
+                if _is_forwarding_off(host, name, is_ipv6=is_ipv6)
             )
             yield from merge_findings("Node", ((node, fault) for node in off))
 
 
-def _is_forwarding_off(host: HostDocument, name: str, is_ipv6: bool) -> bool:
+def _is_forwarding_off(host: HostDocument, name: str, *, is_ipv6: bool) -> bool:
     if is_ipv6:
         return host.kernel.get(name) == 0
     # For IPv4, the kernel uses the setting of the interface on which a packet arrives.
@@ -77,42 +80,31 @@ def _is_forwarding_off(host: HostDocument, name: str, is_ipv6: bool) -> bool:
 @check("kernel-limits", ok="neighbor tables and socket buffers are large enough", needs=["hosts"])
 def limits(survey: Survey) -> Iterator[Finding]:
     """Report neighbor tables and socket buffers that are too small for one message to and from every node."""
-    nodes = len(survey.cluster.speakers)
-    entries = nodes + SPARE_NEIGHBOR_ENTRIES
-    # Round up to a power of two.
-    table_size = 1 << (entries - 1).bit_length()
-    found = []
-    for node, host in survey.cluster.hosts.items():
-        # Check the IP families in which this speaker gossips.  A sysctl that was not reported counts as large
-        # enough.
-        for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):
-            thresh1, thresh2, thresh3 = (
-                f"net.{family}.neigh.default.gc_thresh{number}" for number in (1, 2, 3)
-            )
-            if (
-                host.kernel.get(thresh2, table_size) < entries
-                or host.kernel.get(thresh3, 2 * table_size) < 2 * entries
-            ):
-                text = f"the neighbor table is too small for {nodes} nodes, so gossip can lose packets"
-                wanted = {thresh1: table_size, thresh2: 2 * table_size, thresh3: 4 * table_size}
-                found.append(
-                    (
-                        node,
-                        Finding(
-                            "warning",
-                            f"{text} ({thresh2}, {thresh3})",
-                            _advise_sysctl(wanted),
-                            grade="follows",
-                        ),
-                    )
-                )
-        if (
-            nodes > MAX_NODES_FOR_DEFAULT_BUFFER
-            and host.kernel.get("net.core.rmem_max", RECEIVE_BUFFER) < RECEIVE_BUFFER
-        ):
-            text = (
-                f"net.core.rmem_max is too small for the replies of {nodes} nodes, so gossip can lose packets"
-            )
-            remedy = _advise_sysctl({"net.core.rmem_max": RECEIVE_BUFFER})
-            found.append((node, Finding("warning", text, remedy, grade="follows")))
-    return merge_findings("Node", found)
+    node_count = len(survey.cluster.speakers)
+    faults = (
+        (node, fault)
+        for node, host in survey.cluster.hosts.items()
+        for fault in (*_check_neighbor_tables(host, node_count), *_check_receive_buffer(host, node_count))
+    )
+    return merge_findings("Node", faults)
+
+
+def _check_neighbor_tables(host: HostDocument, node_count: int) -> Iterator[Finding]:
+    """Check the table of each IP family in which a speaker gossips.  An unreported sysctl is large enough."""
+    entries = node_count + SPARE_NEIGHBOR_ENTRIES
+    size = 2 ** math.ceil(math.log2(entries))
+    for family in sorted({"ipv6" if ":" in port.address else "ipv4" for port in host.gossip}):
+        # The kernel removes entries early above gc_thresh2, and refuses new ones above gc_thresh3.
+        thresh1, thresh2, thresh3 = (f"net.{family}.neigh.default.gc_thresh{number}" for number in (1, 2, 3))
+        if host.kernel.get(thresh2, math.inf) < entries or host.kernel.get(thresh3, math.inf) < 2 * entries:
+            text = f"the neighbor table is too small for {node_count} nodes, so gossip can lose packets"
+            remedy = _advise_sysctl({thresh1: size, thresh2: 2 * size, thresh3: 4 * size})
+            yield Finding("warning", f"{text} ({thresh2}, {thresh3})", remedy, grade="follows")
+
+
+def _check_receive_buffer(host: HostDocument, node_count: int) -> Iterator[Finding]:
+    limit = host.kernel.get("net.core.rmem_max", math.inf)
+    if node_count > MAX_NODES_FOR_DEFAULT_BUFFER and limit < RECEIVE_BUFFER:
+        text = f"net.core.rmem_max is too small for the replies of {node_count} nodes"
+        text += ", so gossip can lose packets"
+        yield Finding("warning", text, _advise_sysctl({"net.core.rmem_max": RECEIVE_BUFFER}), grade="follows")

@@ -102,32 +102,39 @@ def balancing(survey: Survey) -> Iterator[Finding]:
 
 
 def _check_feature(
-    states: Mapping[str, KeepingStatus | BalancingStatus], severity: Severity, **texts: str
+    states: Mapping[str, KeepingStatus | BalancingStatus],
+    severity: Severity,
+    *,
+    off: str,
+    ok: str,
+    fault: str,
+    section: str,
 ) -> Iterator[Finding]:
     """Report the nodes on which a feature is off or has a problem, if at least one node has it on.
 
-    `texts` has the words for a node where it is `off`, for a `fault`, for the case that all is `ok`, and the
-    `section` of docs/operating.md.
+    `off` is the reason for a node that has it turned off, `fault` the effect on a node, and `ok` what all
+    nodes do if it works.  `section` is the section of docs/operating.md about it.
     """
     if not any(state.enabled for state in states.values()):
         return
-    found = []
+    findings = []
     for node, state in states.items():
-        if why := state.problem if state.enabled else texts["off"]:
+        why = state.problem if state.enabled else off
+        if why:
             # `silent` lists the peers that do not return this node's test frames.
-            grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
+            grade, remedy = advise_on_bpf_problem(why, node, section, is_silent=bool(state.silent))
             # A feature that a flag has turned off is the user's choice, and gets the caller's `severity`.  If
             # the kernel has refused the BPF program, the user does not expect that, so it is always a
             # warning.
-            fault = Finding(
+            finding = Finding(
                 "warning" if KERNEL_REFUSAL in why else severity,
-                f"{texts['fault']}: {why}",
+                f"{fault}: {why}",
                 remedy,
                 grade=grade,
                 symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
                 suspects=named("Node", *state.silent),
             )
-            found.append((node, fault))
-    yield from merge_findings("Node", found)
-    if not found:
-        yield Finding("ok", f"all {len(states)} nodes {texts['ok']}")
+            findings.append((node, finding))
+    yield from merge_findings("Node", findings)
+    if not findings:
+        yield Finding("ok", f"all {len(states)} nodes {ok}")

@@ -235,10 +235,10 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
 def versions(survey: Survey) -> Iterator[Finding]:
     """Report a rolling update that has got stuck with different versions."""
     documents = survey.cluster.documents.values()
-    found = sorted({document.version for document in documents})
-    if len(found) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_GRACE_PERIOD:
+    running = sorted({document.version for document in documents})
+    if len(running) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_GRACE_PERIOD:
         remedy = Remedy("find the old pods", kubectl(survey.cluster.namespace, "get", "pods", "-o", "wide"))
-        yield Finding("hint", f"speakers have different versions: {', '.join(found)}", remedy, grade="seen")
+        yield Finding("hint", f"speakers have different versions: {', '.join(running)}", remedy, grade="seen")
 
 
 @check("lateness")
@@ -260,9 +260,9 @@ def lateness(survey: Survey) -> Iterator[Finding]:
 def kube_proxies(survey: Survey) -> Iterator[Finding]:
     """Report nodes whose kube-proxy does not work."""
     has_kube_proxy = survey.cluster.has_kube_proxy
-    found = (
+    faults = (
         (node, kube_proxy_fault(node, problem, survey.cluster.distribution, has_kube_proxy=has_kube_proxy))
         for node, state in sorted(read_kube_proxies(survey.cluster).items())
         if (problem := kube_proxy_problem(state, survey.cluster.at))
     )
-    return merge_findings("Node", found)
+    return merge_findings("Node", faults)

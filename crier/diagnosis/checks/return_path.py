@@ -72,24 +72,32 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
 
     An active gateway makes it symmetric, unless an eBPF plugin replaces kube-proxy and bypasses the rules.
     """
-    host, document, is_ipv6 = cluster.hosts.get(node), cluster.documents.get(node), ":" in vip.address
+    host, document = cluster.hosts.get(node), cluster.documents.get(node)
     if host is None or document is None:
         return None
     gateway = find_gateway(document.gateways, vip)
     if gateway is not None and gateway.state == "active" and host.kube_proxy:
         return None
-    default_route = "::/0" if is_ipv6 else "0.0.0.0/0"
     # Both are sets, because a node can have several default routes, and several interfaces in one subnet.
-    reply_interface = {each.interface for each in host.routes if each.network == default_route} - {""}
-    routers = [peer.spec.peer_address or "" for peer in cluster.peers]
+    default_route = "::/0" if ":" in vip.address else "0.0.0.0/0"
+    outgoing = {route.interface for route in host.routes if route.network == default_route} - {""}
+    incoming = _find_request_interfaces(cluster, node, vip)
+    if incoming and outgoing and incoming.isdisjoint(outgoing):
+        return Asymmetry(node, vip, min(incoming), min(outgoing), gateway)
+    return None
+
+
+def _find_request_interfaces(cluster: ClusterState, node: str, vip: VipLine) -> set[str]:
+    """Return the interfaces on which the requests for a VIP arrive at a node."""
     # If only BGP announces the VIP, the requests come from the BGP peers.  Otherwise they come from the VIP's
     # subnet.
-    request_interface = find_interfaces(host.routes, routers if vip.is_only_routed else [vip.address])
+    senders = (
+        [peer.spec.peer_address or "" for peer in cluster.peers] if vip.is_only_routed else [vip.address]
+    )
+    if interfaces := find_interfaces(cluster.hosts[node].routes, senders):
+        return interfaces
     # An interface without an address has no route, but the speaker may respond to ARP on it.
-    request_interface = request_interface or set(vip.interfaces if node in vip.answering else ())
-    if request_interface and reply_interface and request_interface.isdisjoint(reply_interface):
-        return Asymmetry(node, vip, min(request_interface), min(reply_interface), gateway)
-    return None
+    return set(vip.interfaces) if node in vip.answering else set()
 
 
 def find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStatus | None:
@@ -154,22 +162,23 @@ def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
         scope = frozenset(vip.address for vip in vips)
         vip_by_node = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
         for node, vip in sorted(vip_by_node.items()):
-            found = find_asymmetry(survey.cluster, node, vip)
-            if found and (finding := _report_asymmetry(found, survey.cluster.hosts[node])):
+            asymmetry = find_asymmetry(survey.cluster, node, vip)
+            if asymmetry and (finding := _report_asymmetry(asymmetry, survey.cluster.hosts[node])):
                 yield node, replace(finding, scope=scope)
 
 
-def _report_asymmetry(found: Asymmetry, host: HostDocument) -> Finding | None:
+def _report_asymmetry(asymmetry: Asymmetry, host: HostDocument) -> Finding | None:
     """Return the finding for an asymmetry; None if its faulty gateway has a finding already.
 
     Many routers accept asymmetric replies, so without a gateway this is only a hint.
     """
-    if found.gateway is None:
-        remedy = Remedy(f"{found.advice}: ROUTER/PREFIX ({GUIDE})")
-        paths = f"arrive on {found.request_interface}, but the default route is on {found.reply_interface}"
-        text = f"the return path is asymmetric: requests for pool {found.vip.pool} {paths}"
+    if asymmetry.gateway is None:
+        remedy = Remedy(f"{asymmetry.advice}: ROUTER/PREFIX ({GUIDE})")
+        incoming, outgoing = asymmetry.request_interface, asymmetry.reply_interface
+        paths = f"arrive on {incoming}, but the default route is on {outgoing}"
+        text = f"the return path is asymmetric: requests for pool {asymmetry.vip.pool} {paths}"
         return Finding("hint", text, remedy, grade="seen")
-    if found.gateway.state != "active":
+    if asymmetry.gateway.state != "active":
         return None
     # The gateway is active, so `find_asymmetry` has reported the node only because it has no kube-proxy.
     has_plugin = any(each.name in _EBPF_PLUGIN_INTERFACES for each in host.interfaces)

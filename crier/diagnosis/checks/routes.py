@@ -13,7 +13,7 @@ guess).  `explains` names the symptoms, found by other checks, that the fault ca
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
 
@@ -55,33 +55,36 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
     subnets = survey.cluster.gateway_subnets
     in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
     for best_routes, vips in _group_by_routes(survey, in_layer2):
-        # First, the nodes without any route to these VIPs.  A node that reports no routes at all is unknown.
-        others = (
-            (node, host)
-            for node, host in survey.cluster.hosts.items()
-            if host.routes and node not in best_routes
-        )
-        nodes_without_route = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
-        nodes_without_route = [node for node in nodes_without_route if not _cannot_serve(survey, node, vips)]
-        where, found = _find_affected(vips, nodes_without_route)
-        if found:
-            yield _explain_no_route(where, found)
-        # Second, the nodes whose best route to these VIPs goes through a router.
-        where, found = _find_affected(vips, [node for node, route in best_routes.items() if route.gateway])
-        if found:
-            text = (
-                f"{some(found)} is in no subnet of {some(where)}: a router needs an on-link route for it, "
-                "and replies to clients in its subnet go through a router, where a firewall may drop them"
-            )
-            subjects = named("Address", *found)
-            yield Finding(
-                "hint",
-                text,
-                Remedy(USE_NODE_SUBNET),
-                subjects,
-                grade="follows",
-                explains=Symptom.CLIENTS_FAIL,
-            )
+        nodes, addresses = _find_affected(vips, _find_nodes_without_route(survey, vips, best_routes))
+        if addresses:
+            yield _explain_no_route(nodes, addresses)
+        behind_router = [node for node, route in best_routes.items() if route.gateway]
+        nodes, addresses = _find_affected(vips, behind_router)
+        if addresses:
+            yield _explain_other_subnet(nodes, addresses)
+
+
+def _find_nodes_without_route(
+    survey: Survey, vips: Sequence[VipLine], with_route: Container[str]
+) -> list[str]:
+    """Return the nodes that would need a route to the subnet of these VIPs, and have none."""
+    return [
+        node
+        for node, host in survey.cluster.hosts.items()
+        if host.routes and node not in with_route  # a node that reports no routes at all is unknown
+        if not _has_host_route(survey, host, vips[0]) and not _cannot_serve(survey, node, vips)
+    ]
+
+
+def _explain_other_subnet(nodes: Sequence[str], addresses: Sequence[str]) -> Finding:
+    text = (
+        f"{some(addresses)} is in no subnet of {some(nodes)}: a router needs an on-link route for it, "
+        "and replies to clients in its subnet go through a router, where a firewall may drop them"
+    )
+    subjects = named("Address", *addresses)
+    return Finding(
+        "hint", text, Remedy(USE_NODE_SUBNET), subjects, grade="follows", explains=Symptom.CLIENTS_FAIL
+    )
 
 
 def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
@@ -118,7 +121,8 @@ def _group_by_routes(
     for vip in vips:
         if address := try_parse(vip.address):
             supernets = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
-            groups.setdefault(tuple(filter(routes.get, supernets)), []).append(vip)
+            matching = tuple(network for network in supernets if network in routes)
+            groups.setdefault(matching, []).append(vip)
     for networks, group in groups.items():
         # `networks` is sorted by prefix length, so a node's longest match overwrites its shorter ones.
         yield {node: route for network in networks for node, route in routes[network].items()}, group
@@ -126,12 +130,14 @@ def _group_by_routes(
 
 def _find_affected(vips: Sequence[VipLine], nodes: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return those of `nodes` that may announce the VIPs, and the addresses that they may announce."""
-    # Test all nodes against the first VIP, and all VIPs against the first node.  All pairs would take too
-    # long.
-    where = sorted(filter(vips[0].candidates.__contains__, nodes))
-    affected = {*nodes}
-    found = [vip.address for vip in vips if vip.owner in affected or (where and where[0] in vip.candidates)]
-    return where or sorted(affected & {vip.owner for vip in vips}), found
+    # To test each node against each VIP would take too long in a large cluster.  So the first VIP stands for
+    # all VIPs, and then its first candidate for all nodes.  A node that owns a VIP counts in any case.
+    candidates = sorted(node for node in nodes if node in vips[0].candidates)
+    owners = {vip.owner for vip in vips}.intersection(nodes)
+    addresses = [
+        vip.address for vip in vips if vip.owner in owners or (candidates and candidates[0] in vip.candidates)
+    ]
+    return candidates or sorted(owners), addresses
 
 
 def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding:
@@ -163,15 +169,12 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
     # reply.
     if find_without_strict_arp(survey):
         return
-    for best_routes, vips in _group_by_routes(
-        survey, [vip for vip in survey.vips if vip.protocols == ("bgp",)]
-    ):
+    only_by_bgp = [vip for vip in survey.vips if vip.protocols == ("bgp",)]
+    for best_routes, vips in _group_by_routes(survey, only_by_bgp):
         subnets = [
             route.network
             for route in best_routes.values()
-            if not (
-                route.gateway or route.network.endswith("/0") or CONTAINER_INTERFACE.match(route.interface)
-            )
+            if _is_lan(route) and not route.network.endswith("/0")
         ]
         if subnets:
             addresses = [vip.address for vip in vips]
@@ -192,8 +195,7 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
     """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
     vips = survey.cluster.vips
     for subnet, routes in _read_routes(survey).items():
-        # Only subnets to which a node is attached count, and no container networks.
-        if all(route.gateway or CONTAINER_INTERFACE.match(route.interface) for route in routes.values()):
+        if not any(map(_is_lan, routes.values())):
             continue
         for edge in (subnet.network_address, subnet.broadcast_address):
             # This is the warning text, or "" if the address is usable.
@@ -215,3 +217,8 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                     f"remove {edge} from it", edit("ipaddresspool", survey.cluster.namespace, pool.name)
                 )
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
+
+
+def _is_lan(route: KernelRoute) -> bool:
+    """Return whether a node is attached to the route's network, and that is no container network."""
+    return not route.gateway and not CONTAINER_INTERFACE.match(route.interface)

@@ -63,12 +63,12 @@ class DeclaredCheck:
     def run(self, survey: Survey) -> Iterator[Finding]:
         """Return the check's findings, or one finding that says that it passed or was skipped."""
         if why := next(filter(None, map(survey.why_missing, self.needs)), ""):
-            found = [Finding("skipped", why)]
+            findings = [Finding("skipped", why)]
         else:
-            found = list(self.find(survey))
-        if self.ok_text and not found:
-            found = [Finding("ok", self.ok_text)]
-        return (replace(finding, check=finding.check or self.name) for finding in found)
+            findings = list(self.find(survey))
+        if self.ok_text and not findings:
+            findings = [Finding("ok", self.ok_text)]
+        return (replace(finding, check=finding.check or self.name) for finding in findings)
 
 
 def check(

@@ -51,9 +51,9 @@ async def check_cluster(command: Command) -> Exit:
 
 def _show(command: Command, result: Preflight) -> None:
     _show_changes(command, result)
-    for found in result.findings:
-        command.say(f"{found.severity}: {found.object}: {found.cause}")
-        command.out.write(f"  -> {printable(found.fix)}\n")
+    for finding in result.findings:
+        command.say(f"{finding.severity}: {finding.object}: {finding.cause}")
+        command.out.write(f"  -> {printable(finding.fix)}\n")
     command.out.write("\n")
     _show_announcements(command, result)
     _show_deletions(command, result)

@@ -53,9 +53,9 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
     for problem in problems:
         pool, _, cause = problem.partition(": ")
         yield ClusterFinding("error", f"IPAddressPool {pool}", cause, _FIX_FIELD)
-    for found in validate(snapshot.configuration, PoolIndex(pools)):
-        title, is_refused = f"{found.resource.kind} {found.name}", found.reason == CONFIGURATION_ERROR
-        yield ClusterFinding("error" if is_refused else "warning", title, found.text, _FIX_FIELD)
+    for mistake in validate(snapshot.configuration, PoolIndex(pools)):
+        title, is_refused = f"{mistake.resource.kind} {mistake.name}", mistake.reason == CONFIGURATION_ERROR
+        yield ClusterFinding("error" if is_refused else "warning", title, mistake.text, _FIX_FIELD)
     if snapshot.surroundings.has_old_configuration:
         yield ClusterFinding(
             "warning" if pools else "error", "ConfigMap config", OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX

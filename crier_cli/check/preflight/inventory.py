@@ -84,8 +84,8 @@ async def read_inventory(api: Api, bundle: Bundle) -> Inventory:
     selector = ",".join(f"{name}={value}" for name, value in bundle.labels.items())
 
     async def add_members(resource: Resource) -> None:
-        found = await _list_or_note(api, resource, selector, inventory.unread)
-        inventory.members += [each for each in found if bundle.contains(each.metadata)]
+        labeled = await _list_or_note(api, resource, selector, inventory.unread)
+        inventory.members += [each for each in labeled if bundle.contains(each.metadata)]
 
     async with trio.open_nursery() as nursery:
         for resource in kinds.values():
@@ -114,8 +114,8 @@ async def _discover(api: Api, unread: list[str]) -> dict[str, Resource]:
     kinds: dict[str, Resource] = {}
     # The API lists a group's preferred version first, so `setdefault` keeps that one.
     for group, version in (("", "v1"), *versions):
-        found = await fetch(f"/apis/{group}/{version}" if group else "/api/v1", _Kinds)
-        for each in (found.resources if found else None) or ():
+        of_group = await fetch(f"/apis/{group}/{version}" if group else "/api/v1", _Kinds)
+        for each in (of_group.resources if of_group else None) or ():
             if {"list", "delete"} <= set(each.verbs or ()) and each.kind not in _NEVER_INSTALLED:
                 resource = Resource(group, version, each.name, each.kind, each.namespaced)
                 kinds.setdefault(f"{each.name}.{group}", resource)

@@ -86,7 +86,7 @@ class RelatedObjects:
     """What the migration must know about the objects besides MetalLB's workloads and configuration."""
 
     has_admission_policies: bool = True
-    """False before Kubernetes 1.30."""
+    """False before Kubernetes 1.30; True if the version is unknown."""
     has_bgp_extras: bool = False
     """True if the ConfigMap `bgpextras` has raw configuration for FRR."""
     excluded_interfaces: str = ""
@@ -123,9 +123,9 @@ async def read_related_objects(api: Api, namespace: str, workload: Metadata) -> 
         for kind in _RESOURCE_POLICIES
         for each in await reader.list(kind, namespace)
     }
+    minor_version = await reader.read_minor_version()
     return RelatedObjects(
-        # An unknown version (None) counts as new enough.
-        has_admission_policies=await reader.read_minor_version() not in range(30),
+        has_admission_policies=minor_version is None or minor_version >= 30,
         has_bgp_extras=bool(extras and extras.data.get("extras", "").strip()),
         excluded_interfaces=excluded.data.get("excludel2.yaml", "") if excluded else "",
         legacy_pools=tuple(each.metadata.name for each in await reader.list(_ADDRESS_POOLS, namespace)),
@@ -172,13 +172,13 @@ class _Reader:
             return None
 
     async def list(self, kind: Resource, namespace: str | None) -> tuple[_Object, ...]:
-        found: tuple[_Object, ...] = ()
+        objects: tuple[_Object, ...] = ()
         try:
             async for page in self._api.list_pages(kind, namespace=namespace):
-                found += tuple(_decode(bytes(item)) for item in page.items)
+                objects += tuple(_decode(bytes(item)) for item in page.items)
         except (NotFound, Forbidden, DecodeError) as problem:
             await self._note(kind, problem)
-        return found
+        return objects
 
     async def _note(self, kind: Resource, problem: Exception) -> None:
         # The API server responds with 403 even for a kind that it does not have.  Such a kind is not worth a

@@ -98,14 +98,14 @@ def compute_preflight(snapshot: Snapshot, lb_class: str | None) -> Preflight:
         *report_other_nodes((each for each in announcements if each.service not in changes), speakers),
     ]
     return Preflight(
-        len(served),
-        tuple(changes.values()),
-        tuple(sorted(findings, key=lambda each: each.severity)),
-        describe_installation(snapshot, migration),
-        tuple(_list_not_checked(snapshot, migration)),
-        announcements,
-        tuple(migration.deletions),
-        tuple(sorted(_find_unread(snapshot))),
+        services=len(served),
+        changes=tuple(changes.values()),
+        findings=tuple(sorted(findings, key=lambda finding: finding.severity != "error")),
+        installation=describe_installation(snapshot, migration),
+        not_checked=tuple(_list_not_checked(snapshot, migration)),
+        announcements=announcements,
+        deletions=tuple(migration.deletions),
+        unread=tuple(sorted(_find_unread(snapshot))),
     )
 
 

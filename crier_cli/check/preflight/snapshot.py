@@ -86,15 +86,15 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         resource: Resource, decode: Callable[[bytes], T], where: str | None = namespace
     ) -> tuple[T, ...]:
         """List the objects of a kind in the namespace `where`, or in all namespaces if that is None."""
-        found: list[T] = []
+        objects: list[T] = []
         with suppress(NotFound):  # an older MetalLB lacks some CRDs
             async for page in api.list_pages(resource, namespace=where):
                 for item in map(bytes, page.items):
                     try:
-                        found.append(decode(item))
+                        objects.append(decode(item))
                     except DecodeError as problem:
                         undecoded[ObjectName.read(resource, item)] = str(problem)
-        return tuple(found)
+        return tuple(objects)
 
     configuration = ConfigObjects(
         pools=await read(resources.IP_ADDRESS_POOLS, PoolObject.decode),
@@ -108,27 +108,29 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
     decoded = await read(resources.DEPLOYMENTS, decode_workload)
     decoded += await read(resources.DAEMON_SETS, decode_workload)
     # Sort the longest name first, so that the shortest one wins in `workloads`: MetalLB ships that one.
-    found = sorted(filter(None, decoded), key=lambda each: len(each.metadata.name), reverse=True)
-    workloads = {each.component: each for each in found}
+    by_length = sorted(filter(None, decoded), key=lambda each: len(each.metadata.name), reverse=True)
+    workloads = {each.component: each for each in by_length}
     main = _choose_main(workloads)
     related = await read_related_objects(api, namespace, main.metadata if main else Metadata())
     # Helm, Flux and Argo CD recognize the objects that they have installed together by labels or annotations.
     # `bundle` has those of MetalLB's workload; it is None for installers that prune nothing.
     bundle = main and find_bundle(main.metadata, find_tool(main.metadata, related.helm_charts))
     return Snapshot(
-        namespace,
-        configuration,
-        {each.key: each for each in await read(resources.SERVICES, Service.decode, None)},
-        {each.name: each.labels for each in await read(resources.NAMESPACES, Namespace.decode)},
-        workloads,
-        await _read_peers_crd(api),
-        await read_surroundings(api, namespace),
-        undecoded,
-        await read(resources.ENDPOINT_SLICES, EndpointSlice.decode, None),
-        await read(resources.PODS, Pod.decode),
-        tuple(each for each in found if each is not workloads[each.component]),
-        related,
-        await read_inventory(api, bundle) if bundle else Inventory(),
+        namespace=namespace,
+        configuration=configuration,
+        services={each.key: each for each in await read(resources.SERVICES, Service.decode, where=None)},
+        namespace_labels={
+            each.name: each.labels for each in await read(resources.NAMESPACES, Namespace.decode)
+        },
+        workloads=workloads,
+        peers_crd=await _read_peers_crd(api),
+        surroundings=await read_surroundings(api, namespace),
+        undecoded=undecoded,
+        slices=await read(resources.ENDPOINT_SLICES, EndpointSlice.decode, where=None),
+        pods=await read(resources.PODS, Pod.decode),
+        further_workloads=tuple(each for each in by_length if each is not workloads[each.component]),
+        related=related,
+        inventory=await read_inventory(api, bundle) if bundle else Inventory(),
     )
 
 

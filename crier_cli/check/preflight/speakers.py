@@ -25,6 +25,7 @@ from crier.election.candidates import (
 )
 from crier.election.cluster_state import ClusterView, Configuration, addresses, group_by_service
 from crier.election.reasons import NotAnnounceable, ServedByNode
+from crier.kube.model.addresses import Address
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import Node
 from crier_cli.check.preflight.announcements import Announcement, Route
@@ -111,13 +112,9 @@ class CrierSpeakers:
         planned = self._with_real_endpoints.services.values()
         self._services_per_address = Counter(address for each in planned for address in each.addresses)
         """The number of Services that have each address."""
+        secrets = None  # the BGP passwords are not read
         bgp = BgpObjects(
-            # None: the Secrets with the BGP passwords are not read.
-            objects.peers,
-            objects.bgp_advertisements,
-            objects.profiles,
-            objects.communities,
-            None,
+            objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, secrets
         )
         self._groups = list(self._plan_routes(bgp, configuration, setup)) if bgp.peers else []
 
@@ -143,22 +140,24 @@ class CrierSpeakers:
         service = self._view.services[key]
         # With the policy Local, only the nodes with a pod may announce.  None means all nodes.
         allowed_nodes = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
-        # For each peer and index of an address: the nodes that send the route.
-        senders: dict[tuple[str, int], set[str]] = defaultdict(set)
-        ips = addresses(service) or ()
+        routes = self._list_routes(key, addresses(service) or (), allowed_nodes)
+        return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
+
+    def _list_routes(
+        self, key: str, ips: Sequence[Address], allowed_nodes: frozenset[str] | None
+    ) -> Iterator[Route]:
+        """Yield the nodes that would send the route to each of a Service's addresses, for each BGP peer."""
+        groups_by_peer: dict[str, list[_RoutingGroup]] = defaultdict(list)
         for group in self._groups:
             for peer in group.decisions[key].peers if key in group.decisions else ():
-                for index, ip in enumerate(ips):
-                    if ip.version in group.families[peer]:
-                        senders[peer, index] |= (
-                            group.nodes if allowed_nodes is None else group.nodes & allowed_nodes
-                        )
-        routes = (
-            Route(str(ips[index]), peer, tuple(sorted(nodes)))
-            for (peer, index), nodes in sorted(senders.items())
-            if nodes
-        )
-        return Announcement(service.ingress_ips, self._elect(key, allowed_nodes), tuple(routes))
+                groups_by_peer[peer].append(group)
+        for peer, groups in sorted(groups_by_peer.items()):
+            for ip in ips:
+                nodes = {
+                    node for group in groups if ip.version in group.families[peer] for node in group.nodes
+                }
+                if senders := nodes if allowed_nodes is None else nodes & allowed_nodes:
+                    yield Route(str(ip), peer, tuple(sorted(senders)))
 
     def _choose_plan(self, key: str) -> L2Plan:
         """Return the layer 2 plan for a Service.

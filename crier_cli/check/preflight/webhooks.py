@@ -31,10 +31,13 @@ def check_webhooks(snapshot: Snapshot) -> Iterator[ClusterFinding]:
     """Yield the webhooks for MetalLB's resources that have no server now."""
     deleted = find_metallb_webhooks(snapshot)
     unserved = find_unserved_webhooks(snapshot.surroundings.webhooks, snapshot.services, snapshot.slices)
-    for webhook, found in unserved:
+    for webhook, finding in unserved:
         if webhook in deleted:
-            yield ClusterFinding("warning", webhook.title, found.text, "the steps below delete it")
+            yield ClusterFinding("warning", webhook.title, finding.text, "the steps below delete it")
         else:
             yield ClusterFinding(
-                "error" if webhook.is_blocking else "warning", webhook.title, found.text, str(found.remedy)
+                "error" if webhook.is_blocking else "warning",
+                webhook.title,
+                finding.text,
+                str(finding.remedy),
             )

@@ -153,8 +153,8 @@ def decode_metadata(data: bytes) -> Metadata:
 
 def decode_workload(data: bytes) -> Workload | None:
     """Decode a Deployment or DaemonSet.  Return None if it is another program's.  Raises DecodeError."""
-    found = wire.decode(_DECODER, data)
-    template = found.spec.template
+    decoded = wire.decode(_DECODER, data)
+    template = decoded.spec.template
     for container in template.spec.containers:
         variables = {each.name: None if each.value_from else each.value for each in container.env}
         component = find_component(template.metadata.labels, variables)
@@ -162,7 +162,7 @@ def decode_workload(data: bytes) -> Workload | None:
         if component in ("controller", "speaker") and container.name.endswith(component):
             return Workload(
                 component,
-                found.metadata,
+                decoded.metadata,
                 wire.decode(_SPEC_DECODER, data).spec,
                 container.name,
                 container.image,

@@ -10,7 +10,6 @@ it) or `possible` (only a symptom was observed).
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain
@@ -26,9 +25,9 @@ def count_pods(endpoints: Iterable[Endpoint]) -> int:
     """Return the number of pods behind these endpoints.  A dual-stack pod is an endpoint in two
     EndpointSlices.
     """
-    # Count the distinct endpoints of each IP family, and take the larger number.
-    addresses = {each.addresses: ":" in "".join(each.addresses) for each in endpoints}
-    return max(Counter(addresses.values()).values(), default=0)
+    distinct = {endpoint.addresses for endpoint in endpoints}
+    ipv6_count = sum(":" in "".join(addresses) for addresses in distinct)
+    return max(ipv6_count, len(distinct) - ipv6_count)
 
 
 def explain_endpoints(
@@ -42,7 +41,7 @@ def explain_endpoints(
     count = count_pods(endpoints)
     text = "its pod is not ready" if count == 1 else f"none of its {count} pods is ready"
     for name in sorted(nodes.keys() & {each.node_name for each in endpoints}):
-        for fault in find_pressures(nodes[name]):
+        if fault := next(find_pressures(nodes[name]), None):
             return replace(fault, text=f"{text}, because {fault.text}")
         if not nodes[name].ready:
             next_step = Remedy(

@@ -94,11 +94,7 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> VipHea
 
     `owner` is the node that gets the packets.  It differs from `responder` if that is a stand-in.
     """
-    note = ""
-    if owner != responder:
-        note = f"it stays on {owner}, whose speaker is away; {responder} answers for it"
-    elif owner not in observed.reporting_nodes:
-        note = f"{owner} answers, although its speaker did not respond"
+    note = _describe_responder(observed, responder, owner)
     expected = {responder, owner}
     replying_hosts = {host for report in observed.reports.values() for host in report.answered_by}
     unexpected_hosts = replying_hosts - expected
@@ -113,19 +109,32 @@ def _judge_replies(observed: Observations, responder: str, owner: str) -> VipHea
         return VipHealth(
             "ok", note, evidence=f"{some(sorted(ages))} got its reply {format_age(min(ages.values()))}"
         )
-    # No node confirms a reply.  The remaining cases decide whether one should have.
+    return _judge_without_confirmation(observed, responder, owner)
+
+
+def _describe_responder(observed: Observations, responder: str, owner: str) -> str:
+    """Return what is unusual about the node that responds; "" if nothing is."""
+    if owner != responder:
+        return f"it stays on {owner}, whose speaker is away; {responder} answers for it"
+    if owner not in observed.reporting_nodes:
+        return f"{owner} answers, although its speaker did not respond"
+    return ""
+
+
+def _judge_without_confirmation(observed: Observations, responder: str, owner: str) -> VipHealth:
+    """Judge a VIP for which no other node has got a reply lately.  It is `ok` if no node could get one."""
     if responder not in observed.reporting_nodes:
-        return unhealthy(
-            "unknown",
-            symptom_finding(f"its owner is {owner}, whose speaker did not respond", observed.test_from_lan),
-        )
+        text = f"its owner is {owner}, whose speaker did not respond"
+        return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
+    note = _describe_responder(observed, responder, owner)
     if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
         return VipHealth("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
     # Only another candidate with a working interface on the VIP's LAN can run a self-check.
     off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
-    other_nodes = (node for node in observed.reporting_nodes if node not in expected and node not in off_lan)
-    if not any(node in observed.reports[responder].candidates for node in other_nodes):
+    without_test = {responder, owner, *off_lan}
+    possible_testers = (node for node in observed.reporting_nodes if node not in without_test)
+    if not any(node in observed.reports[responder].candidates for node in possible_testers):
         return VipHealth("ok", note, evidence=f"{responder} answers; no other node can probe it on the LAN")
     text = f"{responder} should answer, but no other node has seen a recent reply"
     return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))

@@ -42,31 +42,31 @@ _UNTIL_CORRECTED: Final = "until then, Crier uses its last valid version, if it 
 def find_refused(cluster: ClusterState) -> list[Mistake]:
     """Return one mistake for each object that could be decoded, but is invalid."""
     undecoded = {(each.kind, each.name) for each in cluster.invalid_objects}
-    texts: dict[tuple[str, str, str], list[str]] = {}
-    for each in dict.fromkeys(_find_mistakes(cluster)):
-        if (each.kind, each.name) not in undecoded:
-            # Join the errors of one object.  Errors without an object stay apart, because their text is in
-            # the key.
-            texts.setdefault((each.kind, each.name, "" if each.name else each.text), []).append(each.text)
-    return [Mistake("; ".join(found), kind, name) for (kind, name, _), found in texts.items()]
+    texts_by_object: dict[tuple[str, str, str], list[str]] = {}
+    for mistake in dict.fromkeys(_find_mistakes(cluster)):
+        if (mistake.kind, mistake.name) not in undecoded:
+            # The errors of one object are joined.  An error without an object is its own group.
+            key = mistake.kind, mistake.name, "" if mistake.name else mistake.text
+            texts_by_object.setdefault(key, []).append(mistake.text)
+    return [Mistake("; ".join(texts), kind, name) for (kind, name, _), texts in texts_by_object.items()]
 
 
 def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
     """Validate pools and L2Advertisements here, and add the other mistakes, which only speakers know."""
     _, pool_errors = read_pools(cluster.pools.values())
     _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
-    found = [Mistake(text, POOL, find_object(text)) for text in pool_errors]
-    found += [Mistake(text, LAYER2, find_object(text)) for text in layer2_errors]
+    mistakes = [Mistake(text, POOL, find_object(text)) for text in pool_errors]
+    mistakes += [Mistake(text, LAYER2, find_object(text)) for text in layer2_errors]
     # `mistakes` is None if a speaker is too old to report them in its `/status`.
     reported = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
-    found += chain.from_iterable(reported.values())
+    mistakes += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
         # Skip the controller's ConfigurationState below.  Its node is "", and its mistakes are those in
         # pools, which are found above.
         reported[""] = ()
     # MetalLB and older speakers report their mistakes only in a ConfigurationState.
     legacy_states = (state for state in cluster.states if state.problems and state.node not in reported)
-    return found or [read_mistake(state.problems, cluster) for state in legacy_states]
+    return mistakes or [read_mistake(state.problems, cluster) for state in legacy_states]
 
 
 def explain_refused(mistake: Mistake, namespace: str) -> Finding:

@@ -46,11 +46,12 @@ def judge_serving_nodes(observed: Observations, vip_health: VipHealth) -> VipHea
 def _find_node_fault(observed: Observations, node: str) -> VipHealth | None:
     """Return the health if a node's test connections fail, or its kube-proxy does not work; else None."""
     problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
-    tried = observed.connections.get(node, ())
-    # A connection to a pod has the pod's `node`; one to the VIP has "".
-    to_vip = [each for each in tried if each.address == observed.address and not each.node]
-    pods = [each for each in tried if each.node]  # with hostNetwork, a pod's address can be the VIP
-    failed = [each for each in to_vip if each.error]
+    tests = observed.connections.get(node, ())
+    # A connection to a pod has the pod's `node`.  The address is no sign: with hostNetwork, it can be the
+    # VIP.
+    pods = [test for test in tests if test.node]
+    to_vip = [test for test in tests if not test.node and test.address == observed.address]
+    failed = [test for test in to_vip if test.error]
     if failed and problem:
         return unhealthy(
             "unserved", _blame_proxy(observed, node, problem, f"does not serve {_name_ports(failed)}")

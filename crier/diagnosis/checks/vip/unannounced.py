@@ -104,8 +104,9 @@ def explain_obstacle(
         refused: the invalid configuration objects, one of which may be the real cause.
     """
     fix, service = read_fix(group), cluster.services[key]
+    symptom = Symptom.NO_ROUTE if fix in BGP_FIXES else Symptom.NONE
     if cause := find_refused_cause(cluster, refused, fix, pool):
-        return replace(cause, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else cause
+        return replace(cause, symptom=symptom)
     # A Service without a selector and without EndpointSlices has nothing behind it.  But the status page
     # drops the selectors to save memory, which it marks as unread "annotations".  Then an empty selector
     # proves nothing.
@@ -115,16 +116,21 @@ def explain_obstacle(
     remedy = (
         add_command(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
     )
-    wanted = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}.get(fix) if fix else None
-    ignored = some(str(each) for each in cluster.surroundings.misplaced if each.kind == wanted)
-    finding = Finding(
+    return Finding(
         "error",
         group.why,
         _advise_on_restored_label(cluster, read_labeled_node(group)) or remedy,
         grade="possible" if fix is Fix.ASK else "follows",
-        evidence=f"Crier ignores {ignored}" if ignored else "",
+        evidence=_describe_misplaced(cluster, fix),
+        symptom=symptom,
     )
-    return replace(finding, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else finding
+
+
+def _describe_misplaced(cluster: ClusterState, fix: Fix | None) -> str:
+    """Name the advertisements that `fix` would create, but that exist in a wrong namespace; "" if none do."""
+    kinds: dict[Fix | None, str] = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}
+    names = some(str(name) for name in cluster.surroundings.misplaced if name.kind == kinds.get(fix))
+    return f"Crier ignores {names}" if names else ""
 
 
 def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
