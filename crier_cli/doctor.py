@@ -3,8 +3,7 @@
 The checks themselves are in `crier.diagnosis`.  This module adds a check of the user's RBAC permissions, and
 prints the results.
 
-Speakers are Crier's pods on the nodes.  A finding's grade says how sure its cause is; it is "" if the check
-has found nothing.
+Speakers are Crier's pods on the nodes.
 """
 
 from __future__ import annotations
@@ -80,9 +79,7 @@ PERMISSIONS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The result of a check (a `Finding`), in the form that the JSON of `crier doctor` and `crier verify`
-    has.
-    """
+    """The result of a check (a `Finding`), as the JSON of `crier doctor` and `crier verify` has it."""
 
     name: str
     """Name of the check.  A check with several findings appears several times."""

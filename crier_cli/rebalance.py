@@ -205,7 +205,7 @@ async def _read_services(command: Command, move: Relocation) -> list[Service]:
 
 
 async def _is_undone(command: Command, cluster: ClusterState, move: Relocation) -> bool:
-    """Return whether the controller has undone a move.  Its target was not avoided when it was planned."""
+    """Return whether the controller has undone a move, after which the Service avoids the move's target."""
     services = await _read_services(command, move)
     return any(move.after in service.list_avoided_nodes(cluster.at) for service in services)
 
@@ -219,7 +219,8 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
 
     async def check() -> CheckResult:
         result = await steps.check_owner(command, cluster.speakers, group, to=move.after)
-        # A result without a fault and without a node ends the wait.
+        # If the controller has undone the move, stop waiting: an empty result has no fault, and names no
+        # node.
         return CheckResult() if result.fault and await _is_undone(command, cluster, move) else result
 
     result = await steps.wait_for_check(check, timeout)

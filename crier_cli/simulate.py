@@ -1,11 +1,14 @@
 """`crier simulate cordon|drain|fail NODE`: shows which addresses would move, and where.  Changes nothing.
 
-The command runs the speakers' election of VIP owners twice: for the cluster as it is, and without the node.
-Then it adds the controller's moves (`crier/election/moves.py`).  A cordon causes only these.
+The speakers (Crier's pods on the nodes) elect for each address of a Service (a VIP) the node that has it in
+layer 2, its *owner*.  The command runs this election twice: for the cluster as it is, and after the action.
+The difference for one Service is a `Shift`, such as from node-1 to node-2.
 
-A VIP is an address of a Service, and the speakers are Crier's pods on the nodes.  The owner is the node that
-has a VIP in layer 2.  An election has a *decision* for each Service, with the nodes that may own its VIPs.
-The *network ID* identifies the interfaces on which they are announced, such as one VLAN.
+Then it adds the moves that the controller would make later: to the node with the Service's pods, or off a
+cordoned node.  A cordon causes only such moves.
+
+An election has a `decision` for each Service, with the nodes that may own its VIPs.  Its `network_id`
+identifies the interfaces on which they are announced, such as one VLAN.
 """
 
 from __future__ import annotations
@@ -144,7 +147,8 @@ def _shift(
     old_owner, new_owner = before.owner(decision), after.owner(new_decision)
     bgp_after = tuple(name for name in bgp_nodes if name != node)
     outcome: Outcome = "none"
-    # Only a drain changes the Node object, so this is "" for a failure.
+    # After a drain, the reason for the node should be "it is the node to drain".  Only a drain changes the
+    # Node.
     to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
     # A Service that only BGP announces needs no owner.
     why = after.why_no_owner(new_decision, to_drain) if old_owner or not bgp_nodes else ""
@@ -174,7 +178,10 @@ def _shift(
 def _shift_by_cordon(
     decision: ServiceDecision, before: Election, after: Election, node: str, bgp_nodes: tuple[str, ...]
 ) -> Shift:
-    """Do the same as `_shift` for a cordon, which changes no owner by itself.  Routers avoid the node."""
+    """Compare one Service before and after a cordon.
+
+    A cordon changes no owner by itself.  With BGP, the node asks its routers to prefer other nodes.
+    """
     owner, view, key = before.owner(decision), after.view, decision.service
     slices = view.slices.get(key, ())
     ready_nodes, is_local = find_ready_nodes(slices), find_only_nodes(view.services[key], slices) is not None
@@ -199,7 +206,8 @@ def _shift_by_cordon(
 def _add_later_moves(shifts: Sequence[Shift], after: Election, *, cordoned: str) -> Iterator[Shift]:
     """Yield the shifts, each with the node to which the controller then moves the VIPs.
 
-    `cordoned`: the node whose cordon is simulated, or "".  The moves from it are the result itself.
+    `cordoned` is the node whose cordon is simulated, or "".  A move off that node becomes the shift's
+    `after`, and any other move its `later`.
     """
     owners = {address: shift.after for shift in shifts for address in shift.addresses}
     counts = Counter(owners.values())

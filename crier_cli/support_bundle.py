@@ -167,10 +167,7 @@ class Log:
     pod: str
     query: str
     required: bool
-    """False for the log from before a restart.
-
-    It may not exist, if another container of the pod restarted.
-    """
+    """False for the log from before a restart, which does not exist if another container has restarted."""
 
 
 def logs_of(pod: ProgramPod) -> list[Log]:
@@ -224,8 +221,8 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 
 def _encode(document: Any) -> bytes:
     """Return a document as JSON, without secrets."""
-    # `enc_hook` gets each address's lazy list of the nodes that may announce it.  A list of more than 16
-    # nodes is left out: it can be derived from the address's `rule`, which is in the document, too.
+    # msgspec calls `enc_hook` for the one type that it does not know: the list of nodes that may announce an
+    # address.  With 1,000 nodes and 10,000 addresses, these lists would be huge, so long ones are left out.
     plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
     return json.dumps(redact(plain), indent=1).encode() + b"\n"
 

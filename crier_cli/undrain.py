@@ -171,7 +171,8 @@ async def _restore(
     Return None if nothing moves, because another node keeps the group and BGP does not announce it.
 
     Args:
-        remaining: the VIPs whose routes may keep GRACEFUL_SHUTDOWN, such as those that it gets back later.
+        remaining: the VIPs that the node gets back later, or for which routers should avoid it anyway.
+            Their routes may keep the BGP community GRACEFUL_SHUTDOWN.
         becomes_owner: True if the group moves to the node in layer 2.
     """
     owners_before = await steps.read_owners(command, speakers, group.addresses)

@@ -3,9 +3,10 @@
 The checks and `crier why` need this to judge a failed test connection: it proves no fault if the
 configuration blocks its source.  The policy CRDs of network plugins are not read.
 
-A VIP is an address of a Service.  Pods are not read, so a policy's pod selector is compared with the
-Service's selector.  A policy is *certain* if that shows that it selects the pods, and *possible* if it needs
-further labels.  As in Kubernetes, policies add up: a source is admitted if any policy of the pod admits it.
+Pods are not read either, so a policy's pod selector is compared with the Service's selector.  For a Service
+that selects `app=web`, a policy for `app=web` is *certain* to apply.  One for `app=web,tier=front` is only
+*possible*, because the pods may lack the second label.  As in Kubernetes, policies add up: a source is
+admitted if any policy of the pod admits it.  A VIP is an address of a Service.
 """
 
 from __future__ import annotations

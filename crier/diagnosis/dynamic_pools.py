@@ -1,6 +1,8 @@
-"""Describes where a dynamic pool, whose addresses come from the LAN, has got its addresses.
+"""Describes where a dynamic pool has got its addresses, for `crier pools` and `crier status`.
 
-`crier pools`, `crier status` and `crier why` print these texts.
+Such a pool takes its addresses from the LAN.  For IPv6, it has only suffixes such as `::200`, and follows the
+LAN's prefix.  For IPv4, it leases addresses by DHCP; a lease has a `grant` once a server has given it an
+address.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Defines `Finding`, the result of every check: what is wrong and where, how sure that is, and the remedy.
 
-The checks in `checks/` yield findings, and `diagnose.py` links effects to causes.  The subcommands of `crier`
-and the status page print them.  A speaker is Crier's pod on a node, and a VIP an address of a Service.
+The checks in `checks/` yield findings, and the subcommands of `crier` and the status page print them.  One
+fault often gives several findings.  If node-1 is down, one check reports just that, with
+`explains=NO_ARP_REPLY`.  Another one reports that no host replies for 192.0.2.10, with `symptom=NO_ARP_REPLY`
+and node-1 among its `suspects`.  `diagnose.py` matches these fields, and marks the second finding as an
+effect of the first.
+
+A speaker is Crier's pod on a node, and a VIP an address of a Service.
 """
 
 from __future__ import annotations
@@ -68,13 +73,16 @@ class Finding:
     """A result of a check.  Its texts are for people: no code depends on their words."""
 
     severity: Severity
+    """`error`, `warning`, `hint` or `note`; for a check that has found nothing, `ok` or `skipped`."""
     text: str
     remedy: Remedy = Remedy()
     subjects: tuple[Subject, ...] = ()
     """Everything that the finding concerns, even if the text names only the first few."""
     _: KW_ONLY
     grade: Grade = "possible"
-    """Every check sets the grade explicitly, unless the severity is `ok` or `skipped`."""
+    """How sure the cause is: `seen` (observed), `follows` (proved by the configuration) or `possible` (only a
+    symptom was observed).  Every check sets it, unless the severity is `ok` or `skipped`.
+    """
     about: str = ""
     """The heading that is printed before the text, such as `node-1, node-2`."""
     evidence: str = ""
@@ -88,6 +96,7 @@ class Finding:
     check: str = ""
     """The name of the check, as `crier doctor` prints it.  Scripts use it, so it never changes."""
     symptom: Symptom = Symptom.NONE
+    """What was observed, if another finding may know the cause."""
     suspects: tuple[Subject, ...] = ()
     """Where the cause of the symptom can be, besides the subjects."""
     explains: Symptom = Symptom.NONE
@@ -97,7 +106,7 @@ class Finding:
     is_effect: bool = False
     """True if another finding has the cause."""
     remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
-    """The remedy for each subject of a merged finding.  `remedy` is that of the first subject."""
+    """After `merge_findings`: the remedy for each subject.  `remedy` is that of the first subject."""
 
     def __str__(self) -> str:
         return f"{self.about}: {self.details}" if self.about else self.details

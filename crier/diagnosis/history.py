@@ -1,8 +1,10 @@
 """Reconstructs from Kubernetes Events when a Service moved to another node, and when no node served it.
 
-A speaker (Crier's pod on a node) writes an Event when it starts or stops announcing a Service.  `crier
-status`, `crier why` and the status page show the resulting history.  In layer 2, the one node that announces
-a Service is its owner.
+A speaker (Crier's pod on a node) writes an Event when it starts (`BEGAN`) or stops (`ENDED`) announcing a
+Service.  In layer 2, only one node does that, the Service's *owner*.  So a start on node-1 at 10:00 and one
+on node-2 at 10:05 are a move from node-1 to node-2.  But if node-1 is still the owner now, node-2 was only
+cut off for a while, and has announced the Service as a *second owner*.  `crier status`, `crier why` and the
+status page show the resulting history.
 """
 
 from __future__ import annotations
@@ -61,12 +63,8 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
 
     The API server keeps Events for an hour, and of a repeated Event only the first and the last time.
 
-    `owners` has the current owner of each Service, which resolves two ambiguities:
-
-    - Event times have a resolution of one second.  In a Service's last second, the current owner comes last.
-      In other seconds, the resource version decides.
-    - If another node started after the current owner, the owner has never stopped.  That node was cut off,
-      and was a second owner.
+    `owners` has the current owner of each Service.  It shows which nodes were second owners.  It also orders
+    the starts within the Service's last second, because Event times have no fractions: the owner comes last.
     """
     history = _add_predecessors(_read_starts(events, owners))
     history.reverse()

@@ -57,7 +57,7 @@ class _Observer:
         """The node that has each address on one of its own interfaces."""
         self._reports = _read_reports(cluster)
         self._node_entries = read_node_entries(cluster, self._index)
-        """The nodes' own addresses that a pool offers to Services on purpose."""
+        """The nodes' own addresses that a pool offers to Services on purpose, such as 192.0.2.1/32."""
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
         self._hosts = cluster.hosts
@@ -129,7 +129,7 @@ class _Observer:
         }
 
     def _find_connected(self, address: str, reports: Mapping[str, SpeakerVip]) -> set[str]:
-        """Return the VIP's owners that reach another speaker in its subnet."""
+        """Return the VIP's owners that reach another speaker in its subnet, and so have a working LAN."""
         if not any(report.anomaly for report in reports.values()):
             return set()  # they are only needed to explain a failed self-check
         owners = {report.owner for report in reports.values()}

@@ -1,14 +1,13 @@
-"""Explains why no node may announce a Service (an obstacle), and chooses the remedy.
+"""Words why no node may announce a Service (an *obstacle*), and chooses the kind of remedy.
 
-Typical obstacles are a missing advertisement, no ready pod, or node selectors that exclude every node.  The
-election (`crier.election`) finds the reason while it selects a Service's candidate nodes.  Each speaker,
-Crier's pod on a node, words that reason with this module and reports it in `/status`.  The command `crier`
-then adds a shell command for the Service in question.
+Typical obstacles are a missing advertisement, no ready pod, or node selectors that exclude every node.  Each
+speaker, Crier's pod on a node, finds the reason while it selects a Service's candidate nodes
+(`crier.election`).  It words the reason with this module, and reports it in `/status` as a
+`HinderedServices`, once for all Services that have it.  The command `crier` later adds the shell command for
+the Service in question (`checks/vip/unannounced.py`).
 
-In the election's decision, the `objection` is the reason that applies to the whole Service, and `excluded`
-has the reason for each single node.  A VIP is an address of a Service.  A finding's `grade` says how sure its
-cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
-observed).
+In the election's `decision`, the `objection` is the reason that applies to the whole Service, and `excluded`
+has the reason for each single node.  A VIP is an address of a Service.
 """
 
 from __future__ import annotations
@@ -131,7 +130,7 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
     with_endpoint = [
         names for names in nodes.values() if excluded[names[0]] is not NodeExclusion.NO_LOCAL_ENDPOINT
     ]
-    # Take the first node of the largest group.
+    # The remedy concerns the first node of the largest group.
     first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
     return describe_obstacle(f"no node may announce it ({reasons})", excluded[first], first)

@@ -3,10 +3,8 @@
 `overview` runs all checks on the state that was read, and keeps the findings that are causes, not effects. A
 VIP is an address of a LoadBalancer Service.
 
-`--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
-removed or get another meaning.
-
-A move is a change of the node that announces a Service.  A finding's grade says how sure its cause is.
+`-o json` prints these dataclasses, and their field docstrings are the text of docs/json.md.  New fields may
+be added, but no field may be removed or get another meaning.
 """
 
 from __future__ import annotations

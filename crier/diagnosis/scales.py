@@ -4,9 +4,10 @@ Every check says what it has found as a `Finding`, with two independent values: 
 its `Grade` (how sure the cause is).  The other scales sum up one VIP (a Service's address), one port or one
 Service:
 
-  the speakers' reports -> Health of a VIP -> Severity of a finding -> State in the output
-  test connections ------> Outcome of a port ---+     |
-                                                +-----+-------------> Verdict of `crier why`
+  the speakers' reports about a VIP    ->  its Health  ->  the Severity of the finding about it
+  the Severity of a finding            ->  its State or StatusSeverity in the output
+  the Severity of a failed test        ->  the Outcome of the tested port
+  all Severities and Outcomes          ->  the Verdict of `crier why` about the Service
 
 For example, no host replies to ARP for 192.0.2.10.  Its health is `unanswered`, so the finding about it is an
 `error`, which `crier doctor` prints as `fail`.  The grade is `possible`, because nobody has seen why.  The

@@ -1,13 +1,18 @@
 """Plans the moves of `crier rebalance`, after which all nodes have about the same number of layer 2 VIPs.
 
-`crier status` suggests the command if there are many such moves.  Addresses that Services share move
-together, as one *group*.  First come the moves that are *due* by `crier/election/moves.py`: to the pods, or
-off a cordoned node.  The controller makes them, too, but only if they reset no connection.  Then the other
-groups are spread, except those that are with all their ready pods, or on a node that a user has chosen.
+A VIP is an address of a Service.  Addresses that Services share move together, as one *group*.  The plan has
+two parts:
 
-A VIP is an address of a Service.  Its *candidates* are the nodes that may announce it, its *tiers* divide
-them into sets that the L2Advertisements prefer equally, best first, and its *owner* is the node that has it
-now.  The speakers, Crier's pods on the nodes, report these.
+1. The moves that are *due* anyway: to the node that has all the group's pods, or off a cordoned node.  The
+   controller makes them, too, but waits until they reset no connection.
+2. The moves that even out the rest.  A group stays if it is with all its ready pods, or on a node that a user
+   has chosen.  If node-1 has six other VIPs, and node-2 and node-3 none, two move to each.
+
+`crier status` suggests the command if the second part is large.
+
+The speakers, Crier's pods on the nodes, report for each VIP its *owner*, the node that has it now, and its
+*candidates*, the nodes that may have it.  `preferredNodeSelectors` divides the candidates into *tiers* of
+equally preferred nodes.  A VIP moves only within the best tier that has a usable node.
 """
 
 from __future__ import annotations
@@ -101,6 +106,7 @@ class _NodeChoices:
 
     def __init__(self, cluster: ClusterState, usable: AbstractSet[str]) -> None:
         self.leaving = frozenset(name for name, node in cluster.nodes.items() if node.leaving)
+        """The nodes that are cordoned, not ready or being deleted, and so get no further VIPs."""
         self.omit_leaving = cache(self._omit_leaving)
         self._usable = usable
         self._reports, self._without_interface = _read_reports(cluster)
@@ -114,6 +120,7 @@ class _NodeChoices:
         return nodes - self.leaving
 
     def _intersect(self, options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
+        """Return the best usable nodes that several VIPs have in common.  See `_read_options`."""
         preferred = (_find_preferred(tiers, self._usable - unable) for tiers, unable in options)
         return frozenset.intersection(*preferred)
 
@@ -140,7 +147,10 @@ def _read_reports(cluster: ClusterState) -> tuple[dict[str, SpeakerVip], dict[st
 
 
 def find_failed_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[str, ...]]:
-    """Return the nodes through which a test connection fails, by the Service's key and the testing owner."""
+    """Return the nodes through which a Service's test connections fail, by its key and its present node.
+
+    The speaker on that node runs these tests before it hands the VIP over.
+    """
     statuses = (each for each in cluster.l2_statuses if each.failed_targets)
     return {(each.status_service_key, each.node): each.failed_targets for each in statuses}
 
@@ -148,10 +158,10 @@ def find_failed_targets(cluster: ClusterState) -> dict[tuple[str, str], tuple[st
 def _find_spread_nodes(
     owner: str, group: Sequence[GroupMember], nodes: frozenset[str], now: float
 ) -> frozenset[str]:
-    """Return those of these nodes to which a group may move only for an even spread, and its owner."""
+    """Return where a group may be after the spread: on its owner, or on those of `nodes` that suit it."""
     ready = [find_ready_nodes(member.slices) for member in group]
     if frozenset[str]().union(*ready) == {owner}:
-        return frozenset({owner})
+        return frozenset({owner})  # all its ready pods are there
     for member, ready_nodes in zip(group, ready, strict=True):
         if avoided := member.service.list_avoided_nodes(now):
             nodes = nodes.difference(avoided)

@@ -1,10 +1,8 @@
-"""Defines `VipHealth`, the result of judging one VIP (an address of a LoadBalancer Service).
+"""Defines `VipHealth`, which says whether clients reach one VIP (an address of a LoadBalancer Service).
 
-`health.py` and its helpers return one for each VIP.  `crier status` and the status page print its
-health, and the check `answers` reports its cause.  Speakers are Crier's pods on the nodes.
-
-The owner is the node that has a VIP in layer 2.  The grade `possible` marks a finding whose cause was not
-observed.
+The modules in `checks/vip/` return one for each VIP, from the reports of the speakers (Crier's pods on the
+nodes).  `crier status` and the status page print it in the table of VIPs, and list its `cause` among the
+problems.
 """
 
 from __future__ import annotations
@@ -21,6 +19,7 @@ class VipHealth:
     """The health of a VIP, with its evidence or its cause."""
 
     health: Health
+    """`ok`, `unknown`, or the kind of fault, such as `unanswered` if no host replies to ARP or NDP."""
     note: str = ""
     """A short text about this VIP for the table of VIPs; "" if there is nothing to say."""
     cause: Finding | None = None

@@ -50,7 +50,7 @@ class Speaker:
     host: HostDocument | None = None
     """Its `/host`: the node's interfaces, routes and sysctls."""
     skew: float | None = None
-    """Seconds by which the node's clock is ahead of this machine's.  See `clock_skew`."""
+    """Seconds by which the node's clock is ahead of this machine's; None without `host`."""
     host_error: str = ""
     """The reason if `host` was requested and is None, although the speaker responded to other requests."""
     test_error: str = ""
@@ -97,7 +97,7 @@ class ClusterState:
     states: tuple[ConfigurationState, ...] = ()
     """The ConfigurationState objects, in which controller and speakers report invalid configuration."""
     leases: tuple[NodeFacts, ...] = ()
-    """The speakers' node Leases, in which each publishes facts about its node."""
+    """The speakers' Leases, in which each publishes facts about its node."""
     events: tuple[Event, ...] = ()
     """The Events of controller and speakers, the newest last."""
     speakers: tuple[Speaker, ...] = ()
@@ -183,7 +183,7 @@ class ClusterState:
     def members(self) -> Sequence[tuple[str, SpeakerMember]]:
         """The members of the gossip cluster, each with the node whose speaker reports it.
 
-        Speakers with a short view leave out the members that they reach.  To count speakers, use
+        In a large cluster, most speakers leave out the members that they reach.  To count speakers, use
         `member_reports`.
         """
         return [(node, member) for node, document in self.documents.items() for member in document.members]
@@ -192,7 +192,9 @@ class ClusterState:
     def member_reports(self) -> Mapping[str, Counter[SpeakerMember]]:
         """For each gossip member, how many of the other speakers see it in which state.
 
-        A speaker with a short view lists only unusual members, and says that it reaches the rest.
+        In a large cluster, most speakers send a short list with only the unusual members, and say that they
+        reach the rest (`reaches_others`).  So if 990 short lists omit node-7, that counts as 990 reports that
+        it is reachable.
         """
         # With `lacks_members`, a speaker's list is incomplete, so it says nothing about omitted members.
         documents = {node: each for node, each in self.documents.items() if not each.lacks_members}

@@ -274,10 +274,10 @@ class ClusterReader:
             await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
 
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
-        """Fetch the documents of all speakers: the view `all` from the first few, and the view `own` from the
-        rest.
+        """Fetch the documents of all speakers.
 
-        If most of the first few do not respond, other speakers return the view `all` instead.
+        The first few return the view `all`, and the rest the view `own`.  If most of the first few do not
+        respond, other speakers take their place.
         """
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
         waiting = enumerate(pods)
@@ -292,7 +292,7 @@ class ClusterReader:
         responding = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
         with_own_view = [pod for pod in responding if pod not in pods[:FULL_VIEW_SPEAKERS]]
         full_reports = len(responding) - len(with_own_view)
-        # At least half of the usual number of full views is wanted.
+        # Ask further speakers for the view `all`, until half of the usual number have returned it.
         missing = max(0, FULL_VIEW_SPEAKERS // 2 - full_reports)
         async with trio.open_nursery() as nursery:
             for pod in with_own_view[:missing]:

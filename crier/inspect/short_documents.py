@@ -1,14 +1,16 @@
 """Expands the short `/status` and `/why` documents that speakers return in a large cluster.  Does no I/O.
 
-Every speaker (Crier's pod on a node) knows all VIPs (addresses of Services), the candidate nodes for each,
-and all gossip members.  If each of 1,000 speakers sent all that, `crier` would read gigabytes.  So
-`ClusterReader` requests the view `all` from only a few speakers, and the view `own` from the rest, which has
-only the speaker's own part.  This module fills in what the view `own` leaves out.
+Every speaker (Crier's pod on a node) knows all VIPs (addresses of Services), and for each its *candidates*:
+the nodes that may own it, best first.  If each of 1,000 speakers sent all that, `crier` would read gigabytes.
+So `ClusterReader` requests two short forms, and this module restores what they leave out:
 
-A VIP's candidates are the nodes that may own it, best first.  The view `all` does not list them for each VIP.
-It lists *groups* of nodes once, each divided into *tiers* of equal preference, and gives each VIP a *rule*
-that derives its candidates from a group.  With `--balance`, several nodes serve a VIP, and its *shares* say
-which part of the connections each gets.
+- The view `all`, from a few speakers, has every VIP.  But it lists each set of nodes only once, as a
+  `CandidateGroup` with `tiers` of equally preferred nodes.  A VIP has a `rule` instead of a list, such as
+  "group 0, in the order of a hash, but node-7 first".
+- The view `own`, from the rest, has only the speaker's own part, without candidates.  These are copied from a
+  view `all`.
+
+With `--balance`, several nodes serve a VIP, and its *shares* say which part of the connections each gets.
 """
 
 from __future__ import annotations
@@ -26,9 +28,7 @@ from crier.inspect.speaker_documents import CandidateGroup, SpeakerDocument, Spe
 FULL_VIEW_SPEAKERS: Final = 10
 """Number of speakers from which the view `all` is requested."""
 MAX_LISTED: Final = 250_000
-"""Largest product of VIPs and nodes for which `/why` lists the nodes of every Service without being
-told to.
-"""
+"""Largest number of VIPs times nodes for which `crier` requests `/why` about all Services at once."""
 
 T = TypeVar("T")
 
@@ -96,8 +96,9 @@ class DocumentCompleter:
                 )
 
     def complete_why(self, document: WhyDocument) -> WhyDocument:
-        """Return a `/why` document in which each checksum of candidates is replaced by a known list that
-        matches.
+        """Return a `/why` document with each Service's candidates.
+
+        The view `own` has only their checksum, which is looked up among the lists of earlier documents.
         """
         services = {}
         for key, placement in document.services.items():

@@ -7,7 +7,8 @@ solicitations for the VIP to see who replies (self-checks).  In a large cluster,
 `all` and `own`; see `short_documents.py`.
 
 The command `crier` and the status page read the documents, and so do users' scripts: field names never
-change. Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be read.
+change.  Unknown fields are ignored and missing fields have defaults, so that older and newer pods can be
+read.
 
 A *network ID* identifies the set of interfaces on which some VIPs are announced, such as one VLAN.  With
 `--balance`, several nodes serve a VIP, each a *share* of its connections.  *Connection persistence*
@@ -45,13 +46,12 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     """State of SWIM: alive, suspect, dead or left."""
     reachable: bool = False
     unable: tuple[int, ...] = ()
-    """The networks in which the member has no working interface.  A network ID is a hash of the rules that
-    select a VIP's interfaces.
+    """The network IDs for which the member has no working interface.
     """
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     yields: bool = False
-    """True if the node has returned, and other nodes keep all VIPs that it had."""
+    """True if the node is back after a failure, and leaves its former VIPs to the nodes that took them."""
     metallb_election: bool = False
     """True if all speakers elect owners as MetalLB does, because of this member."""
     balances: bool = False
@@ -61,13 +61,13 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     needs_annotations: bool = False
     """True for an older speaker, which reads facts about nodes from annotations instead of Leases."""
     lacks_kube_proxy: bool = False
-    """True if its kube-proxy is not known to work, although that of another node is."""
+    """True if its kube-proxy is not known to work, as during its restart, but that of another node is."""
     unheard: tuple[int, ...] = ()
     """The network IDs in which the member's ARP replies do not reach other nodes."""
     kube_proxy_failed: bool = False
     """True if its kube-proxy has been down for so long that the node hands its VIPs over."""
     cut_off: tuple[int, ...] = ()
-    """The network IDs in which the member neither hears nor is heard."""
+    """The network IDs in which ARP passes in neither direction between the member and other nodes."""
     missing: tuple[int, ...] = ()
     """The network IDs for which the member has never had an interface."""
 
@@ -101,13 +101,16 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
 
     address: str
     services: tuple[str, ...] = ()
+    """The Services that have the VIP, as `namespace/name`."""
     candidates: Sequence[str] = ()
+    """The nodes that may own the VIP, best first."""
     tiers: tuple[int, ...] = ()
     """Sizes of the groups of equally preferred candidates.  Empty while a hash decides, as in MetalLB."""
     owner: str | None = None
     answering: bool = False
     """True if this speaker responds to ARP or NDP for the VIP."""
     interfaces: tuple[str, ...] | None = None
+    """The interfaces on which this speaker responds for the VIP."""
     missing_interfaces: bool = False
     """True if the node owns the VIP, but has none of the interfaces that the L2Advertisements name."""
     wanted_interfaces: tuple[str, ...] = ()
@@ -132,7 +135,7 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     stand_in_for: str = ""
     """The owner whose speaker is down, if this speaker responds with the owner's MAC address (proxy ARP)."""
     shares: dict[str, float] = {}
-    """See `ServicePlacement.shares`."""
+    """With `--balance`, the part of the connections that each node serves."""
     announces: tuple[str, ...] = ()
     """The Services that this node announces with the VIP."""
     why: str = ""
@@ -140,7 +143,7 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     rule: CandidateRule | None = None
     """In the view `all`, instead of `candidates`."""
     unable: frozenset[str] = frozenset()
-    """See `CandidateGroup`.  Speakers do not send it; `DocumentCompleter` sets it."""
+    """The candidates that are not known to be able to serve.  `crier` sets it; speakers do not send it."""
     shares_without: tuple[str, ...] | None = None
     """In a short view, instead of `shares`: all candidates except these have equal shares."""
 
@@ -239,7 +242,7 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     connections: dict[str, int] | None = None
     """With `?connections=now`, if it works: for each VIP, the open connections that the node serves."""
     silent: tuple[str, ...] = ()
-    """See `BalancingStatus`."""
+    """The nodes that do not return its test frames, if that is the problem."""
 
 
 _GATEWAY_PROBLEMS: Final = {
@@ -261,7 +264,9 @@ _GATEWAY_PROBLEMS: Final = {
         "see docs/symmetric-routing.md#marks-tables-and-priorities",
     ),
 }
-"""The problem and its fix for each faulty state of a `GatewayStatus`."""
+"""The problem and its fix for each faulty state of a `GatewayStatus`, which `{0}` stands for.  A mark is the
+fwmark that routes a pool's replies to one gateway.
+"""
 
 
 class GatewayStatus(msgspec.Struct, frozen=True):
@@ -403,10 +408,12 @@ class LanAnswer(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class CannotServe(msgspec.Struct, frozen=True):
-    """A test that a speaker's own node has failed.  See `Serving` in speaker/ipc/availability.py."""
+    """A reason why a speaker's own node gets VIPs only if no other node can serve them."""
 
     reason: str
-    """`interface_down`, `interface_missing`, `cut_off`, `unheard` or `no_kube_proxy`."""
+    """`interface_down`, `interface_missing`, `no_kube_proxy`, `unheard` (its ARP or NDP replies reach no
+    other node) or `cut_off` (it gets none from them either).
+    """
     text: str
     address: str = ""
     """One of the VIPs that it concerns; "" if it concerns all."""
@@ -445,7 +452,9 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     view `own` has only those with externalTrafficPolicy Local whose pods are on this node.
     """
     mistakes: tuple[Mistake, ...] | None = None
-    """The first mistakes, except those in pools and L2Advertisements; None if the speaker is older."""
+    """The first few mistakes in the configuration, except those in pools and L2Advertisements; None if the
+    speaker is older.
+    """
     keeping: KeepingStatus = KeepingStatus()
     egress: EgressStatus = EgressStatus()
     gateways: tuple[GatewayStatus, ...] = ()
@@ -516,7 +525,7 @@ class ServicePlacement(msgspec.Struct, frozen=True):
     """The part of the connections that each node serves.  Empty without `--balance`: then the node with the
     address gets all of them."""
     digest: int = 0
-    """In the view `own`, instead of `candidates` and `nodes`: see `digest`."""
+    """In the view `own`, instead of `candidates` and `nodes`: a checksum of the candidates."""
 
 
 def digest(candidates: Iterable[str]) -> int:
@@ -544,7 +553,7 @@ class WhyDocument(msgspec.Struct, frozen=True):
     configuration: str = ""
     services: dict[str, ServicePlacement] = {}
     time: float = 0.0
-    """See `SpeakerDocument`."""
+    """Unix time of the document, by the clock of its node."""
     vips: tuple[SpeakerVip, ...] = ()
     """With `?service=NAMESPACE/NAME`: the addresses of this Service, after new self-checks."""
     connections: tuple[Connection, ...] = ()

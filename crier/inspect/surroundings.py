@@ -82,8 +82,7 @@ class Surroundings:
 NOT_READ: Final = Surroundings(
     unread=dict.fromkeys(("other namespaces", "networkpolicies", WEBHOOKS), NOT_NEEDED)
 )
-"""The value for a subcommand that does not call `read_surroundings`.  It makes the checks of these inputs
-skip.
+"""The value for a subcommand that does not call `read_surroundings`.  The checks of these inputs are skipped.
 """
 
 

@@ -1,12 +1,12 @@
 """Finds load balancer annotations that would have no effect, in the manifests that `crier check` reads.
 
-An annotation may be misspelled, be on the wrong kind of object or in a pod template, be written as a label,
-or have an unusable value.  `crier.kube.model.annotations` (here `names`) declares the valid ones.  Mistakes
-of which Crier's controller warns are left out, because `crier check` also runs the controller's own code.
+An annotation may be misspelled (`crier.dev/egres`), be on the wrong kind of object or in a pod template, be
+written as a label, or have an unusable value.  Mistakes of which Crier's controller warns are left out,
+because `crier check` also runs the controller's own code.
 
-`Fields` is a YAML mapping that knows the line of each key, and a
-`Remark` is a warning about one line.  `names.ON_ANY_KIND` has each valid annotation with the kind of object
-that it belongs on.  On the `BOOKKEEPING_KINDS`, such as Leases, Crier writes further annotations for itself.
+The module `names` declares the valid annotations; `names.ON_ANY_KIND` has each with the kind of object that
+it belongs on.  On the `BOOKKEEPING_KINDS`, such as Leases, Crier writes further annotations for itself.
+`Fields` is a YAML mapping that knows the line of each key, and a `Remark` is a warning about one line.
 """
 
 from __future__ import annotations

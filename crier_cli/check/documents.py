@@ -135,11 +135,13 @@ class _Reader:
         self._text = text
         self._next: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)(text).get_event
         self._anchors: dict[str, tuple[Any, int, int]] = {}
-        """The value, the size and the depth of each anchor."""
-        self._size = self._repeated = self._deepest = 0
-        """The size of all values so far, the part of it that aliases have repeated, and the deepest
-        nesting.
-        """
+        """For each anchor: its value, its size, and its number of levels."""
+        self._size = 0
+        """The size of all values so far, in characters."""
+        self._repeated = 0
+        """The part of `_size` that aliases have repeated."""
+        self._deepest = 0
+        """The deepest nesting within the value that is being read."""
 
     def read(self) -> Iterator[Any]:
         while (event := self._next()) is not None:
@@ -150,15 +152,15 @@ class _Reader:
     def _value(self, event: Any, depth: int) -> Any:
         """Return the value that begins with this event, at this depth of nesting.
 
-        `_deepest` restarts at `depth` for each value, so that the height of an anchor's value is known.
-        Afterwards it gets its former value back, if that is larger.
+        An alias repeats its anchor's value, and must count against the limits as if it were written out.  So
+        for a value with an anchor, note by how much `_size` has grown, and how many levels it has.
         """
-        kind, size, deepest = type(event), self._size, self._deepest
+        kind, size_before, deepest_before = type(event), self._size, self._deepest
         value: Any
         if kind is yaml.AliasEvent:
             return self._alias(event, depth)
         self._size += _VALUE_SIZE
-        if size > 4 * MAX_BYTES:
+        if size_before > 4 * MAX_BYTES:
             raise self._fault(event, "the file has too many values", "split it")
         self._deepest = depth
         if kind is yaml.ScalarEvent:
@@ -177,9 +179,9 @@ class _Reader:
                 value.lines.append(entry.start_mark.line + 1)
                 value.append(self._value(entry, depth + 1))
         if event.anchor:
-            self._anchors[event.anchor] = value, self._size - size, self._deepest - depth
-        if deepest > self._deepest:
-            self._deepest = deepest
+            self._anchors[event.anchor] = value, self._size - size_before, self._deepest - depth
+        if deepest_before > self._deepest:
+            self._deepest = deepest_before
         return value
 
     def _alias(self, event: Any, depth: int) -> Any:

@@ -3,8 +3,7 @@
 With the annotation `crier.dev/egress`, a Service's pods connect out from the Service's address (SNAT).  That
 fails for pods with hostNetwork, and for pods that two such Services select.
 
-`Fields` is a YAML mapping that knows the line of each key, and a
-`Remark` is a warning about one line.
+`Fields` is a YAML mapping that knows the line of each key, and a `Remark` is a warning about one line.
 """
 
 from __future__ import annotations

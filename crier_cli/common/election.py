@@ -1,14 +1,14 @@
 """Computes which node gets each Service's addresses (VIPs) in layer 2, with the same code as the speakers.
 
 The speakers, Crier's pods on the nodes, each run this election: it lists a Service's candidate nodes in
-order, and picks one that works as the owner.  `crier why` repeats it to explain the result.  `crier simulate`
-and `drain` run it for a changed cluster, to predict what would move.
+order, and picks the first that works as the owner.  `crier why` repeats it to explain the result.  `crier
+simulate` and `drain` run it for a changed cluster, to predict what would move.
 
-- A Service's *decision* has its candidates, or the reason why it has none (the *objection*).
-- *Tiers* are the sizes of the groups of equally preferred candidates.  Without tiers, a hash elects the
-  owner, as in MetalLB.  With tiers, Crier's controller chooses the node, and prefers the one that has all
-  ready pods.
-- The *network ID* identifies the set of interfaces on which a VIP is announced, such as one VLAN.
+The result for one Service is a `ServiceDecision`.  For example, it has the candidates node-2, node-1 and
+node-3, and the `tiers` (2, 1): the L2Advertisement prefers the first two.  Crier's controller chooses among
+these, and later moves the VIPs if all their pods are elsewhere, or if their node is cordoned.  Such a move is
+*due*.  Without tiers, a hash elects the owner, as in MetalLB.  Without candidates, the `objection` says why.
+The decision's `network_id` identifies the interfaces on which the VIPs are announced, such as one VLAN.
 """
 
 from __future__ import annotations

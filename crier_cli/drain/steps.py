@@ -136,8 +136,8 @@ async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
     """Write a node into the annotation `crier.dev/node` of Services, so that the speakers move their VIPs
     there.  Return False if all Services were deleted.  Raises ApiError.
 
-    This marks the node as Crier's choice, and so ends a user's pin: call it for a pinned Service only if its
-    VIPs have to leave their node.
+    A second annotation marks the node as Crier's choice, which the controller may change later.  If a user
+    had chosen the node by hand, that choice is lost.
 
     The subresource `status` is enough to change annotations.  So users need no permission to change Services.
     """

@@ -1,8 +1,7 @@
 """The TCP echo server behind the test Services that `crier verify` creates.
 
-It runs in a pod: `python -m crier.cli._verify.backend PORT`.
-
-`crier.cli._verify.backend` only starts this module.
+It runs in a pod, as `python -m crier.cli._verify.backend PORT`.  That module only starts this one; earlier
+releases know only that name.
 """
 
 from __future__ import annotations

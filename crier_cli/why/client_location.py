@@ -1,10 +1,12 @@
 """Finds out where this machine is relative to a Service's address, and so what its test proves.  No I/O.
 
-`crier why` connects to the Service from the machine on which it runs.  That may be a host on the nodes' LAN,
-a laptop behind a router, or a node.  A failed connection proves a fault only from the nodes' LAN.
+`crier why` connects to the Service from the machine on which it runs.  The result, a `ClientLocation`, has
+three cases:
 
-A `doubt` is the reason why a failed test would prove nothing, and an `obstacle` the reason why no test is
-sent.
+- On the nodes' LAN, a failed connection proves a fault.
+- A laptop behind a router may just have no route there.  It tests, but with a `doubt`: the reason why a
+  failure proves nothing.
+- A node is no client from outside.  It has an `obstacle`: the reason why it sends no test at all.
 """
 
 from __future__ import annotations

@@ -1,14 +1,17 @@
 """Words the first line of `crier why`: the verdict, with its cause or its proof.  Does no I/O.
 
-The input is the result of each step on the path from a client to the Service.  "It works" needs proof from a
-client for each port of each address: a connection from this machine, or replies to real clients in a node's
-conntrack.  Without a fault and without that proof, the verdict is "Not confirmed".  `decide_verdict` has the
-rule.
+The input is the result of each step on the path from a client to the Service, and a row for each port with
+the results of the test connections.  There are three kinds of first lines:
+
+- "It does not work: its selector app=web matches no running pod" names the most basic fault.
+- "It works" needs proof from a client for each port of each address: a connection from the user's machine
+  ("this machine"), or replies to real clients in a node's conntrack.
+- "Not confirmed: other nodes connect to it over the LAN, but no client has tested 192.0.2.10" says how far
+  the tests have got, if there is neither a fault nor that proof.
 
 Steps and the results of the cluster's checks are `Finding`s.  A finding's `symptom` is what was observed, and
-`explains` names the symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.
-`rank` sorts the most basic finding first.  A Service is *idle* if it only provides SNAT for pods (egress),
-and has no pod at the moment.
+`explains` names the symptoms that it can cause.  Its grade is `possible` if its cause is only a guess.  A
+Service is *idle* if it only provides SNAT for pods (egress), and has no pod at the moment.
 """
 
 from __future__ import annotations
@@ -152,7 +155,8 @@ def _describe_fault(verdict: Verdict, opening: str, cause: Finding) -> Conclusio
 def _list_missing_proofs(results: Results) -> Iterator[tuple[Finding, bool]]:
     """Yield why ports have no proof, with a remedy that would decide it, the best reason first.
 
-    The flag says whether the first line must have it, even beside a better reason.
+    The flag is True if the first line must name it even beside a better reason: for ports that fail from this
+    machine, and for those that `crier` cannot test.
     """
     unproven = find_unproven(results.rows)
     for address in results.path.addresses or ["it"]:
@@ -182,7 +186,10 @@ def _advise_client_test(results: Results, address: str) -> Remedy:
 
 
 def _find_local_failures(results: Results, address: str) -> Iterator[Finding]:
-    """Yield this machine's failures that prove no fault.  A `LAN` step among them names a missing route."""
+    """Yield this machine's failed connections that prove no fault, each with a next step.
+
+    Such a step has the name `HERE`, or `LAN` if the nodes have no route back to this machine.
+    """
     for each in results.steps:
         if each.check in (StepName.HERE, StepName.LAN) and each.about.startswith(f"{address} port "):
             yield each if each.remedy.words else replace(each, remedy=_advise_client_test(results, address))

@@ -1,8 +1,10 @@
-"""Defines the table from which `crier why` derives its verdict.  Does no I/O.
+"""Defines the table of ports, from which `crier why` derives its verdict.  Does no I/O.
 
-The unit of proof is one port of one address, with its protocol, seen from one place.  A row has the outcomes
-of one port at four places.  Only two of them can prove that it works: this machine, on which `crier` runs,
-and the Service's real clients.  The tests of nodes bypass the clients' routes, so they can only find faults.
+A row is one port of one address of the Service, such as TCP 80 of 192.0.2.10.  It has the `Outcome` of the
+tests from four places: `ok`, `fail`, `partial` if only some connections have worked, `inconclusive` after a
+failure that a client need not have, or "" without a test.  Only two of the places can prove that the port
+works: this machine, on which `crier` runs, and the Service's real clients.  The tests of nodes bypass the
+clients' routes, so they can only find faults.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from typing import Final
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import planned_peers
 from crier.diagnosis.checks.bgp_failover import describe_bgp_failover
-from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
+from crier.diagnosis.checks.egress import describe_egress_without_pod, has_egress_but_no_pod
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
 from crier.diagnosis.checks.service import (
     check_spare_candidate,
@@ -101,7 +101,7 @@ class ServicePath:
         """
         self.vips = tuple(vip for vip, _ in self.vips_with_health)
         self._slices = election.view.slices.get(key, ())
-        self.is_idle = is_idle_sender(cluster, service, self._slices)
+        self.is_idle = has_egress_but_no_pod(cluster, service, self._slices)
         """True if the Service has egress and no pod, as between two Jobs.  Then no port has to be open."""
         self.owner = next((vip.owner for vip in self.vips if vip.owner), "") or election.owner(self._decision)
         self.roles = (
@@ -226,7 +226,7 @@ class ServicePath:
 
     def _describe_endpoints(self) -> Finding:
         if self.is_idle:
-            return describe_idle_sender(self.service)
+            return describe_egress_without_pod(self.service)
         ready = [each for part in self._slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
             fault = explain_endpoints(self.service, self._slices, self.cluster.nodes)

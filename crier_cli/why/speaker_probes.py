@@ -1,11 +1,10 @@
 """Lets the speakers (Crier's pods on the nodes) test a Service for `crier why`.
 
-In `check_service`, speakers send new ARP or NDP requests for the Service's addresses (VIPs), and the nodes
-that get its packets connect to its ports and pods.  In `connect_as_client`, other nodes send TCP SYNs to
-these nodes over the LAN.  The owner is the node that has a VIP in layer 2.
+Say node-1 is the owner of the Service's address (VIP), and so gets its packets.  In `check_service`, the
+other nodes that may own the VIP (its candidates) send new ARP or NDP requests for it, and node-1 connects to
+the VIP's ports and to the pods.  In `connect_as_client`, other nodes send TCP SYNs to node-1 over the LAN.
 
-The candidates are the nodes that may own a VIP.  A speaker runs the tests when its page `/why` is requested
-with `service=`, and for the SYNs also with `to=`.
+A speaker runs the tests when its page `/why` is requested with `service=`, and for the SYNs also with `to=`.
 """
 
 from __future__ import annotations

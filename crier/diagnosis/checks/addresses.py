@@ -2,12 +2,12 @@
 
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
 controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
-reply to ARP or NDP for them.  `survey.vips_with_health` has the health of each VIP, as `health.judge_health`
-derives it from these reports.
+reply to ARP or NDP for them.  `survey.vips_with_health` has the health of each VIP, which `vip/` derives from
+these reports.
 
 `@check` takes the check's printed name, the text to print if it finds nothing (`ok`), and the inputs without
-which it is skipped (`needs`).  `survey.cluster.documents` has each speaker's `/status` report (its own
-state), and `survey.cluster.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by
+which it is skipped (`needs`).  `cluster.documents` has each speaker's `/status` report (its own
+state), and `cluster.hosts` its `/host` report (the node's interfaces, routes and sysctls), both by
 node.  A VIP's health has at most one `cause`, a finding that says why the VIP does not work.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
@@ -44,9 +44,7 @@ VIPS_PER_REPORTED_MOVE: Final = 10
 
 @check("answers", ok="every address is announced as it should be", needs=["services"])
 def answers(survey: Survey) -> Iterator[Finding]:
-    """Report the VIPs that do not work or may not work, except address conflicts, which
-    `duplicates` reports.
-    """
+    """Report the VIPs that do not work or may not work.  `duplicates` reports address conflicts."""
     yield from (finding for finding in _group_vips_by_cause(survey) if finding.check != DUPLICATES_CHECK)
 
 
@@ -117,7 +115,8 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
 def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """Yield each VIP for which a foreign host replies, unless the VIP's health names that host already.
 
-    That health has only one cause, and it changes only after a speaker has got a wrong reply twice.
+    The health names only one cause, and changes only after a speaker has got a wrong reply twice.  So a host
+    can reply without appearing there.
     """
     if not survey.cluster.hosts:
         return
@@ -207,9 +206,7 @@ def _explain_waiting(survey: Survey) -> Finding:
 
 @check("sharing")
 def sharing(survey: Survey) -> Iterator[Finding]:
-    """Report VIPs that are shared across namespaces, or that are on a node without a pod of one sharing
-    Service.
-    """
+    """Report VIPs that are shared across namespaces, or whose node lacks a pod of one of their Services."""
     remedy = Remedy(f'if this is not intended, annotate the pool with {SHARE_ACROSS_NAMESPACES}: "false"')
     for address, keys in shared_across_namespaces(survey.cluster.services.values()).items():
         text = f"Services of several namespaces share {address}: {some(keys)}"

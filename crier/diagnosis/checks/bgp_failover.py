@@ -1,5 +1,9 @@
 """Says for how long routers would send traffic to a dead node, and how to shorten that.
 
+A router drops a dead node's routes after BGP's hold time, or sooner with BFD.  With *failover by gossip*,
+which an annotation of the BGPPeer turns on, the speakers (Crier's pods on the nodes) notice the death
+themselves.  The surviving ones then lower the MED of their routes, so that the router prefers them.
+
 This is no `@check`, because `crier status` runs all checks, and should not remind users each time of an
 option that they have left off.  `crier doctor` and `crier why` call it.
 """

@@ -1,17 +1,17 @@
-"""Checks egress: with the annotation `crier.dev/egress`, pods connect out from their Service's address.
+"""Checks egress: with the annotation `crier.dev/egress`, pods connect out from their Service's address (VIP).
 
-The speaker (Crier's pod on each node) SNATs the pods' packets.  Replies arrive at the node that announces the
-address, which passes them on to the pod's node.  Each speaker reports its problems, and from which servers
-conntrack has seen replies.  Each function with `@check` turns these reports into findings of `crier doctor`.
+Say a pod on node-2 connects to a server, and node-1 announces the VIP.  The speaker (Crier's pod) on node-2
+SNATs the packets to the VIP.  The replies arrive at node-1, which passes them on to node-2.  Each function
+with `@check` turns the speakers' reports about this into findings of `crier doctor`.
+
+`cluster.documents` has the reports by node.  They list problems, and what conntrack shows for each VIP:
+`unreplied` are the servers whose last flow got no reply, `replying` the networks from which replies have
+arrived, and `reply_age` is None without any recent reply.
 
 Faults of egress do not harm the Service's clients, so the findings explain no other symptom.  Their only
-subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.
-
-`survey.cluster.documents` has each speaker's `/status` report, by node.  In it, `unreplied` lists servers
-whose last flow got no reply, `replying` lists networks from which replies have arrived, and `reply_age` is
-None without any recent reply.  A VIP is an address of a Service.  A finding's `grade` says how sure its cause
-is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was
-observed).
+subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.  A
+finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves
+it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
@@ -131,14 +131,14 @@ def unready(survey: Survey) -> Iterator[Finding]:
     for key in sorted(announced):
         service, own_slices = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):
-            if is_idle_sender(cluster, service, own_slices):
-                faults.append((key, describe_idle_sender(service)))
+            if has_egress_but_no_pod(cluster, service, own_slices):
+                faults.append((key, describe_egress_without_pod(service)))
             elif requests_egress(cluster, service) and not any(serving_endpoints(own_slices)):
                 faults.append((key, explain_endpoints(service, own_slices, cluster.nodes)))
     yield from merge_findings("Service", faults)
 
 
-def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[EndpointSlice]) -> bool:
+def has_egress_but_no_pod(cluster: ClusterState, service: Service, slices: Iterable[EndpointSlice]) -> bool:
     """Return True for a Service with egress and no pod at all.  That is normal between two runs of a Job."""
     if any(each.endpoints for each in slices):
         return False
@@ -150,7 +150,7 @@ def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[End
         return False
 
 
-def describe_idle_sender(service: Service) -> Finding:
+def describe_egress_without_pod(service: Service) -> Finding:
     """Return the hint for a Service with egress and no pod."""
     selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
     text = f"no pod with {selector} runs now, which is normal if the Service only provides SNAT for Jobs"
@@ -200,7 +200,7 @@ def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> It
 
 
 def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Find Services with pods that their node's speaker does not report, as if it may not list pods.
+    """Find Services with pods that their node's speaker does not see, perhaps for lack of a permission.
 
     The EndpointSlices show pods on the node, but the speaker's report does not list the Service.
     """
@@ -238,9 +238,7 @@ def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 
 def _list_silent_servers(report: EgressAddress) -> list[str]:
-    """Return the servers that have not replied to a node, in networks from which the node got no reply at
-    all.
-    """
+    """Return the servers that have not replied to a node, if no other server in their network has either."""
     return [server for server in report.unreplied if not is_within(server, report.replying)]
 
 

@@ -4,7 +4,7 @@ The speakers, Crier's pods on the nodes, detect failures by pings: a few speaker
 node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
 of `crier doctor`.
 
-`survey.cluster.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the
+`cluster.documents` has each speaker's `/status` report, by node.  Its `dataplane` part describes the
 process that sends the pings, and `keeping` is the state of connection persistence, which keeps connections
 open when an address moves.  The grade `seen` says that a finding's cause was observed.
 """

@@ -2,10 +2,10 @@
 
 Speakers are Crier's pods on the nodes.  They detect each other's failures by gossip (SWIM, over one TCP and
 UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
-speakers. Only the tests in both directions together show whether a port is closed, or in which direction
+speakers.  Only the tests in both directions together show whether a port is closed, or in which direction
 packets get lost.  Each function with `@check` is one check, and yields a finding for each fault.
 
-`survey.cluster.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port
+`cluster.documents` has each speaker's `/status` report, by node.  `survey.gossip_tests` has the port
 tests. In a test, `node_answers` says whether the target node replies on any TCP port; it is None if the
 testing speaker is too old to check that.
 
@@ -46,9 +46,7 @@ JOIN_GRACE_PERIOD: Final = 30.0
 
 @check("gossip", ok="the speakers that answer reach each other", needs=["speakers"])
 def members(survey: Survey) -> Iterator[Finding]:
-    """Report what the speakers say themselves: why their gossip does not run, and which speakers
-    they miss.
-    """
+    """Report what the speakers say themselves: why their gossip does not run, and which peers they miss."""
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     without_gossip, running = [], set()
     for node, document in survey.cluster.documents.items():
@@ -106,9 +104,7 @@ def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
 
 @check("gossip-tcp", needs=["hosts"])
 def ports(survey: Survey) -> Iterator[Finding]:
-    """Report wrong keys, lost packets, closed ports and MTU faults, from the speakers' tests of
-    each other.
-    """
+    """Report wrong keys, lost packets, closed ports and MTU faults, from the speakers' mutual tests."""
     port_tests = _select_tests(survey)
     if not port_tests:
         yield from (step(f"gossip-{each}", "skipped", "no two speakers can be tested") for each in PROTOCOLS)
@@ -140,9 +136,9 @@ def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collectio
     unexplained_tests = {
         pair: port
         for pair, port in port_tests.items()
-        # A speaker learns each peer's port by gossip.  For a peer that is missing from its member list, it
-        # tries its own port number.  If that number is the misconfigured one, healthy peers refuse the
-        # connection.  These tests are left out, so that the peers are not blamed.
+        # Say node-1 is misconfigured with port 7947, and so has joined no peer.  It then tries its own number
+        # at the healthy peers, which refuse the connection.  Such tests are left out, so that the peers are
+        # not blamed.
         if pair not in explained and (port.port == usual_port or not port.is_refused)
     }
     tcp, udp = (_select_failed(unexplained_tests, protocol) for protocol in PROTOCOLS)

@@ -66,9 +66,7 @@ def unreported(survey: Survey) -> Iterator[Finding]:
 
 @check("kube-proxy", needs=["hosts"])
 def strict_arp(survey: Survey) -> Iterator[Finding]:
-    """Report kube-proxy in IPVS mode without strictARP, with which every node replies to ARP for
-    every VIP.
-    """
+    """Report kube-proxy in IPVS mode without strictARP: every node then replies to ARP for every VIP."""
     modes = {
         node: mode for node, host in survey.cluster.hosts.items() if (mode := _find_proxy_mode(survey, host))
     }
@@ -121,9 +119,7 @@ def _has_strict_arp(host: HostDocument) -> bool:
 
 @check("rp_filter", ok="no node drops packets because of reverse path filtering", needs=["hosts"])
 def rp_filter(survey: Survey) -> Iterator[Finding]:
-    """Report strict reverse path filtering on nodes with several networks, unless it has dropped no
-    packet.
-    """
+    """Report strict reverse path filtering on nodes with several networks, if it may have dropped packets."""
     dropping: dict[str, str] = {}
     without_counter: dict[str, str] = {}
     for node, host in survey.cluster.hosts.items():
@@ -206,8 +202,9 @@ def clocks(survey: Survey) -> Iterator[Finding]:
 
 @check("interfaces", ok="each node announces only on its own networks", needs=["hosts"])
 def interfaces(survey: Survey) -> Iterator[Finding]:
-    """Report an invalid list of excluded interfaces, or one that excludes all, or not the container
-    networks.
+    """Report a wrong list of interfaces on which nothing is announced (`excludel2.yaml`).
+
+    The list can be invalid, exclude all interfaces, or lack those of container networks.
     """
     remedy = Remedy("correct its ConfigMap", edit("configmap", survey.cluster.namespace, "metallb-excludel2"))
     faults = []

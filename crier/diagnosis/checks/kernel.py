@@ -1,6 +1,6 @@
 """Checks the nodes' kernels: real-time priority, IP forwarding, and the limits that a large cluster needs.
 
-Each speaker (Crier's pod on a node) reports the values, which `survey.cluster.hosts` has by node.  The
+Each speaker (Crier's pod on a node) reports the values, which `cluster.hosts` has by node.  The
 speakers detect each other's failures by gossip over UDP, and sometimes send a message to all nodes at once.
 Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.
 

@@ -2,9 +2,9 @@
 
 For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
 many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
-results. Each function with `@check` is one check, and yields a finding for each fault.
+results.  Each function with `@check` is one check, and yields a finding for each fault.
 
-`survey.cluster.documents` has each speaker's `/status` report (its own state), and `survey.cluster.hosts` its
+`cluster.documents` has each speaker's `/status` report (its own state), and `cluster.hosts` its
 `/host` report (the node's interfaces, routes and sysctls), both by node.  In these reports, a `PortCheck` is
 the test of one other speaker; its `name` is the tested node.  A VIP is an address of a Service.
 

@@ -4,8 +4,8 @@ With the option `--pod-failover`, the speakers (Crier's pods on the nodes) repor
 controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
 doctor`, and yields a finding for each fault.
 
-`survey.cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
-nodes in `crier status`, which add what the speakers report.  `survey.cluster.documents` has the `/status`
+`cluster.nodes` has the Node objects of the API, by name.  `survey.nodes` has the rows of the table of
+nodes in `crier status`, which add what the speakers report.  `cluster.documents` has the `/status`
 report of each speaker that has responded to `crier`, by node.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves

@@ -1,12 +1,14 @@
-"""Chooses the remedy if connection persistence or balancing does not work on a node.
+"""Checks that connection persistence and balancing work on all nodes, and chooses the remedy if they do not.
 
-Both features use a BPF program that passes packets between nodes: persistence keeps connections open when a
-Service's address moves, and balancing spreads new connections over all nodes.  A speaker (Crier's pod on a
-node) reports its problem only as text, so this module recognizes the problem by some of its words.
+Both features use a BPF program that passes packets between nodes.  Persistence keeps connections open when a
+Service's address moves, and balancing (`--balance`) spreads new connections over all nodes.  Each function
+with `@check` is one check of `crier doctor`.
 
-The returned grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.  A
-speaker tests the path between nodes with test frames, which its peers must send back.  Frames between nodes
-are marked by a low TTL.
+Each speaker (Crier's pod on a node) reports in `cluster.documents` whether a feature is on, and its problem.
+The problem is only a text, so this module recognizes it by some of its words.  One kind of problem is that
+the speaker's test frames, which have a low TTL, do not come back from other nodes.
+
+A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,15 @@
 """Reports nodes to which a VIP (a Service's address) does not move, because the Service would fail there.
 
-Before a move that only optimizes, the VIP's speaker sends test SYNs through the target, and lists the targets
-that fail in its ServiceL2Status.  After the move, the controller undoes it if clients get no replies, and
-lists the node in an annotation of the Service.  In both cases the Service works, but a failover to that node
-would break it.
+Say the controller wants to move a working VIP from node-1 to node-2, where its pods are.  Two safeguards can
+stop that:
+
+- Before the move, the speaker (Crier's pod) on node-1 sends test SYNs through node-2.  If they fail, it lists
+  node-2 in `failed_targets` of the Service's ServiceL2Status.
+- After the move, if clients get no replies, the controller moves the VIP back.  It lists node-2 in an
+  annotation of the Service, and avoids that node for a while.
+
+In both cases the Service works, but a failover to node-2 would break it.  So the check `placement` of `crier
+doctor` warns.  Its grade `possible` says that only the symptom was observed.
 """
 
 from __future__ import annotations
@@ -46,7 +52,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
         for node in service.avoided_nodes
         if cluster.at < node.until and node.name in cluster.nodes and key in owners
     ]
-    # One time for each node, so that the findings of its Services merge.
+    # Each Service avoids a node until another time.  Only the latest is named, so that their findings merge.
     latest = {node.name: node.until for _, node in sorted(avoided, key=lambda pair: pair[1].until)}
     for key, node in avoided:
         words = (
@@ -65,7 +71,7 @@ def _find_undone_moves(survey: Survey) -> Iterator[tuple[tuple[str, str], Findin
 
 
 def _find_failed_tests(survey: Survey) -> Iterator[tuple[tuple[str, str], Finding]]:
-    """Yield the same for each node through which the test of a Service fails."""
+    """Yield the Service's key and the node, and the finding, for each node through which its test fails."""
     cluster = survey.cluster
     statuses = [status for status in cluster.l2_statuses if status.failed_targets]
     if not statuses:

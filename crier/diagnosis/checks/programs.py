@@ -1,11 +1,11 @@
-"""Checks that Crier's pods and the kube-proxies run, and that the speakers' BPF features work.
+"""Checks that Crier's pods and the nodes' kube-proxies run.
 
 The controller allocates the addresses of Services.  The speakers, one pod on each node, announce them, and
 watch each other by gossip.  A node is "away" while its speaker is down but the node still works and keeps its
 addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
 finding for each fault.
 
-`survey.cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
+`cluster.documents` has each speaker's `/status` report, by node.  `survey.nodes` has a summary of each
 node, in which `responding` says that its speaker has responded to `crier`.  A VIP is an address of a Service.
 
 A finding's `grade` says how sure its cause is: `seen` (it was observed), `follows` (the configuration proves

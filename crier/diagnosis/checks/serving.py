@@ -4,7 +4,7 @@ Each speaker (Crier's pod on a node) tests whether its node sends and receives A
 node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
 of `crier doctor`, and yields a finding for each fault.
 
-`survey.cluster.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure
+`cluster.documents` has each speaker's `/status` report, by node.  A finding's `grade` says how sure
 its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
 was observed).  `explains` names the symptoms, found by other checks, that the fault causes.
 """

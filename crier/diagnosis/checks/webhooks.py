@@ -1,7 +1,9 @@
 """Finds admission webhooks for MetalLB's custom resources that have no server.  Does no I/O.
 
-`crier doctor` and the preflight for a migration report them, because the API server then refuses each change
-of a pool with "failed calling webhook".
+The API server then refuses each change of a pool with "failed calling webhook".  That happens if MetalLB's
+webhook configuration is left over after a migration.  `crier doctor` and `crier check --cluster` report it.
+A webhook `is_blocking` if a failed call refuses the change, and `is_dedicated` if it covers only MetalLB's
+resources.
 """
 
 from __future__ import annotations

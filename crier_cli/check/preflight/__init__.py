@@ -22,5 +22,5 @@ migration.py       decides what the steps must carry over and protect
 installation.py    has the steps for each installer
 result.py          puts the parts together; `command.py` prints the result
 
-The tables name what is known to be harmless.  Whatever they do not name is reported.
+`stock.py` and `deletions.py` list the settings and objects that MetalLB ships.  All others are reported.
 """

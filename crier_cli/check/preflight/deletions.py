@@ -116,8 +116,9 @@ def _list_pruned(
 def _shorten(member: Member, snapshot: Snapshot) -> str:
     """Return "Kind/name" without the prefix that the chart or the manifests give their objects.
 
-    Return "" for an object of another namespace, which no pattern matches.  The workloads' ServiceAccounts
-    can have any name, so they get that of the main workload's component, `controller` or `speaker`.
+    In the release `lb`, the Deployment `lb-metallb-controller` becomes "Deployment/controller".  An
+    object of another namespace gives "", which no pattern matches.  The workloads' ServiceAccounts can have
+    any name, so they get the name `controller` or `speaker`.
     """
     meta, workload = member.metadata, snapshot.main_workload
     assert workload is not None
@@ -136,6 +137,7 @@ def _shorten(member: Member, snapshot: Snapshot) -> str:
 
 
 def _is_protected(meta: Metadata, tool: Tool) -> bool:
+    """Return whether an object has the installer's annotation against pruning.  Argo CD's is a list."""
     name, value = PROTECTIONS[tool]
     return value in meta.annotations.get(name, "").replace(" ", "").split(",")
 

@@ -2,7 +2,7 @@
 
 A `Setting` is one field of MetalLB's controller Deployment or speaker DaemonSet (a workload), such as a flag,
 a toleration or a resource limit.  `crier check --cluster` prints the steps of the migration as a shell
-script. Unlike the plain commands in the migration guide, the steps carry such settings over where Crier can
+script.  Unlike the plain commands in the migration guide, the steps carry such settings over where Crier can
 use them.
 
 A setting's `name` is `field[key]`, such as `args[--lb-class]`.  "Stock" settings are those that MetalLB
@@ -130,8 +130,9 @@ def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]
 
 def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
     """Return the fate of one setting.  The first rule that applies decides."""
-    # A setting that nobody has edited by hand comes from the user's Helm values.  Crier's chart reads the
-    # same value if it has one for the field, except for single flags and variables.
+    # With a chart, a setting that nobody has edited by hand comes from the user's Helm values.  A field such
+    # as `tolerations` has the same value in Crier's chart.  Flags and variables come from many different
+    # values, so for them only `_SAME_VALUE_IN_BOTH_CHARTS` can tell.
     is_from_chart = has_chart and not is_edited(workload, setting)
     is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
     if why := _find_why_too_tight(setting, workload.component):

@@ -95,8 +95,8 @@ def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:
     )
     # Node entries are the nodes' own addresses that a pool lists, so that Services may use them.
     allocator.set_node_entries(find_node_entries(allocator.table.pools, objects.nodes, None, objects.peers))
-    # Suspects are allocated last: pod CIDRs, network and broadcast addresses, and addresses for which another
-    # host has replied to an ARP probe ({}: none is known).
+    # These addresses are allocated last: pod CIDRs, and network and broadcast addresses.  The `{}` would have
+    # those for which another host has replied to an ARP probe, which only Crier's pods can know.
     allocator.set_suspect_addresses(
         find_pod_ranges(objects.nodes), find_subnet_addresses(objects.nodes, ()), {}
     )

@@ -1,8 +1,9 @@
 """Predicts which nodes announce each Service after a migration from MetalLB to Crier.  Does no I/O.
 
 For `crier check --cluster`, this module finds the nodes that get a speaker (Crier's pod on a node), and runs
-the speakers' own planners for layer 2 and BGP.  A Service without pods is assumed to have them on all nodes,
-so that its configuration can be compared, too.
+the speakers' own planners for layer 2 and BGP.  Nothing announces a Service without pods, which would hide a
+wrong configuration.  So such a Service is assumed to have pods on all nodes, and layer 2 is planned twice:
+with the real endpoints, and with the assumed ones.
 
 A planner computes a *decision* for each Service.  In layer 2, it lists the *candidates*, the nodes that may
 respond to ARP and NDP, best first.  For BGP, it lists the peers.  Its `objection` is the reason if there are
@@ -105,6 +106,7 @@ class CrierSpeakers:
             metallb_election=True,
         )
         self._slices = slices
+        """The EndpointSlices of the Services that have a ready or serving pod."""
         # The planner's node name is "", because it affects only the interfaces in the result, which are not
         # compared.
         self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
@@ -121,7 +123,10 @@ class CrierSpeakers:
     def _plan_routes(
         self, bgp: BgpObjects, configuration: Configuration, setup: SpeakerSetup
     ) -> Iterator[_RoutingGroup]:
-        """Run the planner once for each group of equal nodes.  `announce` applies the endpoints."""
+        """Run the BGP planner once for each group of equal nodes.
+
+        It assumes pods on all nodes; `announce` later leaves out the nodes that lack a pod and need one.
+        """
         groups: dict[object, list[Node]] = defaultdict(list)
         for node in map(self._view.nodes.__getitem__, sorted(setup.nodes)):
             peers = tuple(selects_or_invalid(each, node) for each in bgp.peers)

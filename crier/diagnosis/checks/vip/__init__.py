@@ -9,6 +9,5 @@
   node_entries.py    the same question for a node's own address, which no speaker announces
   serving_nodes.py   the packets reach a node, but the node does not forward them to a pod
 
-`all_vips.py` does that for each VIP.  A fault that any other evidence shows gets a check of its own, one
-folder up.
+`all_vips.py` does that for each VIP.  Speakers are Crier's pods on the nodes.
 """

@@ -3,7 +3,8 @@
 The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
 VIP.  This module finds out which kind of host that is, and words the remedy.
 
-A `VipHealth` is the health of one VIP with its cause, and the grade `seen` says that this cause was observed.
+`health.py` calls `find_conflict` for each VIP, with what the speakers have `observed` about it.  The grade
+`seen` says that a finding's cause was observed.
 """
 
 from __future__ import annotations

@@ -1,21 +1,22 @@
-"""Judges from the speakers' observations whether clients reach a VIP (a LoadBalancer Service's address).
+"""Judges from the speakers' reports whether clients reach a VIP (a LoadBalancer Service's address).
 
-`judge_health` alone decides about the health of a VIP, for `crier status`, `why`, `doctor`, `verify` and the
-status page.  Only recent observations count, not what should happen.  This module judges whether packets
-reach a node; `serving_nodes.py` judges whether that node forwards them.
+`judge_health` alone decides that, for `crier` and the status page.  Only recent observations count, not what
+should happen.  This module judges whether packets reach a node; `serving_nodes.py` judges whether that node
+forwards them.
 
-Speakers are Crier's pods on the nodes.  In layer 2, one of the VIP's candidate nodes is its owner, and gets
-the packets.  The responder sends the ARP and NDP replies: normally the owner's own speaker, but a stand-in on
-another node (proxy ARP) while that speaker is down.  The other speakers regularly send an ARP request or
-neighbor solicitation for the VIP (a self-check), and report who replied.
+Speakers are Crier's pods on the nodes.  Say 192.0.2.10 is on node-1, its *owner*.  The speaker there replies
+to ARP or NDP, so node-1 is also the *responder*.  (While that speaker restarts, another node responds in its
+place, with node-1's MAC address.)  The speakers on node-2 and node-3 regularly send an ARP request for the
+VIP, a *self-check*.  In their reports, `answered_by` lists who has replied, and `anomaly` is set after a
+wrong reply or none.  The health is:
 
-A node whose speaker is down, but which still works, is *away*.  `observed.reports` has each speaker's report
-about the VIP, by node.  Its `anomaly` says that self-checks get a wrong reply or none, and `answered_by`
-lists the hosts that replied.
+- `ok` if they have lately got the reply of node-1, and `unknown` without a recent self-check;
+- `unanswered` if neither gets a reply, and `anomaly` if only one does, or if a second host replies;
+- `several` if two speakers say that they respond, and `moving` if the responder is not the owner that
+  speakers name.
 
-`unhealthy` takes the health first: `several` responders, `moving` to another node, `unanswered` by any host,
-`anomaly` for inconsistent replies, or `unknown`.  `symptom_finding` describes a fault whose cause was not
-observed; its last arguments are the nodes on which the cause can be.
+`symptom_finding` describes a fault whose cause was not observed; its last arguments are the nodes on which
+the cause can be.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from crier.ops.text import format_age, some
 
 def judge_health(observed: Observations) -> VipHealth:
     """Return the health of a VIP, with its evidence or its cause."""
-    # If the VIP is a node's own address, no speaker announces it, and `node_entries.py` has judged the path.
+    # A VIP that is a node's own address has no speaker reports.  `node_entries.py` has judged its path.
     vip_health = observed.node_entry_health or _judge_path(observed)
     return judge_serving_nodes(observed, vip_health) if vip_health.health == "ok" else vip_health
 

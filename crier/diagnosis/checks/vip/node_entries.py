@@ -1,14 +1,13 @@
-"""Judges whether clients reach a Service that has a node's own address from its pool.
+"""Judges whether clients reach a Service whose address is a node's own, for `crier` and the status page.
 
-A pool entry that is exactly a node's address is a *node entry* (`crier/policy/node_entries.py`).  The
-node's kernel replies to ARP and NDP, and no speaker (Crier's pod on a node) announces the address.  So the
-evidence is that the node runs, and that it has a ready pod to forward to.  `all_vips.py` calls this module,
-and `health.py` then judges the node's kube-proxy as for any other address.
+A user without spare addresses can put a node's address into a pool: the entry 192.0.2.1/32, if node-1 has
+192.0.2.1.  That is a *node entry*.  The node's kernel replies to ARP and NDP, and no speaker (Crier's pod on
+a node) announces the address.  So the only evidence is that the node runs, and that it has a ready pod to
+forward to.  `health.py` then judges the node's kube-proxy, as for any other address.
 
-The health is `conflict` if the address is unsafe to use, `unanswered` if the node is down,
-`unserved` if it has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure
-its cause is: `seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom
-was observed).
+The health is `conflict` if the address is unsafe to use, `unanswered` if the node is down, `unserved` if it
+has no pod to forward to, and `unknown` without evidence.  A finding's `grade` says how sure its cause is:
+`seen` (it was observed), `follows` (the configuration proves it) or `possible` (only a symptom was observed).
 """
 
 from __future__ import annotations
