@@ -1,6 +1,7 @@
 """Runs tests with whole clusters in parallel, because each one mostly waits for timeouts.
 
-A thread runs a few of these tests (scenes) at the same time.  The test functions only wait for their results.
+`in_parallel` turns an async test into one that pytest calls as usual.  The first such call of a module starts
+a thread, which runs all cases of the module, a few at a time.  Each call then only waits for its own case.
 """
 
 from __future__ import annotations
@@ -36,19 +37,33 @@ class Scene:
         return "-".join(getattr(value, "name", str(value)) for _, value in self.arguments) or "once"
 
 
-def scenes(
-    play: Play, *, in_turn: Mapping[str, Iterable[Any]] = {}, **axes: Iterable[Any]
-) -> pytest.MarkDecorator:
-    """Run a test once for each combination of these arguments.  The values of `in_turn` take turns."""
+def in_parallel(*, in_turn: Mapping[str, Iterable[Any]] = {}, **axes: Iterable[Any]) -> Callable[[Play], Any]:
+    """Run a test for each combination of these arguments, beside the other tests of its module.
+
+    The arguments in `in_turn` add no combinations: each case gets their next value.
+    """
+
+    def decorate(play: Play) -> Any:
+        @pytest.mark.parametrize("scene", _list_scenes(play, in_turn, axes), ids=lambda scene: scene.name)
+        def wait_for_outcome(stage: Stage, scene: Scene) -> None:
+            stage.outcome(scene)
+
+        return wait_for_outcome
+
+    return decorate
+
+
+def _list_scenes(
+    play: Play, in_turn: Mapping[str, Iterable[Any]], axes: Mapping[str, Iterable[Any]]
+) -> list[Scene]:
     combinations: list[tuple[tuple[str, Any], ...]] = [()]
     for axis, values in axes.items():
         combinations = [(*chosen, (axis, value)) for value in values for chosen in combinations]
     turns = {axis: itertools.cycle(values) for axis, values in in_turn.items()}
-    found = [
+    return [
         Scene(play, (*chosen, *((axis, next(values)) for axis, values in turns.items())))
         for chosen in combinations
     ]
-    return pytest.mark.parametrize("scene", [pytest.param(scene, id=scene.name) for scene in found])
 
 
 @dataclass

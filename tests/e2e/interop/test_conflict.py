@@ -5,11 +5,12 @@ from __future__ import annotations
 from tests.e2e.interop.cluster import MESSAGE_SECONDS, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 
-async def conflict(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_name_conflict_is_reported(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {}) as cluster:
         theirs, ours = await gather(cluster, [go, "python"])
         for original, kind in ((ours, go), (theirs, "python"), (ours, "python")):
@@ -38,8 +39,3 @@ async def reported(witness: Peer, original: Peer, impostor: Peer, since: int) ->
         ]
 
     await witness.until(effects, within=MESSAGE_SECONDS, what=f"a conflict of {wanted}")
-
-
-@scenes(conflict, go=MODULE_FILES)
-def test_name_conflict_is_reported(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

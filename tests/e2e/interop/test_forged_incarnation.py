@@ -13,7 +13,7 @@ from memberlist.wire.packet import Wire
 from tests.e2e.interop.cluster import ALIVE_SECONDS, MESSAGE_SECONDS, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 HIGHEST = 2**32 - 1
@@ -35,7 +35,8 @@ def forge(kind: str, about: Peer, to: list[Peer]) -> None:
             sock.sendto(packet, (peer.host, peer.port))
 
 
-async def healed(programs: Programs, go: str, kind: str, ipv6: bool) -> None:
+@in_parallel(kind=("alive", "suspect", "dead"), ipv6=(False, True), in_turn={"go": MODULE_FILES})
+async def test_the_cluster_heals(programs: Programs, go: str, kind: str, ipv6: bool) -> None:
     """Soon all members have the victim's own metadata again, and later changes of it."""
     async with open_cluster(programs, {"logs": True}, ipv6=ipv6) as cluster:
         peers = await gather(cluster, [go, "python", go, "python"])
@@ -63,8 +64,3 @@ async def becomes(observer: Peer, subject: Peer, meta: str) -> None:
 async def seen_by(observer: Peer, subject: Peer) -> tuple[str, int] | None:
     members = await observer.call("members")
     return next(((m["meta"], m["port"]) for m in members if m["name"] == subject.name), None)
-
-
-@scenes(healed, kind=("alive", "suspect", "dead"), ipv6=(False, True), in_turn={"go": MODULE_FILES})
-def test_the_cluster_heals(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

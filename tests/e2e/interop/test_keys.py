@@ -12,7 +12,7 @@ import trio
 from tests.e2e.interop.cluster import KEY_128, KEY_256, MESSAGE_SECONDS, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer, PeerError
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 TALK_INTERVAL: Final = 0.02
@@ -20,7 +20,8 @@ ROUND_OF_PROBES: Final = 3
 """Number of probes that each member finishes before the next change of the key."""
 
 
-async def rotation(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_key_rotation_under_load(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {"secret_key": KEY_128, "logs": True}) as cluster:
         peers = await gather(cluster, [go, "python", go, "python"])
         talk = Talk(peers)
@@ -71,8 +72,3 @@ async def some_probes(peers: Sequence[Peer]) -> None:
     before = {peer.name: peer.mark() for peer in peers}
     for peer in peers:
         await peer.expect("ping", since=before[peer.name], count=ROUND_OF_PROBES)
-
-
-@scenes(rotation, go=MODULE_FILES)
-def test_key_rotation_under_load(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

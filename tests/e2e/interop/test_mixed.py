@@ -8,30 +8,22 @@ import pytest
 
 from tests.e2e.interop.cluster import WIRES, Wire, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import everything
 
 
-async def mixed(programs: Programs, go: str, wire: Wire) -> None:
+@in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})
+async def test_mixed_cluster(programs: Programs, go: str, wire: Wire) -> None:
     # MetalLB's version with our speakers' settings, and the newest with upstream's.
     async with open_cluster(programs, {**wire.start, "watch": go == "0.5.1", "logs": True}) as cluster:
         await everything(cluster, [go, "blocking", "asyncio", "python"])
-
-
-async def over_ipv6(programs: Programs, go: str) -> None:
-    async with open_cluster(programs, {"logs": True}, ipv6=True) as cluster:
-        await everything(cluster, [go, go, "python", "python"])
-
-
-@scenes(mixed, wire=WIRES, in_turn={"go": MODULE_FILES})
-def test_mixed_cluster(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
 
 
 @pytest.mark.skipif(
     not Path("/proc/net/if_inet6").exists() or " lo\n" not in Path("/proc/net/if_inet6").read_text(),
     reason="this machine has no IPv6 loopback: enable it with sysctl net.ipv6.conf.lo.disable_ipv6=0",
 )
-@scenes(over_ipv6, go=MODULE_FILES)
-def test_mixed_cluster_over_ipv6(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
+@in_parallel(go=MODULE_FILES)
+async def test_mixed_cluster_over_ipv6(programs: Programs, go: str) -> None:
+    async with open_cluster(programs, {"logs": True}, ipv6=True) as cluster:
+        await everything(cluster, [go, go, "python", "python"])

@@ -10,11 +10,12 @@ from memberlist.wire.messages import Ack, Alive, Dead, IndirectPing, Nack, Packe
 from memberlist.wire.packet import Wire as Packets
 from tests.e2e.interop.cluster import CRASH_SECONDS, WIRES, Cluster, Wire, all_see, marks, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 
-async def overheard(programs: Programs, go: str, wire: Wire) -> None:
+@in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})
+async def test_real_datagrams_survive_our_codec(programs: Programs, go: str, wire: Wire) -> None:
     async with open_cluster(programs, {**wire.start, "capture": True, "ack_payload": "beef"}) as cluster:
         await some_of_everything(cluster, go)
         datagrams = list(captured(cluster))
@@ -64,8 +65,3 @@ def captured(cluster: Cluster) -> Iterator[bytes]:
 def nonce_of(datagram: bytes, packets: Packets) -> bytes:
     start = len(packets.label_header) + 1
     return datagram[start : start + NONCE_SIZE] if packets.encrypting else b""
-
-
-@scenes(overheard, wire=WIRES, in_turn={"go": MODULE_FILES})
-def test_real_datagrams_survive_our_codec(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

@@ -11,7 +11,7 @@ from memberlist.wire.packet import Wire as Packets
 from tests.e2e.interop.cluster import departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 ROUNDS: Final = 4
@@ -26,7 +26,8 @@ ONLY_RELAYS: Final[dict[str, Any]] = {
 }  # fmt: skip
 
 
-async def relayed_by_ours(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_our_members_relay_pings(programs: Programs, go: str) -> None:
     """Check that two Go members without a direct connection stay alive through our members."""
     async with open_cluster(programs, ONLY_RELAYS) as cluster:
         first, second, third, fourth = await gather(cluster, [go, go, "python", "python"])
@@ -36,7 +37,8 @@ async def relayed_by_ours(programs: Programs, go: str) -> None:
         check_few_suspicions((first, second, third, fourth))
 
 
-async def relayed_by_theirs(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_go_members_relay_our_pings(programs: Programs, go: str) -> None:
     """Check that one of our members and a Go member stay alive through another Go member."""
     async with open_cluster(programs, ONLY_RELAYS) as cluster:
         deaf, relay, ours = await gather(cluster, [go, go, "python"])
@@ -46,7 +48,8 @@ async def relayed_by_theirs(programs: Programs, go: str) -> None:
         check_few_suspicions((deaf, relay, ours))
 
 
-async def kept_alive_by_tcp(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_tcp_pings_keep_a_member_without_udp_alive(programs: Programs, go: str) -> None:
     """Check that a Go member without UDP and our member stay alive to each other through TCP pings."""
     async with open_cluster(programs, {"settings": LONG_WAY, "logs": True, "capture": True}) as cluster:
         deaf, ours, other = await gather(cluster, [go, "python", "python"])
@@ -92,18 +95,3 @@ def check_few_suspicions(peers: Iterable[Peer]) -> None:
         assert departures(peer) == []
         assert len(peer.seen("suspect")) <= ROUNDS // 2
         assert fields(peer, "has failed, no acks received") <= ROUNDS // 2
-
-
-@scenes(relayed_by_ours, go=MODULE_FILES)
-def test_our_members_relay_pings(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
-
-
-@scenes(relayed_by_theirs, go=MODULE_FILES)
-def test_go_members_relay_our_pings(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
-
-
-@scenes(kept_alive_by_tcp, go=MODULE_FILES)
-def test_tcp_pings_keep_a_member_without_udp_alive(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

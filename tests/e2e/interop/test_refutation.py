@@ -7,14 +7,15 @@ from functools import partial
 from tests.e2e.interop.cluster import CRASH_SECONDS, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather
 
 # Long enough for the suspect to refute before its death.
 PATIENT = {"settings": {"SuspicionMult": 10}, "logs": True}
 
 
-async def theirs_was_out(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_go_member_refutes_our_suspicion(programs: Programs, go: str) -> None:
     async with open_cluster(programs, PATIENT) as cluster:
         theirs, ours, other = await gather(cluster, [go, "python", "python"])
         theirs.freeze()
@@ -27,7 +28,8 @@ async def theirs_was_out(programs: Programs, go: str) -> None:
             assert departures(peer) == []
 
 
-async def ours_was_out(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_our_member_refutes_a_go_suspicion(programs: Programs, go: str) -> None:
     async with open_cluster(programs, PATIENT) as cluster:
         ours, theirs, witness = await gather(cluster, ["python", go, "python"])
         ours.freeze()
@@ -47,13 +49,3 @@ async def ours_was_out(programs: Programs, go: str) -> None:
 
 def suspecting(observer: Peer, subject: Peer) -> bool:
     return any(f"Suspect {subject.name} has failed" in event["line"] for event in observer.seen("log"))
-
-
-@scenes(theirs_was_out, go=MODULE_FILES)
-def test_go_member_refutes_our_suspicion(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
-
-
-@scenes(ours_was_out, go=MODULE_FILES)
-def test_our_member_refutes_a_go_suspicion(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

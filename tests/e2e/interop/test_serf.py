@@ -23,7 +23,7 @@ from tests.e2e.interop.cluster import (
 )
 from tests.e2e.interop.peer import PeerError
 from tests.e2e.interop.serf import Serf, open_serf
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.tools.waiting import until
 
 STAY_SECONDS: Final = float(os.environ.get("CRIER_SERF_SECONDS", "15"))
@@ -38,7 +38,8 @@ LATE: Final = ("Failed UDP ping", "UDP probes failed")
 """Serf's log line about an answer that takes half a second, as on a busy machine."""
 
 
-async def among_agents(programs: Programs, wire: Wire) -> None:
+@in_parallel(wire=(PLAIN, Wire("aes256", secret_key=KEY_256)))
+async def test_among_serf_agents(programs: Programs, wire: Wire) -> None:
     program = Path(programs["serf"][0])
     settings = {**LAN, **SERF_VERSIONS}
     async with open_cluster(programs, {"secret_key": wire.secret_key, "settings": settings}) as cluster:
@@ -92,8 +93,3 @@ def received(events: list[dict[str, Any]], text: bytes) -> bool:
 
 async def until_listed(serf: Serf, name: str, status: str) -> None:
     await until(serf.members, lambda found: found.get(name) == status)
-
-
-@scenes(among_agents, wire=(PLAIN, Wire("aes256", secret_key=KEY_256)))
-def test_among_serf_agents(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

@@ -15,13 +15,14 @@ from memberlist.wire.packet import Wire as Wrapping
 from tests.e2e.interop.cluster import MESSAGE_SECONDS, PORT, WIRES, Cluster, Wire, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 
 STATE: Final = bytes(range(256)) * 2
 """Application state of 512 bytes.  The two versions of go-msgpack encode this length differently."""
 
 
-async def conversation(programs: Programs, go: str, wire: Wire) -> None:
+@in_parallel(wire=WIRES, in_turn={"go": MODULE_FILES})
+async def test_streams_with_a_real_member(programs: Programs, go: str, wire: Wire) -> None:
     keyring = Keyring([bytes.fromhex(wire.secret_key)]) if wire.secret_key else None
     wrapping = Wrapping(keyring=keyring, label=wire.label)
     async with open_cluster(programs, wire.start) as cluster:
@@ -115,8 +116,3 @@ def as_listed(peer: Peer) -> PushNodeState:
 
 def octets(host: str) -> bytes:
     return ipaddress.ip_address(host).packed
-
-
-@scenes(conversation, wire=WIRES, in_turn={"go": MODULE_FILES})
-def test_streams_with_a_real_member(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

@@ -1,44 +1,56 @@
-"""Tests that a running cluster can change to encryption step by step, and can mix protocol versions."""
+"""Tests that a running gossip cluster can change to encryption step by step, and can mix protocol versions.
+
+Each cluster has real members of hashicorp/memberlist (`go` is its version) and of ours ("python").
+`messages` asserts that each member receives the user messages of all others, and `departures` lists the
+members that one has seen die or leave.
+"""
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from tests.e2e.interop.cluster import KEY_256, PLAIN, all_alive, departures, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import gather, messages
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
+    """One step of the change, as the settings of a member."""
+
     name: str
-    reads_plain: bool = True
-    writes_plain: bool = True
-    keyed: bool = True
+    has_key: bool = True
+    sends_encrypted: bool = False
+    requires_encryption: bool = False
 
     @property
-    def start(self) -> dict[str, Any]:
-        verify = {"GossipVerifyIncoming": not self.reads_plain, "GossipVerifyOutgoing": not self.writes_plain}
-        return {"secret_key": KEY_256, "settings": verify} if self.keyed else PLAIN.start
+    def options(self) -> dict[str, Any]:
+        if not self.has_key:
+            return PLAIN.start
+        verify = {
+            "GossipVerifyOutgoing": self.sends_encrypted,
+            "GossipVerifyIncoming": self.requires_encryption,
+        }
+        return {"secret_key": KEY_256, "settings": verify}
 
 
 STEPS: Final = (
-    Step("no key", keyed=False),
-    Step("key there"),
-    Step("key used", writes_plain=False),
-    Step("key wanted", writes_plain=False, reads_plain=False),
+    Step("no key", has_key=False),
+    Step("has the key"),
+    Step("sends encrypted", sends_encrypted=True),
+    Step("requires encryption", sends_encrypted=True, requires_encryption=True),
 )
-"""The steps of the change.  During it, a cluster has members of two consecutive steps at the same time."""
 
 
-async def two_steps(programs: Programs, go: str, steps: Sequence[Step]) -> None:
+@in_parallel(next_step=STEPS[1:], in_turn={"go": MODULE_FILES})
+async def test_members_of_two_consecutive_steps_work_together(programs: Programs, go: str, next_step: Step):
+    steps = STEPS[STEPS.index(next_step) - 1], next_step
     async with open_cluster(programs, {}) as cluster:
         peers = [
-            await cluster.start(kind, f"{kind}, {step.name}", **step.start)
+            await cluster.start(kind, f"{kind}, {step.name}", **step.options)
             for kind, step in itertools.product((go, "python"), steps)
         ]
         for peer, other in itertools.permutations(peers, 2):
@@ -47,8 +59,8 @@ async def two_steps(programs: Programs, go: str, steps: Sequence[Step]) -> None:
         assert not any(departures(peer) for peer in peers)
 
 
-async def protocol_versions(programs: Programs, go: str) -> None:
-    """Check that all members can read the older encryption of protocol version 1."""
+@in_parallel(go=MODULE_FILES)
+async def test_all_members_read_the_older_encryption_of_protocol_version_1(programs: Programs, go: str):
     async with open_cluster(programs, {"secret_key": KEY_256}) as cluster:
         peers = await gather(cluster, [go, "python"])
         for kind, version in itertools.product((go, "python"), (1, 5)):
@@ -58,30 +70,3 @@ async def protocol_versions(programs: Programs, go: str) -> None:
         await all_alive(peers)
         await messages(peers)
         assert not any(departures(peer) for peer in peers)
-
-
-@dataclass(frozen=True, slots=True)
-class Pair:
-    before: Step
-    after: Step
-
-    @property
-    def name(self) -> str:
-        return f"{self.before.name}, {self.after.name}"
-
-
-PAIRS: Final = [Pair(before, after) for before, after in itertools.pairwise(STEPS)]
-
-
-async def neighbours(programs: Programs, go: str, pair: Pair) -> None:
-    await two_steps(programs, go, (pair.before, pair.after))
-
-
-@scenes(neighbours, pair=PAIRS, in_turn={"go": MODULE_FILES})
-def test_a_mixed_cluster_changes_to_encryption(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)
-
-
-@scenes(protocol_versions, go=MODULE_FILES)
-def test_protocol_versions_mix(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from tests.e2e.interop.cluster import CRASH_SECONDS, Cluster, marks, open_cluster
 from tests.e2e.interop.gobuild import MODULE_FILES
 from tests.e2e.interop.peer import Peer
-from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.stage import Programs, in_parallel
 from tests.e2e.interop.story import come_back, gather
 
 
-async def watched(programs: Programs, go: str) -> None:
+@in_parallel(go=MODULE_FILES)
+async def test_watchers_beside_go_members(programs: Programs, go: str) -> None:
     async with open_cluster(programs, {"watch": True, "logs": True}) as cluster:
         theirs, *ours = await gather(cluster, [go, "python", "asyncio", "blocking"])
         for victim in (*ours, theirs):
@@ -26,8 +27,3 @@ async def crash(cluster: Cluster, victim: Peer, watchers: list[Peer]) -> None:
             assert lost
             assert lost[0]["at"] < dead["at"]
     await come_back(cluster, victim, before)
-
-
-@scenes(watched, go=MODULE_FILES)
-def test_watchers_beside_go_members(stage: Stage, scene: Scene) -> None:
-    stage.outcome(scene)

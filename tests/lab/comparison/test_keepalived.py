@@ -1,4 +1,4 @@
-"""Tests keepalived in the lab: its configuration, and that the virtual address moves."""
+"""Tests the lab's keepalived, with which the benchmarks compare Crier: that it runs, and fails over."""
 
 from __future__ import annotations
 
@@ -8,32 +8,11 @@ from pathlib import Path
 import pytest
 
 from lab.comparison import keepalived
-from lab.comparison.keepalived import VIP, Keepalived, render
+from lab.comparison.keepalived import VIP, Keepalived
 from lab.errors import LabError, NotPossible
 from lab.host import run_directory
-from lab.host.run_directory import Run
-from lab.lan import plan_hosts
 from tests.lab.lans import pings
 from tests.tools.waiting import PATIENCE, wait_until
-
-
-def test_the_default_configuration_leaves_the_timing_to_keepalived() -> None:
-    host = plan_hosts(Run("abcdef"), 2)[2]
-    assert host.name == "node-1"
-    text = render(host, 200, None)
-    assert "router_id node-1" in text
-    assert "priority 200" in text
-    assert f"{VIP}/24 dev eth0" in text
-    assert "advert_int" not in text
-    assert "vrrp_version" not in text
-    assert text.count("{") == text.count("}")
-
-
-def test_adverts_under_a_second_need_version_3() -> None:
-    text = render(plan_hosts(Run("abcdef"), 2)[2], 190, 0.03)
-    assert "advert_int 0.03\n" in text
-    assert "vrrp_version 3\n" in text
-    assert text.count("{") == text.count("}")
 
 
 def test_without_keepalived_the_error_names_the_package(
@@ -49,10 +28,11 @@ def test_without_keepalived_the_error_names_the_package(
 
 @pytest.mark.netns
 @pytest.mark.system
-async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path) -> None:
+@pytest.mark.parametrize("advert_interval", [None, 0.1], ids=["default timers", "VRRP version 3"])
+async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path, advert_interval) -> None:
     run = run_directory.create(tmp_path)
     try:
-        peer = Keepalived(run, 2, 0.1)
+        peer = Keepalived(run, 2, advert_interval)
         await peer.start(lambda text: None)
         assert await peer.addresses() == {keepalived.SERVICE.name: [str(VIP)]}
         client = peer.lan.client
