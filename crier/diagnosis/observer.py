@@ -122,9 +122,9 @@ class _Observer:
         if address not in self._tested_addresses:
             return {}
         admissions = Admissions(self._cluster)
-        limits = [admissions.of(self._cluster.services[key]) for key in services]
+        of_services = [admissions.of(self._cluster.services[key]) for key in services]
         return {
-            node: [each for each in tried if not find_skip_reason(self._cluster, limits, node, each)]
+            node: [each for each in tried if not find_skip_reason(self._cluster, of_services, node, each)]
             for node, tried in self._connections.items()
         }
 

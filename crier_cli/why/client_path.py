@@ -7,9 +7,10 @@ Each row is one port, and has an outcome for each of four places:
 - other nodes have sent TCP SYNs over the LAN to the serving nodes;
 - this machine, on which `crier` runs, has resolved the VIP by ARP or NDP, and connected to it.
 
-Speakers, Crier's pods on the nodes, have run the first three tests.  The results also become steps, the lines
-of the output.  This module words those that have passed; `crier/diagnosis/checks/client/` explains a failure,
-and decides whether it is a fault or only inconclusive.
+Speakers, Crier's pods on the nodes, have run the first three tests; `speaker.why` has a speaker's own
+connections.  The results also become steps, the lines of the output.  This module words those that have
+passed; `crier/diagnosis/checks/client/` explains a failure, and decides whether it is a fault or only
+inconclusive.
 """
 
 from __future__ import annotations
@@ -48,8 +49,7 @@ ResultsBySender: TypeAlias = Mapping[str, LanConnection]
 def drop_disproved(
     cluster: ClusterState, tests: TestsBySender, local: Iterable[LocalProbe]
 ) -> tuple[ClusterState, list[Finding]]:
-    """Remove the failures of a node's connections to a VIP on itself, if other hosts have shown that the port
-    works.
+    """Remove the failures of a node's own connections to a VIP, if other hosts reach the port there.
 
     For example, node-1 cannot connect to 192.0.2.10:80, but accepts all SYNs of node-2 for it.  A node's own
     connection passes other rules than a packet from the LAN, so clients are not affected.  Return the cluster
@@ -156,7 +156,7 @@ class ClientPath:
             for flows in (flows for flows in clients[node] if flows.address == self._vip.address):
                 row = self._get_row(flows.protocol, flows.port)
                 may_be_dropped = flows.protocol == "UDP" and flows.is_routed and is_asymmetric
-                if flows.replied <= flows.unreplied:
+                if flows.replied <= flows.unreplied:  # at most half of the flows got a reply
                     row = replace(row, clients=row.clients or "inconclusive")
                 elif not may_be_dropped:
                     row = replace(row, clients="ok")

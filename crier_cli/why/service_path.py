@@ -1,15 +1,14 @@
-"""Lists the steps of `crier why` that the state of the cluster shows, in the order of a client's packet.  No
-I/O.
+"""Lists the steps of `crier why` that the cluster's state shows, from the Service to its ports.  No I/O.
 
 A step is one line of the output.  For a healthy Service, they read: it is a LoadBalancer; it has the address
 (VIP) 192.0.2.10 from pool lan; two pods are ready; three nodes are candidates to announce it; node-1 is the
-owner, which gets the packets; node-1 replies to ARP; node-1 serves port 80.  This module words only what
-works.  A failed step is a finding from `crier/diagnosis/checks/`, printed under the step's name.  The
+owner, which gets the packets; node-1 replies to ARP; node-1 serves port 80.  This module words only what is
+no fault.  A failed step is a finding from `crier/diagnosis/checks/`, printed under the step's name.  The
 findings of the cluster-wide checks follow, as far as they concern this Service or its nodes.
 
 The speakers, Crier's pods on the nodes, elect the owner; `elect` repeats that election.  An *obstacle* is a
 reason why no node may announce the Service, such as a missing L2Advertisement.  A finding `explains` the
-symptoms that its fault can cause.
+symptoms that its fault can cause.  `speaker.why` has the test connections of a speaker.
 """
 
 from __future__ import annotations
@@ -251,13 +250,12 @@ class ServicePath:
         # The address is a node's own, which `_describe_node_addresses` describes.
         if isinstance(decision.objection, ServedByNode):
             return
-        has_obstacle = any(
-            vip_health.is_obstacle for _, vip_health in self.vips_with_health
-        )  # as the speakers say
-        if (candidates := decision.candidates) and not has_obstacle:
+        speakers_report_obstacle = any(vip_health.is_obstacle for _, vip_health in self.vips_with_health)
+        if (candidates := decision.candidates) and not speakers_report_obstacle:
             yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
             first = candidates[0]
-            if election.owner(decision) != first and not election.obstacle(decision, first):
+            can_serve = not election.obstacle(decision, first)
+            if can_serve and election.owner(decision) != first:
                 yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
         elif not self._planned_peers and not may_use_last_valid_config(election, decision):
             cause = self._find_obstacle()
@@ -276,6 +274,7 @@ class ServicePath:
         return explain_unknown_cause(self.service, "no node announces it")
 
     def _describe_bgp(self) -> Iterator[Finding]:
+        """Yield which nodes have sent the routes, or why none has."""
         for vip, vip_health in self.vips_with_health:
             if vip.bgp_nodes:
                 text = f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
@@ -342,9 +341,10 @@ class ServicePath:
         yield from self._describe_skipped(node, tests)
 
     def _describe_skipped(self, node: str, tests: Sequence[Connection]) -> Iterator[Finding]:
+        """Yield a step if a node's connections have failed for a reason that does not affect clients."""
         if failed := [each for each in tests if each.error]:
-            limits = [Admissions(self.cluster).of(self.service)]
-            if reason := find_skip_reason(self.cluster, limits, node, failed[0]):
+            admissions = [Admissions(self.cluster).of(self.service)]
+            if reason := find_skip_reason(self.cluster, admissions, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
                 yield step(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
 

@@ -9,6 +9,8 @@ The problem is only a text, so this module recognizes it by some of its words.  
 the speaker's test frames, which have a low TTL, do not come back from other nodes.
 
 A finding's grade is `seen` if the cause was observed, and `possible` if the remedy only helps to find it.
+With the symptom `NODE_SILENT`, it counts as an effect if another check explains why one of its `suspects`
+does not reply.
 """
 
 from __future__ import annotations
@@ -125,9 +127,7 @@ def _check_feature(
         if why:
             # `silent` lists the peers that do not return this node's test frames.
             grade, remedy = advise_on_bpf_problem(why, node, section, is_silent=bool(state.silent))
-            # A feature that a flag has turned off is the user's choice, and gets the caller's `severity`.  If
-            # the kernel has refused the BPF program, the user does not expect that, so it is always a
-            # warning.
+            # A user does not expect that the kernel refuses the BPF program, so that is always a warning.
             finding = Finding(
                 "warning" if KERNEL_REFUSAL in why else severity,
                 f"{fault}: {why}",

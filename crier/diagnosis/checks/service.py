@@ -1,5 +1,4 @@
-"""Explains the faults that `crier why SERVICE` finds about one Service, and that no cluster-wide check
-reports.
+"""Explains the faults of one Service that only `crier why SERVICE` looks for.
 
 Some are faults only because the user asks about this Service: a ClusterIP Service is normal, unless one
 expects Crier to serve it.  Others need the election of the Service's node, which only `crier why` repeats.

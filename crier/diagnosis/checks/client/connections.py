@@ -1,5 +1,4 @@
-"""Explains why a test connection of `crier why` to a Service's address (VIP) has failed, and if that is a
-fault.
+"""Explains why a test connection of `crier why` to a Service's address (VIP) has failed.
 
 Two kinds of senders take a client's path.  Speakers (Crier's pods on the nodes) send TCP SYNs over the LAN to
 the nodes that serve the VIP.  And the user's machine ("this machine") connects to the VIP.  A failure is a

@@ -1,5 +1,4 @@
-"""Turns the speakers' reason why no node may announce a Service (an *obstacle*) into a finding with a
-command.
+"""Turns the speakers' reason why no node may announce a Service (an *obstacle*) into a finding.
 
 For example, a speaker (Crier's pod on a node) reports that no L2Advertisement selects the pool of
 default/web.  Its report, a `HinderedServices`, has that text, all Services with the same obstacle, and the
