@@ -1,6 +1,7 @@
 """A user's cluster and working directory: a real API server, and a shell beside the files of `make image`."""
 
 import base64
+import json
 from contextlib import contextmanager
 
 import pytest
@@ -135,6 +136,22 @@ class Site:
             with attempt:
                 self.rest.create(collection, document)
         select_namespaces(None)
+
+    def create_metallb_peer(self):
+        """Create a BGPPeer under MetalLB's CRD, as a user did before Kubernetes was upgraded.
+
+        MetalLB 0.14.9 declares AS numbers as int32 with a larger maximum, for which Kubernetes 1.37 refuses
+        every BGPPeer.  So that format is widened for the moment.
+        """
+        versions = self.rest.get(BGP_PEERS)["spec"]["versions"]
+        as_number = versions[-1]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["myASN"]
+        is_strict = self.minor_version > 34 and as_number["format"] == "int32"
+        if is_strict:
+            widened = json.loads(json.dumps(versions).replace('"int32"', '"int64"'))
+            self.rest.merge(BGP_PEERS, {"spec": {"versions": widened}})
+        self.create_unchecked(BGP_PEER_OBJECTS, PEER)
+        if is_strict:
+            self.rest.merge(BGP_PEERS, {"spec": {"versions": versions}})
 
     def refusal_of(self, action):
         """Return the output of an action that must fail without having changed anything."""

@@ -8,11 +8,9 @@ import pytest
 import yaml
 
 from tests.e2e.installers.site import (
-    BGP_PEER_OBJECTS,
     FRR_CONFIGURATIONS,
     L2_ADVERTISEMENTS,
     OWN_FRR_CONFIGURATION,
-    PEER,
     POOLS,
     SERVICES,
     WORKLOADS,
@@ -89,7 +87,7 @@ def set_up_metallb(site, tool, kubelets, start):
     site.create_unchecked(POOLS, pool)
     site.create_unchecked(L2_ADVERTISEMENTS, advertisement)
     if start.mode != "native":
-        site.create_unchecked(BGP_PEER_OBJECTS, PEER)
+        site.create_metallb_peer()
     if start.mode == "frr-k8s":
         site.create_unchecked(FRR_CONFIGURATIONS, OWN_FRR_CONFIGURATION)
     site.rest.create(SERVICES, {"metadata": {"name": "old"}, "spec": {"ports": [{"port": 80}]}})
