@@ -55,7 +55,7 @@ CONFIGURATION: Final = (
 )  # fmt: skip
 
 
-class Counted(Transport):
+class CountingTransport(Transport):
     """Counts the requests."""
 
     def __init__(self, access: Access, sent: Counter[str]) -> None:
@@ -80,7 +80,7 @@ class Cluster:
     """Clients of the controllers that were started."""
     controllers: list[Controller] = field(default_factory=list)
     """The controllers that run."""
-    sent: Counter[str] = field(default_factory=Counter)
+    requests: Counter[str] = field(default_factory=Counter)
     """Number of the controllers' requests, by verb, plural and subresource."""
     services: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
     pools: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
@@ -114,7 +114,7 @@ class Cluster:
             body["spec"]["loadBalancerIP"] = load_balancer_ip  # type: ignore[index]
         await self.api.create(SERVICES, body, namespace="default")
 
-    async def serve(self, name: str, **spec: Any) -> None:
+    async def add_service_and_wait(self, name: str, **spec: Any) -> None:
         """Add a Service, and wait until it has an address."""
         await self.add_service(name, **spec)
         await until(lambda: self.ips(name))
@@ -173,16 +173,16 @@ class Cluster:
             if item["reason"] == reason
         )
 
-    def state(self) -> dict[str, Any]:
+    def configuration_state(self) -> dict[str, Any]:
         found: dict[str, Any] = self.states.objects.get(f"{SYSTEM}/controller", {}).get("status", {})
         return found
 
     def condition(self, kind: str) -> dict[str, Any]:
         """Return a condition of the ConfigurationState; {} if there is none of that type."""
-        found: list[dict[str, Any]] = self.state().get("conditions", [])
+        found: list[dict[str, Any]] = self.configuration_state().get("conditions", [])
         return next((item for item in found if item["type"] == kind), {})
 
-    def counters(self, pool: str) -> tuple[int, ...]:
+    def pool_counters(self, pool: str) -> tuple[int, ...]:
         status = self.pools.objects.get(f"{SYSTEM}/{pool}", {}).get("status") or {}
         return tuple(
             status.get(f"{what}{family}", -1)
@@ -258,7 +258,7 @@ async def open_controller(
     cluster: Cluster, *, lb_class: str = "", api: Api | None = None
 ) -> AsyncIterator[Controller]:
     """Run a controller with all its tasks.  At the end it is cancelled, as if it were killed."""
-    api = api or Api(Counted(cluster.access, cluster.sent))
+    api = api or Api(CountingTransport(cluster.access, cluster.requests))
     cluster.apis.append(api)
     recorder = Recorder(api, COMPONENT)
     controller = Controller(api, recorder, namespace=SYSTEM, options=ServiceOptions(lb_class))

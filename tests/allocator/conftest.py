@@ -14,13 +14,13 @@ from tests.allocator.clusters import Cluster, open_cluster, open_real
 from tests.tools.virtual import SEEDS, use_virtual_clock, virtual_clock
 from tests.tools.virtual.steady import steady_clock
 
-__all__ = ["Opened", "steady_clock", "virtual_clock"]
+__all__ = ["OpenCluster", "steady_clock", "virtual_clock"]
 
-Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
+OpenCluster: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 
 
 @pytest.fixture(params=[*SEEDS, "kube"])
-def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Opened:
+def open_any_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> OpenCluster:
     """Return a function that opens a cluster: a virtual one for each seed, and a real one."""
     monkeypatch.setattr(
         former_addresses, "POOL_REMOVAL_GRACE_PERIOD", 0.2 if request.param == "kube" else 2.0

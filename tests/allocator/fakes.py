@@ -15,7 +15,7 @@ from crier.kube.transport import Stream, Transport
 
 
 @dataclass
-class Leads:
+class FixedElection:
     """A leader election with a fixed result."""
 
     leading: bool = True
@@ -26,7 +26,7 @@ class Leads:
         return self.leading
 
 
-class Mortal(Transport):
+class DyingTransport(Transport):
     """Fails from the N-th request on."""
 
     def __init__(self, access: Access, lives: int, *, applied: bool) -> None:

@@ -224,7 +224,7 @@ class SimulatedCluster:
     def ips(self, name: str) -> tuple[str, ...]:
         return self.services[key(name)].ingress_ips
 
-    def messages(self, reason: str) -> list[str]:
+    def event_messages(self, reason: str) -> list[str]:
         """Return the messages of all Events with this reason."""
         return [event.message for event in self.events if event.reason == reason]
 

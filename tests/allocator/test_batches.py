@@ -82,7 +82,7 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
     async with open_cluster() as cluster:
         await add_services(cluster)
         async with open_controller(cluster) as controller:
-            await until(lambda: cluster.counters("one")[0] == len(NAMES))
+            await until(lambda: cluster.pool_counters("one")[0] == len(NAMES))
             await trio.sleep(30)
             before, counted, count = {name: cluster.ips(name) for name in NAMES}, [], document.counters
             monkeypatch.setattr(
@@ -91,7 +91,7 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
             await start_long_pass(cluster, controller)
             controller.reconciled.set()  # wakes the writer of the pools' counters
             await cluster.add_service("late")
-            await until(lambda: cluster.counters("one")[0] == len(NAMES) + 1)
+            await until(lambda: cluster.pool_counters("one")[0] == len(NAMES) + 1)
             assert min(each.assigned_ipv4 for each in counted) >= len(NAMES)
             assert {name: cluster.ips(name) for name in NAMES} == before
             assert cluster.ips("late") not in before.values()

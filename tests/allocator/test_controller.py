@@ -33,8 +33,8 @@ from crier.kube.resources import (
     Resource,
 )
 from lab.api import FaultRule
-from tests.allocator.clusters import SYSTEM, Cluster, Counted, open_cluster, open_controller
-from tests.allocator.conftest import Opened
+from tests.allocator.clusters import SYSTEM, Cluster, CountingTransport, open_cluster, open_controller
+from tests.allocator.conftest import OpenCluster
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
@@ -43,13 +43,13 @@ def decided(cluster: Cluster, name: str) -> bool:
     return bool(cluster.ips(name) or cluster.events_with("AllocationFailed"))
 
 
-async def test_both_families_are_allocated_and_reported(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_both_families_are_allocated_and_reported(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
         await cluster.add_service("four")
         await cluster.add_service("six", ipFamilies=["IPv6"], ipFamilyPolicy="SingleStack")
         await until(lambda: cluster.ips("four") and cluster.ips("six"))
-        await cluster.serve("both", ipFamilyPolicy="RequireDualStack")
+        await cluster.add_service_and_wait("both", ipFamilyPolicy="RequireDualStack")
         assert cluster.ips("four") == ["192.0.2.0"]
         assert cluster.ips("six") == ["2001:db8::"]
         assert cluster.ips("both") == ["192.0.2.1", "2001:db8::1"]
@@ -60,21 +60,21 @@ async def test_both_families_are_allocated_and_reported(opened: Opened) -> None:
         event = next(iter(cluster.events.objects.values()))
         assert event["source"]["component"] == "metallb-controller"
         assert event["involvedObject"]["uid"]
-        await until(lambda: cluster.counters("one") == (2, 2, 2, 2))
+        await until(lambda: cluster.pool_counters("one") == (2, 2, 2, 2))
 
 
-async def test_one_write_for_a_change_and_none_for_nothing(opened: Opened) -> None:
+async def test_one_write_for_a_change_and_none_for_nothing(open_any_cluster: OpenCluster) -> None:
     """The API server adds `ipMode` to the status.  The controller must not write again because of it."""
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("s")
+        await cluster.add_service_and_wait("s")
         assert cluster.services.objects["default/s"]["status"]["loadBalancer"]["ingress"] == [
             {"ip": "192.0.2.0", "ipMode": "VIP"}
         ]
         for number in range(3):
             await cluster.patch_service("s", {"metadata": {"labels": {"n": str(number)}}})
         await cluster.rest()
-        assert cluster.sent["PUT services status"] == 1
+        assert cluster.requests["PUT services status"] == 1
 
 
 @on_virtual_clock
@@ -82,7 +82,7 @@ async def test_labels_count_as_soon_as_a_pool_selects_them() -> None:
     """The controller keeps only the labels that selectors use, and reads the others when it needs them."""
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/31")
-        await cluster.serve("web", labels={"team": "blue", "zone": "x"})
+        await cluster.add_service_and_wait("web", labels={"team": "blue", "zone": "x"})
         for label, value in (("team", "red"), ("team", "blue"), ("zone", "y"), ("zone", "x")):
             allocation = {"serviceSelectors": [{"matchLabels": {label: value}}]}
             spec = {"spec": {"serviceAllocation": allocation}}
@@ -97,17 +97,17 @@ async def test_an_event_explains_why_the_api_server_refuses_a_write() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
         cluster.faults.set(FaultRule(verb="update", resource="services/status", status=409, times=3))
-        await cluster.serve("full")
+        await cluster.add_service_and_wait("full")
         await until(lambda: cluster.events_with("AllocationFailed"))
         ((name, message, count),) = cluster.events_with("AllocationFailed")
         assert (name, count) == ("full", 1)
         assert "the API server refuses to store it" in message
 
 
-async def test_a_released_address_goes_to_a_waiting_service(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_a_released_address_goes_to_a_waiting_service(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/32")
-        await cluster.serve("first")
+        await cluster.add_service_and_wait("first")
         await cluster.add_service("second")
         await until(lambda: cluster.events_with("AllocationFailed"))
         assert cluster.events_with("AllocationFailed") == [
@@ -128,14 +128,14 @@ async def test_a_released_address_goes_to_a_waiting_service(opened: Opened) -> N
 
 
 async def test_warnings_that_still_apply_are_repeated(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An API server forgets events after an hour, and a Service may wait for longer than that."""
     for module in (controller_module, report_module):
         monkeypatch.setattr(module, "EVENT_REPEAT_INTERVAL", 0.05)
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/32")
-        await cluster.serve("served")
+        await cluster.add_service_and_wait("served")
         await cluster.add_service("waits")
         await cluster.add_pool("bad", "192.0.2.0/32")
 
@@ -147,7 +147,7 @@ async def test_warnings_that_still_apply_are_repeated(
         await cluster.api.delete(IP_ADDRESS_POOLS, "bad", namespace=SYSTEM)
         await cluster.patch_service("served", {"spec": {"type": "ClusterIP"}})
         await until(lambda: cluster.ips("waits"))
-        await until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
         counted = []
         for _ in range(2):
             await cluster.rest()
@@ -156,10 +156,10 @@ async def test_warnings_that_still_apply_are_repeated(
 
 
 async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_failover(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(displaced, "SETTLE_DELAY", 0.05)
-    async with opened() as cluster:
+    async with open_any_cluster() as cluster:
 
         async def create(kind: Resource, name: str, **labels: str) -> None:
             body = {"apiVersion": kind.api_version, "kind": kind.kind, "spec": {}}
@@ -172,10 +172,10 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
         await create(L2_ADVERTISEMENTS, "all")
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):
-            await cluster.serve("web")
-            await cluster.serve("db")
+            await cluster.add_service_and_wait("web")
+            await cluster.add_service_and_wait("db")
             assert {cluster.node_of("web"), cluster.node_of("db")} == nodes
-            assert cluster.sent["PUT services status"] == 2, "the address and the node are one write"
+            assert cluster.requests["PUT services status"] == 2, "the address and the node are one write"
             other = cluster.node_of("db")
             labels = {NODE_LABEL: other, SERVICE_NAME_LABEL: "web", SERVICE_NAMESPACE_LABEL: "default"}
             await create(SERVICE_L2_STATUSES, "l2-web", **labels)
@@ -188,9 +188,9 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
             await cluster.api.delete(NODES, name)
 
 
-async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(opened: Opened) -> None:
+async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(open_any_cluster: OpenCluster) -> None:
     """The API server's managedFields say who has written the annotation."""
-    async with opened() as cluster:
+    async with open_any_cluster() as cluster:
 
         async def put_pod(service: str, node: str) -> None:
             metadata = {"name": service, "labels": {"kubernetes.io/service-name": service}}
@@ -208,9 +208,9 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(opened: Op
         await put_pod("early", "pods-1")
         async with open_controller(cluster):
             for name in services:
-                await cluster.serve(name)
+                await cluster.add_service_and_wait(name)
             assert (cluster.node_of("early"), cluster.node_of("late")) == nodes
-            assert cluster.sent["PUT services status"] == 3, "the address and the node are one write"
+            assert cluster.requests["PUT services status"] == 3, "the address and the node are one write"
             chosen, avoided = sorted(nodes, key=cluster.node_of("pinned").__eq__)
             pin = {"metadata": {"annotations": {"crier.dev/node": chosen}}}
             await cluster.api.patch(SERVICES, "pinned", pin, namespace="default", field_manager="kubectl")
@@ -257,7 +257,7 @@ async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_o
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):
             await cluster.add_service("old")
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             assert cluster.node_of("web") == ""
             for kind, name in ((NODES, "node-1"), (L2_ADVERTISEMENTS, "all")):
                 body = {"apiVersion": kind.api_version, "kind": kind.kind, "spec": {}}
@@ -266,26 +266,26 @@ async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_o
             await until(lambda: cluster.node_of("web") == "node-1")
 
 
-async def test_a_restart_writes_nothing(opened: Opened) -> None:
-    async with opened() as cluster:
+async def test_a_restart_writes_nothing(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/31")
         async with open_controller(cluster):
             for name in "abc":
                 await cluster.add_service(name)
                 await until(partial(decided, cluster, name))
-        written = cluster.sent["PUT services status"]
+        written = cluster.requests["PUT services status"]
         for _ in range(3):
             async with open_controller(cluster):
                 await cluster.rest()
         assert [cluster.ips(name) for name in "abc"] == [["192.0.2.0"], ["192.0.2.1"], []]
-        assert cluster.sent["PUT services status"] == written
+        assert cluster.requests["PUT services status"] == written
 
 
 @on_virtual_clock
 async def test_an_outage_is_waited_out() -> None:
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("before")
+        await cluster.add_service_and_wait("before")
         cluster.faults.set_outage(True)
         await until(lambda: not controller.services.connected and not controller.pools.connected)
         await trio.sleep(60)
@@ -305,8 +305,8 @@ async def test_a_write_that_was_done_but_not_acknowledged_is_not_done_twice() ->
         cluster.faults.set(
             FaultRule(verb="update", resource="services/status", status=504, applied=True, times=1)
         )
-        await cluster.serve("s")
-        await cluster.serve("t")
+        await cluster.add_service_and_wait("s")
+        await cluster.add_service_and_wait("t")
         assert (cluster.ips("s"), cluster.ips("t")) == (["192.0.2.0"], ["192.0.2.1"])
         await cluster.rest()
         # once more at most, to the version that is gone, when the watch is slower than the second attempt
@@ -341,8 +341,8 @@ async def test_watches_that_break_and_history_that_is_lost() -> None:
         ]
 
 
-async def test_many_at_once(opened: Opened) -> None:
-    async with opened() as cluster:
+async def test_many_at_once(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/25")
         for number in range(100):
             await cluster.add_service(f"s{number:03}")
@@ -350,9 +350,9 @@ async def test_many_at_once(opened: Opened) -> None:
             await until(lambda: all(cluster.ips(f"s{number:03}") for number in range(100)))
             given = [cluster.ips(f"s{number:03}")[0] for number in range(100)]
             assert sorted(given) == sorted(f"192.0.2.{n}" for n in range(100))
-            await until(lambda: cluster.counters("one") == (100, 0, 28, 0))
+            await until(lambda: cluster.pool_counters("one") == (100, 0, 28, 0))
             # Gathered, not one write of the counters for each address.
-            assert cluster.sent["PUT ipaddresspools status"] <= 25
+            assert cluster.requests["PUT ipaddresspools status"] <= 25
 
 
 @on_virtual_clock
@@ -380,7 +380,7 @@ async def test_many_at_once_while_some_writes_are_refused() -> None:
 async def test_a_batch_of_writes_ends_when_the_api_does_not_answer() -> None:
     async with open_cluster() as cluster:
         sent = Counter[str]()
-        api = Api(Counted(cluster.access, sent))
+        api = Api(CountingTransport(cluster.access, sent))
         writes = []
         for name in ("a", "b", "c"):
             await cluster.add_service(name)
@@ -409,18 +409,18 @@ async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
     async with open_cluster() as cluster, open_controller(cluster):
         refusal = FaultRule(verb="update", resource="ipaddresspools.metallb.io/status", status=422)
         cluster.faults.set(refusal)
-        await until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
         await cluster.add_pool("old", "192.0.2.0/30", "192.168.1.240-250")
-        await until(lambda: cluster.state().get("result") == "Invalid")
-        assert "write 192.168.1.240-192.168.1.250" in cluster.state()["errorSummary"]
+        await until(lambda: cluster.configuration_state().get("result") == "Invalid")
+        assert "write 192.168.1.240-192.168.1.250" in cluster.configuration_state()["errorSummary"]
     assert "counters_not_written" in caplog.messages
     assert "status_not_written" not in caplog.messages
 
 
-async def test_edited_counters_are_corrected(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_edited_counters_are_corrected(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
-        await until(lambda: cluster.counters("one") == (0, 0, 4, 4))
+        await until(lambda: cluster.pool_counters("one") == (0, 0, 4, 4))
         wrong = {"assignedIPv4": 9, "assignedIPv6": 9, "availableIPv4": 9, "availableIPv6": 9}
         answer = await cluster.api.patch(
             IP_ADDRESS_POOLS, "one", {"status": wrong}, namespace=SYSTEM, subresource="status"
@@ -429,18 +429,18 @@ async def test_edited_counters_are_corrected(opened: Opened) -> None:
 
         def put_right() -> bool:
             version = int(cluster.pools.objects[f"{SYSTEM}/one"]["metadata"]["resourceVersion"])
-            return version > edited and cluster.counters("one") == (0, 0, 4, 4)
+            return version > edited and cluster.pool_counters("one") == (0, 0, 4, 4)
 
         await until(put_right)
 
 
-async def test_bad_pools_are_reported_and_the_last_good_ones_stay(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_bad_pools_are_reported_and_the_last_good_ones_stay(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("good", "192.0.2.0/30")
-        await until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
         await cluster.add_pool("worse", "192.0.2.2/32", "2001:db8:1::-2001:db8::")
-        await until(lambda: cluster.state().get("result") == "Invalid")
-        summary = cluster.state()["errorSummary"]
+        await until(lambda: cluster.configuration_state().get("result") == "Invalid")
+        summary = cluster.configuration_state()["errorSummary"]
         assert summary.startswith("configuration error: ")
         assert "worse: spec.addresses[1]: invalid IP range" in summary
         assert "start IP 2001:db8:1:: is after the end IP 2001:db8::" in summary
@@ -462,18 +462,18 @@ async def test_bad_pools_are_reported_and_the_last_good_ones_stay(opened: Opened
         await cluster.add_service("s")
         await until(lambda: cluster.ips("s") == ["192.0.2.0"])
         await cluster.api.delete(IP_ADDRESS_POOLS, "worse", namespace=SYSTEM)
-        await until(lambda: cluster.state().get("result") == "Valid")
-        assert cluster.state()["errorSummary"] == ""
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
+        assert cluster.configuration_state()["errorSummary"] == ""
 
 
-async def test_a_deleted_configuration_state_is_created_again(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
-        await until(lambda: cluster.state().get("result") == "Valid")
+async def test_a_deleted_configuration_state_is_created_again(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
         before = cluster.states.objects[f"{SYSTEM}/controller"]["metadata"]["uid"]
         await cluster.api.delete(CONFIGURATION_STATES, "controller", namespace=SYSTEM)
         await until(
             lambda: (
-                cluster.state().get("result") == "Valid"
+                cluster.configuration_state().get("result") == "Valid"
                 and cluster.states.objects[f"{SYSTEM}/controller"]["metadata"]["uid"] != before
             )
         )
@@ -481,17 +481,17 @@ async def test_a_deleted_configuration_state_is_created_again(opened: Opened) ->
         assert labels == {"metallb.io/component-type": "controller"}
 
 
-async def test_load_balancer_class(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster, lb_class="crier"):
+async def test_load_balancer_class(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster, lb_class="crier"):
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service("theirs")
-        await cluster.serve("ours", loadBalancerClass="crier")
+        await cluster.add_service_and_wait("ours", loadBalancerClass="crier")
         assert cluster.ips("theirs") == []
 
 
-async def test_a_write_applies_only_to_the_version_of_the_decision(opened: Opened) -> None:
+async def test_a_write_applies_only_to_the_version_of_the_decision(open_any_cluster: OpenCluster) -> None:
     """The Service changes between the decision and the write."""
-    async with opened() as cluster:
+    async with open_any_cluster() as cluster:
         await cluster.add_service("s")
         seen = Service.decode(await cluster.api.get(SERVICES, "s", namespace="default"))
         write = StatusWrite(
@@ -516,10 +516,10 @@ async def test_a_write_applies_only_to_the_version_of_the_decision(opened: Opene
         assert await cluster.api.in_thread(stale) == Stale("")
 
 
-async def test_a_status_cleared_by_hand_is_filled_again(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_a_status_cleared_by_hand_is_filled_again(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("s")
+        await cluster.add_service_and_wait("s")
         patch = [{"op": "replace", "path": "/status", "value": {"loadBalancer": {}}}]
         answer = await cluster.api.patch(
             SERVICES, "s", patch, namespace="default", subresource="status", kind=PatchType.JSON
@@ -549,7 +549,7 @@ async def test_a_replaced_pool_costs_no_write() -> None:
     """`kubectl replace --force` deletes the pool and creates it again."""
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("s")
+        await cluster.add_service_and_wait("s")
         await cluster.api.delete(IP_ADDRESS_POOLS, "one", namespace=SYSTEM)
         await until(lambda: not controller.allocator.table.pools.pools)
         await cluster.rest()
@@ -557,4 +557,4 @@ async def test_a_replaced_pool_costs_no_write() -> None:
         await until(lambda: controller.allocator.table.assignments)
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
-        assert cluster.sent["PUT services status"] == 1
+        assert cluster.requests["PUT services status"] == 1

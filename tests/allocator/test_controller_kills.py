@@ -14,7 +14,7 @@ from crier.kube.client import Api
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import SERVICES
 from tests.allocator.clusters import Cluster, open_cluster, open_controller
-from tests.allocator.fakes import Mortal
+from tests.allocator.fakes import DyingTransport
 from tests.tools.virtual import with_seeds
 from tests.tools.waiting import PATIENCE, until
 
@@ -73,7 +73,7 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
     """Kill a controller and start the next one.  Return the last request; "" if none was interrupted."""
     async with open_cluster() as cluster:
         await furnish(cluster)
-        transport = Mortal(cluster.access, lives, applied=applied)
+        transport = DyingTransport(cluster.access, lives, applied=applied)
         with trio.fail_after(PATIENCE):
             async with trio.open_nursery() as nursery:
 
@@ -106,8 +106,8 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
             }
             assert ledger == statuses
             used = len({ip for ips in statuses.values() for ip in ips if ":" not in ip})
-            await until(lambda: cluster.counters("one") == (used, 1, 4 - used, 3))
-            await until(lambda: cluster.state().get("result") == "Valid")
+            await until(lambda: cluster.pool_counters("one") == (used, 1, 4 - used, 3))
+            await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await cluster.api.delete(SERVICES, "held", namespace="default")
             await until(lambda: "default/held" not in controller.allocator.table.assignments)
         return transport.last

@@ -14,7 +14,7 @@ from crier.kube import resources
 from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
-from tests.allocator.conftest import Opened
+from tests.allocator.conftest import OpenCluster
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
@@ -43,8 +43,8 @@ async def waits(cluster: Cluster, name: str, why: str) -> None:
     await until(lambda: reported() and not cluster.ips(name))
 
 
-async def test_pools_come_shrink_and_go(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_pools_come_shrink_and_go(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_pool("two", "198.51.100.0/30")
         for name in ("a", "b"):
@@ -56,10 +56,10 @@ async def test_pools_come_shrink_and_go(opened: Opened) -> None:
         await has(cluster, "b", "198.51.100.0")
         assert cluster.ips("a") == ["192.0.2.0"]
         await until(lambda: [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"])
-        await until(lambda: cluster.counters("one") == (1, 0, 0, 0))
+        await until(lambda: cluster.pool_counters("one") == (1, 0, 0, 0))
         # A pool with another name takes over the address: only the annotation changes.
         await cluster.add_pool("renamed", "198.51.100.0/24")
-        await until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.configuration_state().get("result") == "Invalid")
         await cluster.api.delete(IP_ADDRESS_POOLS, "two", namespace=SYSTEM)
         await until(lambda: cluster.pool_of("b") == "renamed")
         assert cluster.ips("b") == ["198.51.100.0"]
@@ -73,10 +73,10 @@ async def test_pools_come_shrink_and_go(opened: Opened) -> None:
             assert cluster.pool_of(name) == ""
 
 
-async def test_dual_stack_comes_and_goes(opened: Opened) -> None:
+async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
     """Change a Service and its pools through all IP family policies and families."""
     four, six = "192.0.2.0/31", "2001:db8::/127"
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
 
         async def policy(name: str, wanted: str, *families: str) -> None:
             spec: dict[str, Any] = {"ipFamilyPolicy": wanted}
@@ -117,19 +117,19 @@ async def test_dual_stack_comes_and_goes(opened: Opened) -> None:
         await has(cluster, "s", "198.51.100.0", "2001:db8:9::")
 
 
-async def test_overlapping_pools_one_after_the_other(opened: Opened) -> None:
+async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenCluster) -> None:
     """The second pool is rejected until the first one no longer overlaps."""
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/24")
         await cluster.add_service("a", load_balancer_ip="192.0.2.200")
         await has(cluster, "a", "192.0.2.200")
         await cluster.add_pool("two", "192.0.2.128/25")
-        await until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.configuration_state().get("result") == "Invalid")
         text = (
             'spec.addresses: CIDR "192.0.2.128/25" in pool "two" overlaps with already defined '
             'CIDR "192.0.2.0/24" in pool "one"'
         )
-        assert cluster.state()["errorSummary"] == f"configuration error: two: {text}"
+        assert cluster.configuration_state()["errorSummary"] == f"configuration error: two: {text}"
         await until(lambda: len(cluster.events_with("ConfigurationError")) == 2)
         assert {(name, said) for name, said, _ in cluster.events_with("ConfigurationError")} == {
             (name, f"configuration error: {text}") for name in ("one", "two")
@@ -140,20 +140,20 @@ async def test_overlapping_pools_one_after_the_other(opened: Opened) -> None:
         assert cluster.ips("a") == ["192.0.2.200"], "it keeps what it has"
         await set_pool(cluster, "one", "192.0.2.0/25")
         await has(cluster, "b", "192.0.2.128")
-        await until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.configuration_state().get("result") == "Valid")
         await cluster.rest()
         assert cluster.ips("a") == ["192.0.2.200"]
         await until(lambda: cluster.pool_of("a") == "two")
 
 
 def counted(cluster: Cluster, *numbers: int) -> Callable[[], bool]:
-    return lambda: cluster.counters("one") == numbers
+    return lambda: cluster.pool_counters("one") == numbers
 
 
-async def test_the_status_of_a_pool(opened: Opened, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pool has a /30 and a /126.  A Service is created, the pool grows, and the Service is deleted."""
     monkeypatch.setattr(config_status_writer, "COUNTERS_INTERVAL", 0.0)
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
         await until(counted(cluster, 0, 0, 4, 4))
         await cluster.add_service("s", ipFamilyPolicy="RequireDualStack")
@@ -164,8 +164,8 @@ async def test_the_status_of_a_pool(opened: Opened, monkeypatch: pytest.MonkeyPa
         await until(counted(cluster, 0, 0, 8, 8))
 
 
-async def test_configuration_findings_appear_and_disappear(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_configuration_findings_appear_and_disappear(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("p", "192.0.2.0/28")
         await cluster.add_service("s")
 
@@ -185,10 +185,12 @@ async def test_configuration_findings_appear_and_disappear(opened: Opened) -> No
         await add(resources.BGP_ADVERTISEMENTS, "wide", {"aggregationLength": 24})
         await until(lambda: [name for name, _, _ in cluster.events_with("ConfigurationError")] == ["wide"])
         # what the controller acts upon goes on, and its ConfigurationState is about that alone, as in MetalLB
-        await cluster.serve("t")
-        await until(lambda: cluster.state().get("result"))
-        assert [each["type"] for each in cluster.state()["conditions"]] == ["poolReconcilerValid"]
-        assert cluster.state()["result"] == "Valid"
+        await cluster.add_service_and_wait("t")
+        await until(lambda: cluster.configuration_state().get("result"))
+        assert [each["type"] for each in cluster.configuration_state()["conditions"]] == [
+            "poolReconcilerValid"
+        ]
+        assert cluster.configuration_state()["result"] == "Valid"
 
 
 @on_virtual_clock
@@ -206,7 +208,10 @@ async def test_the_condition_of_older_controllers_is_removed() -> None:
             field_manager="configurationReview",
         )
         async with open_controller(cluster):
-            await until(lambda: cluster.state().get("result") == "Valid")
+            await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await until(
-                lambda: [each["type"] for each in cluster.state()["conditions"]] == ["poolReconcilerValid"]
+                lambda: (
+                    [each["type"] for each in cluster.configuration_state()["conditions"]]
+                    == ["poolReconcilerValid"]
+                )
             )

@@ -469,37 +469,37 @@ def test_every_annotation_has_a_row() -> None:
 def test_invalid_annotations(prefix: str, annotations: dict[str, str], text: str) -> None:
     asks = lb(**annotations)
     notes = {name.replace(PREFIX, prefix): value for name, value in asks.annotations.items()}
-    found = simulate(
+    cluster = simulate(
         [pool("one", "192.0.2.0/24"), pool("two", "198.51.100.0/24")], replace(asks, annotations=notes)
     )
-    found.settle()
-    (said,) = found.messages("AllocationFailed")
+    cluster.settle()
+    (said,) = cluster.event_messages("AllocationFailed")
     assert '"default/s"' in said
     assert text in said
-    assert found.ips("s") == ()
+    assert cluster.ips("s") == ()
 
 
 def test_an_edited_pool_annotation_is_corrected() -> None:
     for value in ("two", "", "nonsense"):
         asks = replace(lb("v4", "192.0.2.7"), annotations={ALLOCATED_FROM: value})
-        found = simulate([pool("one", "192.0.2.0/24")], asks)
-        found.settle()
-        assert found.services["default/s"].annotations[ALLOCATED_FROM] == "one"
-        assert (found.ips("s"), found.events) == (("192.0.2.7",), [])
+        cluster = simulate([pool("one", "192.0.2.0/24")], asks)
+        cluster.settle()
+        assert cluster.services["default/s"].annotations[ALLOCATED_FROM] == "one"
+        assert (cluster.ips("s"), cluster.events) == (("192.0.2.7",), [])
 
 
 @pytest.mark.parametrize("annotations", [{"ips": "nonsense"}, {"ips": "192.0.2.1,192.0.2.2"}, {"ips": ","}])
 def test_an_invalid_request_keeps_the_address(annotations: dict[str, str]) -> None:
-    found = simulate([pool("one", "192.0.2.0/24")], lb("v4", "192.0.2.7", **annotations))
-    found.settle()
-    assert found.ips("s") == ("192.0.2.7",)
-    assert found.messages("LoadBalancerFailed")
+    cluster = simulate([pool("one", "192.0.2.0/24")], lb("v4", "192.0.2.7", **annotations))
+    cluster.settle()
+    assert cluster.ips("s") == ("192.0.2.7",)
+    assert cluster.event_messages("LoadBalancerFailed")
 
 
 def test_any_text_is_a_sharing_key() -> None:
     """The two keys only have to be equal."""
     for key in ("\u00e4 b", "x" * 5000, "[]", "null"):
         one = lb("v4", ip="192.0.2.1", share=key)
-        found = simulate([pool("one", "192.0.2.0/24")], one)
-        found.settle()
-        assert found.ips("s") == ("192.0.2.1",)
+        cluster = simulate([pool("one", "192.0.2.0/24")], one)
+        cluster.settle()
+        assert cluster.ips("s") == ("192.0.2.1",)

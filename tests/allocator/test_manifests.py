@@ -96,10 +96,10 @@ def test_the_controller_understands_its_own_manifest(base: tuple[Document, ...])
         item["name"]: item.get("value") or fields[item["valueFrom"]["fieldRef"]["fieldPath"]]
         for item in container["env"]
     }
-    found = parse(container["args"], environ)
-    assert (found.namespace, found.pod_name, found.metrics_port) == (SYSTEM, "controller-0", 9120)
-    assert (found.ml_secret_name, found.deployment) == ("memberlist", "controller")
-    assert found.leader_elect
+    settings = parse(container["args"], environ)
+    assert (settings.namespace, settings.pod_name, settings.metrics_port) == (SYSTEM, "controller-0", 9120)
+    assert (settings.ml_secret_name, settings.deployment) == ("memberlist", "controller")
+    assert settings.leader_elect
 
 
 def test_two_controllers(base: tuple[Document, ...]) -> None:
@@ -132,13 +132,13 @@ def test_webhooks(base: tuple[Document, ...]) -> None:
     assert crd["spec"]["conversion"]["webhook"]["clientConfig"]["service"]["path"] == CONVERT
     (container,) = find(built, "Deployment", "controller")["spec"]["template"]["spec"]["containers"]
     environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
-    found = parse(container["args"], environ)
-    assert found.webhook_mode == "enabled"
-    assert ("webhook-server", found.webhook_port) in [
+    settings = parse(container["args"], environ)
+    assert settings.webhook_mode == "enabled"
+    assert ("webhook-server", settings.webhook_port) in [
         (item["name"], item["containerPort"]) for item in container["ports"]
     ]
-    (port,) = find(built, "Service", found.webhook_service)["spec"]["ports"]
-    assert (port["port"], port["targetPort"]) == (443, found.webhook_port)
-    assert find(built, "Secret", found.webhook_secret)
+    (port,) = find(built, "Service", settings.webhook_service)["spec"]["ports"]
+    assert (port["port"], port["targetPort"]) == (443, settings.webhook_port)
+    assert find(built, "Secret", settings.webhook_secret)
     (container,) = find(base, "Deployment", "controller")["spec"]["template"]["spec"]["containers"]
     assert parse(container["args"], environ).webhook_mode == "disabled"

@@ -11,7 +11,7 @@ ENVIRON = {"METALLB_NAMESPACE": "metallb-system", "METALLB_POD_NAME": "controlle
 
 
 def test_the_environment_of_metallbs_manifests() -> None:
-    found = parse(
+    settings = parse(
         ["--port=7472", "--log-level=debug", "--tls-min-version=VersionTLS12"],
         ENVIRON
         | {
@@ -20,10 +20,10 @@ def test_the_environment_of_metallbs_manifests() -> None:
             "METALLB_BGP_TYPE": "frr-k8s",
         },
     )
-    assert (found.namespace, found.pod_name) == ("metallb-system", "controller-0")
-    assert (found.ml_secret_name, found.deployment) == ("memberlist", "controller")
-    assert (found.metrics_port, found.health_port, found.log_level) == (7472, 17472, "debug")
-    assert (found.lb_class, found.health_host, found.tls_cipher_suites) == ("", "", ())
+    assert (settings.namespace, settings.pod_name) == ("metallb-system", "controller-0")
+    assert (settings.ml_secret_name, settings.deployment) == ("memberlist", "controller")
+    assert (settings.metrics_port, settings.health_port, settings.log_level) == (7472, 17472, "debug")
+    assert (settings.lb_class, settings.health_host, settings.tls_cipher_suites) == ("", "", ())
 
 
 METALLB_FLAGS = """
@@ -40,9 +40,9 @@ def test_every_flag_of_metallb_is_accepted() -> None:
 
 
 def test_the_webhook() -> None:
-    found = parse([], ENVIRON)
-    assert (found.webhook_mode, found.webhook_port, found.webhook_cert_dir) == ("enabled", 9443, "")
-    assert (found.webhook_secret, found.webhook_service) == (
+    settings = parse([], ENVIRON)
+    assert (settings.webhook_mode, settings.webhook_port, settings.webhook_cert_dir) == ("enabled", 9443, "")
+    assert (settings.webhook_secret, settings.webhook_service) == (
         "metallb-webhook-cert",
         "metallb-webhook-service",
     )

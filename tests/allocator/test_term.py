@@ -46,7 +46,7 @@ async def test_a_controller_that_lost_its_lease_waits_for_the_next_one(
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster) as terms:
             first = terms.current
-            await cluster.serve("before")
+            await cluster.add_service_and_wait("before")
             await patch_lease(cluster, "thief")
             await until(lambda: terms.current is not first)
             assert not first.is_leading()
@@ -74,7 +74,7 @@ async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCapt
             lost = weakref.ref(terms.current.controller)
             now.suspended = 20.0
             assert not terms.current.is_leading()
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             assert terms.current.is_leading()
             gc.unfreeze()
             gc.collect()
@@ -129,7 +129,7 @@ async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypat
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster):
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
     assert "other_controllers_not_watched" in caplog.text
 
 
@@ -142,7 +142,7 @@ async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cord
         await cluster.api.create(L2_ADVERTISEMENTS, advertisement, namespace=SYSTEM)
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster) as terms, trio.open_nursery() as nursery:
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             drained, other = sorted("ab", key=cluster.node_of("web").__ne__)
             await cluster.api.patch(NODES, drained, {"spec": {"unschedulable": True}})
             await until(lambda: terms.current.controller.nodes.objects[drained].cordoned)

@@ -43,7 +43,7 @@ POOL = "10.20.30.0/24"
 AT = 1_800_000_000.0
 
 
-def examine(state: ClusterState) -> list[Check]:
+def doctor_checks(state: ClusterState) -> list[Check]:
     """Return the checks of `crier doctor`."""
     return [Check.of(finding) for finding in diagnose(state)]
 
@@ -74,7 +74,7 @@ def event(
     )  # fmt: skip
 
 
-def taken(about: str, by: str, at: str, **more: Any) -> Event:
+def assigned_event(about: str, by: str, at: str, **more: Any) -> Event:
     return event(about, "nodeAssigned", f'announcing from node "{by}" with protocol "layer2"', at, **more)
 
 
@@ -82,7 +82,7 @@ def host(name: str, dead: Iterable[str] = (), **fields: Any) -> HostDocument:
     """Return the `/host` document of a healthy node.  The ports of `dead` nodes do not answer it."""
     silence = "no answer within 2 s"
     usual: dict[str, Any] = {
-        "interfaces": (SpeakerInterface("eth0", True), SpeakerInterface("lo", True)),
+        "interfaces": (SpeakerInterface("eth0", up=True), SpeakerInterface("lo", up=True)),
         "sysctls": {"all": {"rp_filter": 0, "arp_ignore": 0, "arp_announce": 0}},
         "exclude_l2": ("^lo$",),
         "gossip": tuple(
@@ -193,16 +193,18 @@ def cordon(state: ClusterState, *names: str) -> ClusterState:
     return replace(state, nodes={**state.nodes, **changed})
 
 
-def avoid(state: ClusterState, name: str, seconds: float = 600) -> ClusterState:
+def with_avoided_node(state: ClusterState, name: str, seconds: float = 600) -> ClusterState:
     """Let all Services avoid a node, as after an undone move."""
-    entry = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode(name, state.at + seconds, 1)])}
+    entry = {
+        AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode(name, until=state.at + seconds, failures=1)])
+    }
     services = {
         key: replace(each, annotations={**each.annotations, **entry}) for key, each in state.services.items()
     }
     return replace(state, services=services)
 
 
-def fail_tests(state: ClusterState, *targets: str) -> ClusterState:
+def with_failed_test_connections(state: ClusterState, *targets: str) -> ClusterState:
     """Let the owners of all VIPs report that test connections through these nodes fail."""
     statuses = tuple(
         ServiceL2Status(

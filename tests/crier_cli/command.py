@@ -16,7 +16,7 @@ from crier_cli.main import main
 from tests.crier_cli.conftest import Stage
 
 CRIER = Path(sys.executable).parent / "crier"
-CLUSTER_VERBS = (
+CLUSTER_SUBCOMMANDS = (
     "status",
     "pools",
     "events",
@@ -59,7 +59,7 @@ def crier(kubeconfig: Path | str, *arguments: str) -> Finished:
     return Finished(status, out.getvalue(), err.getvalue())
 
 
-def document(stage: Stage, *arguments: str, status: Exit) -> dict[str, Any]:
+def crier_json(stage: Stage, *arguments: str, status: Exit) -> dict[str, Any]:
     done = crier(stage.kubeconfig, *arguments, "--json", "--timeout", TIMEOUT)
     assert done.returncode == status, done.stdout + done.stderr
     output: dict[str, Any] = json.loads(done.stdout)

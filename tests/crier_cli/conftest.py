@@ -59,17 +59,17 @@ def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         directory = tmp_path_factory.mktemp("stage")
         if request.param == "embedded":
             process = stack.enter_context(start_api_process("--metallb-crds"))
-            found = Stage(process.kubeconfig, Rest.from_kubeconfig(process.kubeconfig), False, directory)
-            found.rest.create("/api/v1/namespaces", {"metadata": {"name": SYSTEM}})
-            found.rest.create(
+            prepared = Stage(process.kubeconfig, Rest.from_kubeconfig(process.kubeconfig), False, directory)
+            prepared.rest.create("/api/v1/namespaces", {"metadata": {"name": SYSTEM}})
+            prepared.rest.create(
                 f"/api/v1/namespaces/{SYSTEM}/serviceaccounts", {"metadata": {"name": "crier-viewer"}}
             )
         else:
             kube = stack.enter_context(start_kube(request.getfixturevalue("kube_programs")))
             install(kube)
-            found = Stage(kube.kubeconfig, kube.rest, True, directory, kube)
-        furnish(found.rest)
-        yield found
+            prepared = Stage(kube.kubeconfig, kube.rest, True, directory, kube)
+        furnish(prepared.rest)
+        yield prepared
 
 
 def furnish(rest: Rest) -> None:

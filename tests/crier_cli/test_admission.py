@@ -13,17 +13,17 @@ from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import Connection, WhyDocument
 from crier.kube.model.network_policy import NetworkPolicy
 from crier_cli.why.command import Explanation, explain
-from tests.crier.diagnosis.builders import policy, with_host
+from tests.crier.diagnosis.builders import network_policy, with_host
 from tests.crier.diagnosis.findings import problems
-from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, limited
+from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, cluster_with_policies
 
 POD_RANGE = "10.1.0.0/16"
-REMOTE_POD = Connection("10.1.2.1", 8080, "iris2", "no answer")
+REMOTE_POD = Connection("10.1.2.1", 8080, node="iris2", error="no answer")
 
 
 def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -> NetworkPolicy:
     rules = [{"from": [{"ipBlock": {"cidr": network}}], **rule}]
-    return policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
+    return network_policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
 
 
 def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
@@ -31,21 +31,21 @@ def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
     owner, *others = state.speakers
     tried = WhyDocument("iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods))
     state = replace(state, speakers=(replace(owner, why=tried), *others))
-    return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]})
+    return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, sent=3)]})
 
 
 def test_source_ranges_without_the_nodes() -> None:
-    found = fail_from_nodes(limited(has_source_ranges=True, source_ranges=(CLIENTS,)))
-    assert found.healthy
-    assert found.verdict == "unconfirmed"
-    skipped = [step.text for step in found.steps if step.state == "skipped"]
+    explanation = fail_from_nodes(cluster_with_policies(has_source_ranges=True, source_ranges=(CLIENTS,)))
+    assert explanation.healthy
+    assert explanation.verdict == "unconfirmed"
+    skipped = [step.text for step in explanation.steps if step.state == "skipped"]
     assert len(skipped) == 2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
 
 
 def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
     def find(*networks):
-        state = limited(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
+        state = cluster_with_policies(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
         admission = Admissions(state).of(state.services["default/web"])
         blocking = [admission.find_blocking_policy([each], each) for each in (VIP, "fd00::1")]
         return admission.blocks_some_clients, blocking
@@ -55,29 +55,29 @@ def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
 
 
 def test_source_ranges_with_the_nodes() -> None:
-    state = limited(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
-    found = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
-    assert [step.step for step in found.steps if step.state == "fail"] == ["port", "client"]
-    assert found.grade == "possible"
-    found = fail_from_nodes(state)
-    assert [step.step for step in found.steps if step.state == "fail"] == ["client"]
-    assert "kube-proxy" not in found.conclusion + found.remedy, "nothing shows that there is one"
+    state = cluster_with_policies(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
+    explanation = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
+    assert [step.step for step in explanation.steps if step.state == "fail"] == ["port", "client"]
+    assert explanation.grade == "possible"
+    explanation = fail_from_nodes(state)
+    assert [step.step for step in explanation.steps if step.state == "fail"] == ["client"]
+    assert "kube-proxy" not in explanation.conclusion + explanation.remedy, "nothing shows that there is one"
 
 
 @pytest.mark.parametrize(
     ("policies", "failed"),
     [
         ((), Connection(VIP, 80, error="no answer")),
-        ((admitting(CLIENTS),), Connection("10.1.2.1", 8080, "iris2", "no answer")),
+        ((admitting(CLIENTS),), Connection("10.1.2.1", 8080, node="iris2", error="no answer")),
     ],
 )
 def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed: Connection) -> None:
     """A plugin with eBPF serves the packets where they arrive from the LAN."""
-    state = limited(*policies)
+    state = cluster_with_policies(*policies)
     owner, *others = state.speakers
     tried = WhyDocument("iris1", connections=(Connection(VIP, 443), failed))
     state = replace(state, speakers=(replace(owner, why=tried), *others))
-    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     assert explain(state, state.services["default/web"], tests).healthy
     state = with_host(state, "iris2", kube_proxy="iptables")
     assert not explain(state, state.services["default/web"], {}).healthy
@@ -86,16 +86,20 @@ def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed:
 @pytest.mark.parametrize(
     ("failed", "over_lan", "is_healthy"),
     [
-        (Connection(VIP, 80, error="no answer"), LanConnection("iris1", VIP, 80, 3, 3), True),
-        (Connection(VIP, 80, error="no answer"), LanConnection("iris3", VIP, 80, 3, 3), False),
-        (Connection(VIP, 443, error="no answer"), LanConnection("iris1", VIP, 80, 3, 3), False),
-        (Connection(VIP, 80, error="refused", protocol="UDP"), LanConnection("iris1", VIP, 80, 3, 3), False),
+        (Connection(VIP, 80, error="no answer"), LanConnection("iris1", VIP, 80, sent=3, accepted=3), True),
+        (Connection(VIP, 80, error="no answer"), LanConnection("iris3", VIP, 80, sent=3, accepted=3), False),
+        (Connection(VIP, 443, error="no answer"), LanConnection("iris1", VIP, 80, sent=3, accepted=3), False),
+        (
+            Connection(VIP, 80, error="refused", protocol="UDP"),
+            LanConnection("iris1", VIP, 80, sent=3, accepted=3),
+            False,
+        ),
     ],
 )
 def test_a_client_that_connects_outweighs_the_node_itself(
     failed: Connection, over_lan: LanConnection, is_healthy: bool
 ) -> None:
-    state = with_host(limited(), "iris1", kube_proxy="iptables")
+    state = with_host(cluster_with_policies(), "iris1", kube_proxy="iptables")
     owner, *others = state.speakers
     owner = replace(owner, why=WhyDocument("iris1", connections=(failed,)))
     state = replace(state, speakers=(owner, *others))
@@ -113,23 +117,26 @@ def test_a_client_that_connects_outweighs_the_node_itself(
     ],
 )
 def test_the_policy_local_with_a_network_policy(admitted: NetworkPolicy, is_healthy: bool) -> None:
-    state = limited(admitted, external_traffic_policy="Local")
+    state = cluster_with_policies(admitted, external_traffic_policy="Local")
     assert fail_from_nodes(state).healthy == is_healthy
     assert not problems(state)
 
 
 def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
-    state = limited(admitting(CLIENTS))
+    state = cluster_with_policies(admitting(CLIENTS))
     assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
     state = with_host(state, "iris1", kube_proxy="iptables")
     assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
-    found = fail_from_nodes(state, REMOTE_POD)
-    assert "the nodes' networks and the pod range" in found.remedy
-    assert found.conclusion.startswith(
+    explanation = fail_from_nodes(state, REMOTE_POD)
+    assert "the nodes' networks and the pod range" in explanation.remedy
+    assert explanation.conclusion.startswith(
         f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
     )
-    assert (found.grade, found.command) == ("follows", "kubectl -n default edit networkpolicy closed")
-    assert not problems(limited(admitting(CLIENTS), admitting(NODE_NETWORK)))
+    assert (explanation.grade, explanation.command) == (
+        "follows",
+        "kubectl -n default edit networkpolicy closed",
+    )
+    assert not problems(cluster_with_policies(admitting(CLIENTS), admitting(NODE_NETWORK)))
 
 
 @pytest.mark.parametrize(
@@ -138,26 +145,30 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
      ([{"port": 8000, "endPort": 9000}], False)],
 )  # fmt: skip
 def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_all_clients: bool) -> None:
-    assert bool(problems(limited(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
+    assert bool(problems(cluster_with_policies(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
 
 
 def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
-    state = with_host(limited(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables")
-    found = fail_from_nodes(state, REMOTE_POD)
-    assert "perhaps related: NetworkPolicy default/closed admits only" in found.conclusion
-    assert "with an overlay" in found.conclusion
+    state = with_host(
+        cluster_with_policies(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables"
+    )
+    explanation = fail_from_nodes(state, REMOTE_POD)
+    assert "perhaps related: NetworkPolicy default/closed admits only" in explanation.conclusion
+    assert "with an overlay" in explanation.conclusion
 
 
 def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
     """Calico filters the packets for a node's own pod before SNAT, so only those for other pods pass."""
-    state = with_host(limited(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables")
+    state = with_host(
+        cluster_with_policies(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables"
+    )
     assert fail_from_nodes(state).healthy
-    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, 3, 2)]}
+    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
     assert explain(state, state.services["default/web"], some_syns).healthy
 
 
 def test_the_exceptions_of_a_policy_are_shown() -> None:
     rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
-    state = limited(policy(ingress=rules))
+    state = cluster_with_policies(network_policy(ingress=rules))
     texts = [step.text for step in explain(state, state.services["default/web"]).steps]
     assert any("admits only 0.0.0.0/0 (except 192.0.2.0/24)" in text for text in texts)

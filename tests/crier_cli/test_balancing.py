@@ -11,7 +11,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BalancingStatus
 from crier_cli.verify.findings import check_speakers
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import cluster, examine
+from tests.crier_cli.builders import cluster, doctor_checks
 
 WORKS = BalancingStatus(enabled=True)
 BROKEN = BalancingStatus(enabled=True, problem="nftables: Operation not supported")
@@ -31,7 +31,7 @@ def balancing(*statuses: BalancingStatus) -> ClusterState:
 def find_warnings(state: ClusterState) -> dict[str, list[str]]:
     steps = explain(state, state.services["default/web"]).steps
     return {
-        "doctor": [check.text for check in examine(state) if check.state != "ok"],
+        "doctor": [check.text for check in doctor_checks(state) if check.state != "ok"],
         "status": [str(problem) for problem in overview(state).problems],
         "why": [step.text for step in steps if step.state != "ok"],
         "verify": [str(check) for check in check_speakers(state) if check.state != "ok"],

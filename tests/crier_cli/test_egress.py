@@ -25,8 +25,8 @@ from crier_cli.common.election import elect, elect_after_failure
 from crier_cli.common.output import Output
 from crier_cli.drain.command import count_outgoing
 from crier_cli.why.command import Explanation, Step, explain, render, render_all
-from tests.crier.diagnosis.builders import UP, with_sessions
-from tests.crier_cli.builders import NODES, change_documents, cluster, examine, pod
+from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
+from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks, pod
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
@@ -35,12 +35,14 @@ KINDS = (
     "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
     "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
 )  # fmt: skip
-REPLIED = EgressAddress(VIP, 4096, 7, reply_age=3, replying=("192.0.2.0/24",), connections=33)
+REPLIED = EgressAddress(
+    VIP, ports=4096, used_ports=7, reply_age=3, replying=("192.0.2.0/24",), connections=33
+)
 
 
 def sends(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
     usual = EgressService("default/web", (f"web-{node}",), (), (REPLIED,), problems)
-    return EgressStatus(True, (change(usual, **fields),))
+    return EgressStatus(enabled=True, services=(change(usual, **fields),))
 
 
 def with_egress(
@@ -73,7 +75,7 @@ def show(explanation: Explanation, how: Any = render) -> str:
 def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
     """Return the problem that all verbs name.  It concerns no other Service."""
     (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
-    (check,) = [check for check in examine(state) if check.name == "egress"]
+    (check,) = [check for check in doctor_checks(state) if check.name == "egress"]
     (problem,) = overview(state).problems
     assert (step.text, step.remedy) == (check.text, check.advice) == (str(problem), problem.remedy)
     explanation, usual = why(state), why(with_egress())
@@ -93,7 +95,7 @@ def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
 def test_why_shows_the_pods_and_ports_of_each_node() -> None:
     alone = (change(REPLIED, ports=60000, used_ports=1, keeps_source_ports=True),)
     reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
-    state = with_egress(lambda node: reports.get(node, EgressStatus(True)))
+    state = with_egress(lambda node: reports.get(node, EgressStatus(enabled=True)))
     state = with_pods(state, *map(endpoint, reports))
     for how in (render, render_all):
         text = show(why(state), how)
@@ -119,12 +121,12 @@ def test_why_shows_the_pods_and_ports_of_each_node() -> None:
         "problems": (),
     }
     assert overview(state).problems == ()
-    assert [check.state for check in examine(state) if check.name == "egress"] == ["ok"]
+    assert [check.state for check in doctor_checks(state) if check.name == "egress"] == ["ok"]
 
 
 def test_without_the_annotation_no_verb_speaks_of_egress() -> None:
     assert "egress" not in show(why(cluster()), render_all).lower()
-    assert "egress" not in {check.name for check in examine(cluster())}
+    assert "egress" not in {check.name for check in doctor_checks(cluster())}
 
 
 def test_why_names_the_destinations() -> None:
@@ -147,7 +149,7 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
 
 
 def test_a_wrong_annotation_is_a_finding() -> None:
-    state = with_egress(lambda _: EgressStatus(True), {"crier.dev/egress": "on"})
+    state = with_egress(lambda _: EgressStatus(enabled=True), {"crier.dev/egress": "on"})
     step = find_only_problem(state)
     assert step.text.endswith("its address: annotation crier.dev/egress: 'on' is no switch")
     assert step.remedy == 'write "true" or "false": kubectl -n default edit service web'
@@ -161,7 +163,8 @@ def test_a_missing_component_is_a_finding() -> None:
 
 def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
     step = find_only_problem(
-        with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)), is_broken=False
+        with_egress(lambda node: EgressStatus(enabled=True) if node == "iris2" else sends(node)),
+        is_broken=False,
     )
     assert "the speaker sees none of them; possible causes: it lacks the permission" in step.text
     assert step.remedy.endswith("logs speaker-iris2")
@@ -230,8 +233,8 @@ def test_the_words_of_a_speaker_stay_text() -> None:
 @pytest.mark.parametrize(
     ("address", "words"),
     [
-        (EgressAddress(VIP, 4096, 7), "too old to report replies"),
-        (EgressAddress(VIP, 4096, 7, connections=7), "no recent reply"),
+        (EgressAddress(VIP, ports=4096, used_ports=7), "too old to report replies"),
+        (EgressAddress(VIP, ports=4096, used_ports=7, connections=7), "no recent reply"),
         (EgressAddress(VIP, unreplied=("203.0.113.9",), connections=0), "no reply from 203.0.113.9"),
     ],
 )
@@ -243,7 +246,7 @@ def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: st
     assert unknown.text.endswith(words)
     assert "egress" in why(state).untested
     nowhere = with_egress(lambda node: sends(node, addresses=(address,)))
-    assert [check.state for check in examine(nowhere) if check.name == "egress"] == ["skipped"]
+    assert [check.state for check in doctor_checks(nowhere) if check.name == "egress"] == ["skipped"]
 
 
 def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
@@ -257,7 +260,7 @@ def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
 
 
 def test_a_service_between_two_jobs_is_healthy() -> None:
-    state = with_pods(with_egress(lambda _: EgressStatus(True)))
+    state = with_pods(with_egress(lambda _: EgressStatus(enabled=True)))
     assert overview(state).healthy
     assert why(state).healthy
     assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
@@ -265,7 +268,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
 
 def test_a_drain_counts_outgoing_connections() -> None:
     assert count_outgoing(with_egress(), "iris1") == 33
-    older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, 4096, 7),)))
+    older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
     assert count_outgoing(older, "iris1") == 7
 
 
@@ -280,9 +283,9 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
     silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
     state = with_egress(lambda node: sends(node, addresses=(silent if node == "iris3" else others,)))
     gateways = (GatewayStatus("default", "10.20.30.254/24", "eth2", gateway),) if gateway else ()
-    found = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
-    assert found.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
-    assert (found.healthy, words in found.conclusion) == (not words, True)
+    explanation = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
+    assert explanation.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
+    assert (explanation.healthy, words in explanation.conclusion) == (not words, True)
 
 
 @pytest.mark.parametrize(("silent_on", "is_healthy"), [(NODES, True), (NODES[:1], False)])
@@ -295,4 +298,4 @@ def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
             node, EgressProblem("no_path", ("iris2",), "no test frame returns"), addresses=(address,)
         )
 
-    assert why(with_sessions(with_egress(report), **dict.fromkeys(NODES, UP))).healthy == is_healthy
+    assert why(with_sessions(with_egress(report), **dict.fromkeys(NODES, ESTABLISHED))).healthy == is_healthy

@@ -20,7 +20,7 @@ from crier_cli.common.command import Exit
 from crier_cli.drain import command as drain
 from crier_cli.drain.command import report_connections
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import cluster, examine
+from tests.crier_cli.builders import cluster, doctor_checks
 
 WORKS = KeepingStatus(enabled=True)
 BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
@@ -38,7 +38,7 @@ def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
 
 
 def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
-    checks = examine(state)
+    checks = doctor_checks(state)
     steps = explain(state, state.services["default/web"]).steps
     return {
         "doctor": [(check.text, check.advice) for check in checks if check.state != "ok"],
@@ -57,7 +57,7 @@ def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None
         assert broken.endswith(BROKEN.problem), verb
         assert off.endswith("--keep-connections=false"), verb
     assert overview(state).healthy
-    assert "fail" not in {check.state for check in examine(state)}
+    assert "fail" not in {check.state for check in doctor_checks(state)}
     assert explain(state, state.services["default/web"]).healthy
 
 
@@ -66,7 +66,7 @@ def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -
     state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
     (problem,) = overview(state).problems
     assert (problem.severity, str(problem)[:6], str(problem)[-len(why) :]) == ("warning", "iris2:", why)
-    assert not [check for check in examine(state) if "have connection persistence" in check.text]
+    assert not [check for check in doctor_checks(state) if "have connection persistence" in check.text]
 
 
 @pytest.mark.parametrize("status", [WORKS, OFF])

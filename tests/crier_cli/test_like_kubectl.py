@@ -27,7 +27,7 @@ from crier_cli.common.command import (
 )
 from crier_cli.common.output import Output
 from crier_cli.main import split_subcommand, verbs
-from tests.crier_cli.command import TIMEOUT, crier, document
+from tests.crier_cli.command import TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import Stage
 from tests.tools.waiting import PATIENCE
 
@@ -49,7 +49,7 @@ def test_flags_may_stand_before_the_verb() -> None:
 def test_yaml_has_what_json_has(stage: Stage) -> None:
     as_json, as_yaml = (crier(stage.kubeconfig, "-o", form, "pools").stdout for form in ("json", "yaml"))
     assert "\nkind: Pools\n" in as_yaml
-    assert yaml.safe_load(as_yaml) == json.loads(as_json) == document(stage, "pools", status=Exit.OK)
+    assert yaml.safe_load(as_yaml) == json.loads(as_json) == crier_json(stage, "pools", status=Exit.OK)
 
 
 def test_yaml_escapes_control_characters() -> None:
@@ -72,14 +72,14 @@ def test_wide_shows_all(stage: Stage) -> None:
 def test_n_names_the_namespace_of_the_service_or_that_of_crier(
     stage: Stage, usual: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expected = document(stage, "why", "web", status=Exit.PARTIAL)["steps"]
+    expected = crier_json(stage, "why", "web", status=Exit.PARTIAL)["steps"]
     monkeypatch.setenv("METALLB_NAMESPACE", usual)
     for namespace in ("default", "metallb-system"):
-        assert document(stage, "why", "-n", namespace, "web", status=Exit.PARTIAL)["steps"] == expected
-        assert document(stage, "events", "-n", namespace, status=Exit.OK)["events"]
+        assert crier_json(stage, "why", "-n", namespace, "web", status=Exit.PARTIAL)["steps"] == expected
+        assert crier_json(stage, "events", "-n", namespace, status=Exit.OK)["events"]
     done = crier(stage.kubeconfig, "why", "-n", "shop", "web", "--timeout", TIMEOUT)
     assert (done.returncode, "there is no Service shop/web" in done.stderr) == (Exit.NOT_FOUND, True)
-    assert not document(stage, "events", "-n", "shop", status=Exit.OK)["events"]
+    assert not crier_json(stage, "events", "-n", "shop", status=Exit.OK)["events"]
 
 
 async def test_watch_outlasts_an_outage_and_ends_with_its_reader(

@@ -85,7 +85,7 @@ class Speakers:
             (target,) = parse_qs(path.partition("#")[0])["to"]
             sent = 3 if target in self._accepted else 0
             return LanDocument(
-                pod.node, (LanConnection(target, VIP, 80, sent, self._accepted.get(target, 0)),)
+                pod.node, (LanConnection(target, VIP, 80, sent=sent, accepted=self._accepted.get(target, 0)),)
             )
         if self._undoes:
             undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: "iris2=2099-01-01T00:00:00Z/1"}

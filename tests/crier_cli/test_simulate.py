@@ -15,7 +15,7 @@ from crier_cli.common.command import CliError, Exit
 from crier_cli.common.election import elect
 from crier_cli.simulate import Shift, simulate
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import NODES, avoid, change_documents, cluster, cordon
+from tests.crier_cli.builders import NODES, change_documents, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import ad_object, endpoint, slice_of
 
 SERVICES = {f"s{number}": (f"10.20.30.{number}",) for number in range(20)}
@@ -200,7 +200,7 @@ def test_an_address_does_not_end_on_a_cordoned_or_avoided_node() -> None:
     third = next(name for name in NODES if name not in ("iris1", shift.after))
     assert simulate(cordon(state, shift.after), "drain", "iris1").shifts == (replace(shift, later=third),)
     state = replace(state, slices=(slice_of("web", endpoint(third)),))
-    assert simulate(avoid(state, third), "drain", "iris1").shifts == (shift,)
+    assert simulate(with_avoided_node(state, third), "drain", "iris1").shifts == (shift,)
 
 
 def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:

@@ -28,7 +28,7 @@ from crier_cli.common.output import Output, Styled, Table
 from crier_cli.main import main, verbs
 from crier_cli.status import render
 from crier_cli.why.command import explain
-from tests.crier.diagnosis.builders import UP, with_host, with_ports, with_sessions
+from tests.crier.diagnosis.builders import ESTABLISHED, with_gossip_ports, with_host, with_sessions
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster
 
 SIX = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
@@ -50,7 +50,7 @@ def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80
 
 def test_no_problem_is_no_claim_that_routers_accept_the_routes(monkeypatch: pytest.MonkeyPatch) -> None:
     limit = "Not tested: whether the routers accept the routes."
-    routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, UP)))
+    routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, ESTABLISHED)))
     assert shown(routed, monkeypatch)[0] == f"No problems found. {limit}"
     assert limit in page(routed, "1")
     assert "only the owner answers" not in page(routed, "1")
@@ -96,7 +96,7 @@ def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> Non
 def test_a_broken_kube_proxy_is_one_problem() -> None:
     state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)})
     here = [vip.address for vip in overview(state).vips if vip.owner == "iris1"]
-    states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", AT) for name in NODES}
+    states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", at=AT) for name in NODES}
     state = with_host(state, "iris2", kube_proxy="iptables")
     (problem,) = overview(change_documents(state, kube_proxy=states.get)).problems
     assert (problem.severity, problem.about, list(problem.addresses)) == ("error", "iris1", here)
@@ -119,7 +119,7 @@ def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     assert (problem.severity, problem.about) == ("error", "iris1")
     assert "do not reach each other; ruled out: closed ports" in problem.text
     keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
-    (better,) = overview(with_ports(state, keys)).problems
+    (better,) = overview(with_gossip_ports(state, keys)).problems
     assert better.check == "gossip-key"
     assert better.addresses == problem.addresses == ("10.20.30.1",)
 
@@ -142,11 +142,11 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
     state = change_documents(
         with_host(cluster(), "iris2", kube_proxy="iptables"),
         time=AT,
-        kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
+        kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", at=AT),
     )
-    found = overview(replace(state, at=AT + skew))
-    assert [vip.health for vip in found.vips] != ["unknown"] or found.vips[0].owner == "iris1"
-    assert [problem.about for problem in found.problems if problem.severity == "error"] != []
+    summary = overview(replace(state, at=AT + skew))
+    assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
+    assert [problem.about for problem in summary.problems if problem.severity == "error"] != []
 
 
 def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:
@@ -213,13 +213,13 @@ def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
     for name in ("a-old", "z-old"):
         old = Speaker(replace(state.speakers[0].pod, name=name, terminating=True), error="it is gone")
         speakers = sorted((*state.speakers, old), key=lambda speaker: (speaker.node, speaker.pod.name))
-        found = overview(replace(state, speakers=tuple(speakers)))
-        assert found.problems == ()
-        assert found.nodes[0].responding
+        summary = overview(replace(state, speakers=tuple(speakers)))
+        assert summary.problems == ()
+        assert summary.nodes[0].responding
     first, *others = state.speakers
     ended = Speaker(replace(first.pod, terminating=True), error="it is gone")
-    found = overview(replace(state, speakers=(ended, *others)))
-    assert {problem.severity for problem in found.problems} <= {"info"}
+    summary = overview(replace(state, speakers=(ended, *others)))
+    assert {problem.severity for problem in summary.problems} <= {"info"}
 
 
 @pytest.mark.parametrize("width", [200, 100, 60, 40])

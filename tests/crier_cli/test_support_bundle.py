@@ -41,9 +41,9 @@ def test_a_secret_in_a_text_is_removed(text: str) -> None:
 def test_each_container_has_a_log_with_its_name(
     containers: tuple[str, ...], restarts: int, files: list[str]
 ) -> None:
-    found = logs_of(replace(pod("iris1"), name="x", containers=containers, restarts=restarts))
-    assert [log.file for log in found] == [f"logs/{name}" for name in files]
-    for log in found:
+    logs = logs_of(replace(pod("iris1"), name="x", containers=containers, restarts=restarts))
+    assert [log.file for log in logs] == [f"logs/{name}" for name in files]
+    for log in logs:
         named = [part.partition("=")[2] for part in log.query.split("&") if part.startswith("container=")]
         assert named == [name for name in containers if log.file.count(f".{name}.") or len(containers) == 1]
         assert log.query.endswith("&previous=true") is ("previous" in log.file)

@@ -25,7 +25,7 @@ from crier.kube.transport import Transport
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import Object
-from tests.allocator.fakes import Leads
+from tests.allocator.fakes import FixedElection
 from tests.tools.waiting import wait_until
 
 NODE = "node-1"
@@ -238,7 +238,7 @@ async def test_the_controller_has_all_permissions_that_it_needs(accounts: Accoun
 
     async with trio.open_nursery() as nursery:
         failover = PodFailover(accounts.controller, settings)
-        nursery.start_soon(failover.run, Leads())
+        nursery.start_soon(failover.run, FixedElection())
         now = time.time()
         for name in others:
             lease = report_document(name, f"uid-{name}", {NODE: now}, now)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-SEED_PARAMETERS: Final = ("seed", "virtual_clock", "opened")
+SEED_PARAMETERS: Final = ("seed", "virtual_clock", "opened", "open_any_cluster")
 """The names of the parameters and fixtures whose integer values are seeds."""
 SHARE_OF_SEEDS: Final = 0.1
 SMALL_CLUSTER: Final = 3

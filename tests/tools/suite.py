@@ -43,7 +43,7 @@ TOGETHER: Final = {
     "tests/crier_cli/test_docs.py": "cli",
     "tests/crier_cli/test_like_kubectl.py": "cli",
     "tests/crier_cli/common/test_output.py": "cli",
-    "tests/crier_cli/test_verbs.py": "cli",
+    "tests/crier_cli/test_subcommands.py": "cli",
     "tests/crier_cli/verify/test_verify.py": "cli",
     "tests/lab/api/test_api_": "contract",
     "tests/lab/kube/test_kube_crds.py": "kube",

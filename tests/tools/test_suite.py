@@ -170,9 +170,9 @@ def find_imports_of_tests(source: str) -> list[str]:
 @pytest.mark.parametrize(
     ("source", "is_found"),
     [
-        ("from tests.crier_cli.test_verbs import crier", True),
-        ("from tests.crier_cli import (\n    builders,\n    test_verbs,\n)", True),
-        ("    import tests.crier_cli.test_verbs", True),
+        ("from tests.crier_cli.test_subcommands import crier", True),
+        ("from tests.crier_cli import (\n    builders,\n    test_subcommands,\n)", True),
+        ("    import tests.crier_cli.test_subcommands", True),
         ("from tests.crier_cli.command import crier\ntest_it = 1", False),
     ],
     ids=["a name", "a module", "in a function", "a helper"],

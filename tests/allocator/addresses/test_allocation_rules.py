@@ -393,7 +393,7 @@ def test_if_the_named_pool_cannot_serve_the_remedy_changes_the_pool(spec: dict[s
 def test_a_misspelt_annotation_gets_one_warning_for_each_service() -> None:
     typo = service("a", annotations={"metallb.io/adress-pool": "main"})
     cluster = simulate([MAIN], typo).settle().delete("a").settle().put(typo).settle()
-    assert len(cluster.messages("UnknownAnnotation")) == 2
+    assert len(cluster.event_messages("UnknownAnnotation")) == 2
 
 
 def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() -> None:
@@ -411,7 +411,7 @@ def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() 
 def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
     cluster = simulate([MAIN], service("a", "v4", FIRST), service("b", load_balancer_ip=FIRST))
     cluster.allocator.reject(["other"])
-    (message,) = cluster.settle().messages("AllocationFailed")
+    (message,) = cluster.settle().event_messages("AllocationFailed")
     assert message.endswith("address also in use by default/a")
 
 
@@ -468,7 +468,7 @@ def test_without_pools_the_remedy_is_to_create_one() -> None:
 
 def test_a_full_pool_is_named_once() -> None:
     cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).annotate("b", pool="main")
-    (message,) = cluster.settle().messages("AllocationFailed")
+    (message,) = cluster.settle().event_messages("AllocationFailed")
     assert message.endswith(": no available IPs in pool main for ipv4 IPFamily")
 
 
@@ -538,5 +538,5 @@ def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(see
             if not table.find_obstacle(each, "new") and not table.find_conflict(each, "new", used, key)
         ]
         best = [each for each in possible if each in held or each not in reserved]
-        found = table.lowest("main", 4, "new", used, key)
-        assert found in (best[:1] or possible) if possible else found is None
+        lowest = table.lowest("main", 4, "new", used, key)
+        assert lowest in (best[:1] or possible) if possible else lowest is None

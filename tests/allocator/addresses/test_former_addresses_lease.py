@@ -15,25 +15,27 @@ from crier.kube.model.wire import MetaWire, decode_meta
 from crier.kube.resources import LEASES, SERVICES
 from crier.kube.watch import Mirror, watch
 from tests.allocator.clusters import SYSTEM, open_controller
-from tests.allocator.conftest import Opened
+from tests.allocator.conftest import OpenCluster
 from tests.tools.waiting import until
 
 
-async def test_a_deleted_service_gets_its_address_from_the_next_controller(opened: Opened) -> None:
+async def test_a_deleted_service_gets_its_address_from_the_next_controller(
+    open_any_cluster: OpenCluster,
+) -> None:
     leases = Mirror(decode_meta)
-    async with opened() as cluster, trio.open_nursery() as nursery:
+    async with open_any_cluster() as cluster, trio.open_nursery() as nursery:
         await nursery.start(watch, cluster.api, LEASES, leases, lambda: None)
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):
             for name in ("a", "b", "c"):
-                await cluster.serve(name)
+                await cluster.add_service_and_wait(name)
             before = cluster.ips("b")
             await cluster.api.delete(SERVICES, "b", namespace="default")
             await until(lambda: "default/b=" in find_stored(leases))
         async with open_controller(cluster):
-            await cluster.serve("new")
+            await cluster.add_service_and_wait("new")
             assert cluster.ips("new") != before
-            await cluster.serve("b")
+            await cluster.add_service_and_wait("b")
             assert cluster.ips("b") == before
         nursery.cancel_scope.cancel()
 

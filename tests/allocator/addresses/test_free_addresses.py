@@ -66,7 +66,7 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
     async with open_cluster() as cluster:
         async with open_controller(cluster):
             await add_lan(cluster, "192.0.2.1-192.0.2.9")
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             assert (cluster.ips("web"), untried(cluster, "web")) == ([FIRST], FIRST)
             await trio.sleep(10 * BGP_TRIAL_TIMEOUT)  # it waits for its first pod
         async with open_controller(cluster):
@@ -75,7 +75,7 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
             await until(lambda: cluster.events_with("AddressTaken"))
             ((_, message, _),) = cluster.events_with("AddressTaken")
             assert f'MAC address {PRINTER} has "{FIRST}"' in message
-            await cluster.serve("next")
+            await cluster.add_service_and_wait("next")
             assert cluster.ips("next") == [THIRD]
 
 
@@ -84,9 +84,9 @@ async def test_a_taken_address_is_free_again_later() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
         await report(cluster, FIRST, age=TAKEN_TIME - 20)
-        await cluster.serve("early")
+        await cluster.add_service_and_wait("early")
         await trio.sleep(30)
-        await cluster.serve("late")
+        await cluster.add_service_and_wait("late")
         assert (cluster.ips("early"), cluster.ips("late")) == ([SECOND], [FIRST])
 
 
@@ -94,7 +94,7 @@ async def test_a_taken_address_is_free_again_later() -> None:
 async def test_only_the_taken_one_of_two_addresses_is_replaced() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9", "2001:db8::1-2001:db8::9")
-        await cluster.serve("web", **DUAL)
+        await cluster.add_service_and_wait("web", **DUAL)
         await report(cluster, "2001:db8::1")
         await until(lambda: cluster.ips("web") == [FIRST, "2001:db8::2"])
 
@@ -104,7 +104,9 @@ async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
         for name, port in (("web", 80), ("dns", 53)):
-            await cluster.serve(name, annotations={"metallb.io/allow-shared-ip": "x"}, ports=[{"port": port}])
+            await cluster.add_service_and_wait(
+                name, annotations={"metallb.io/allow-shared-ip": "x"}, ports=[{"port": port}]
+            )
         await report(cluster, FIRST)
         await until(lambda: cluster.ips("web") == cluster.ips("dns") == [SECOND])
 
@@ -114,7 +116,7 @@ async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
 async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
-        await cluster.serve("web", load_balancer_ip=FIRST if how == "requested" else "")
+        await cluster.add_service_and_wait("web", load_balancer_ip=FIRST if how == "requested" else "")
         if how == "announced":
             await announce(cluster, "web")
         elif how == "routed":
@@ -139,7 +141,7 @@ async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
         await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
         async with open_controller(cluster):
             await cluster.add_pool("routed", "192.0.2.1-192.0.2.9")
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             assert untried(cluster, "web") == ""
 
 
@@ -147,10 +149,10 @@ async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
 async def test_forged_answers_do_not_use_up_a_pool() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.2")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await report(cluster, FIRST, SECOND)
         await until(lambda: not untried(cluster, "web"))
-        await cluster.serve("next")
+        await cluster.add_service_and_wait("next")
         assert (cluster.ips("web"), cluster.ips("next"), untried(cluster, "next")) == ([FIRST], [SECOND], "")
         await until(lambda: len(cluster.events_with("TakenAddressAssigned")) == 2)
 
@@ -160,7 +162,7 @@ async def test_another_pool_comes_before_a_taken_address() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, f"{FIRST}/32")
         await cluster.add_pool("more", f"{THIRD}/32")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await report(cluster, FIRST)
         await until(lambda: (cluster.ips("web"), cluster.pool_of("web")) == ([THIRD], "more"))
 
@@ -169,7 +171,7 @@ async def test_another_pool_comes_before_a_taken_address() -> None:
 async def test_a_host_that_answers_every_probe_does_not_keep_a_service_moving() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.200")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         answered: list[str] = []
         while address := untried(cluster, "web"):
             answered.append(address)
@@ -184,12 +186,12 @@ async def test_a_pod_range_is_the_last_choice() -> None:
         await make(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
         async with open_controller(cluster):
             await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")
-            await cluster.serve("web", **DUAL)
+            await cluster.add_service_and_wait("web", **DUAL)
             assert cluster.ips("web") == ["10.244.1.0", "fd00:244:0:1::"]
             await cluster.add_pool("spare", f"{FIRST}/32")
             await cluster.rest()
-            await cluster.serve("next")
-            await cluster.serve("late")
+            await cluster.add_service_and_wait("next")
+            await cluster.add_service_and_wait("late")
             assert (cluster.ips("next"), cluster.ips("late")) == ([FIRST], ["10.244.0.10"])
             ((_, message, _),) = await until(lambda: cluster.events_with("SuspectAddressAssigned"))
             assert '"10.244.0.10" is in the pod range 10.244.0.0/24 of node a' in message
@@ -211,8 +213,8 @@ async def test_the_external_ips_of_other_services_are_the_last_choice() -> None:
         await cluster.add_service("old", type="ClusterIP", externalIPs=[FIRST])
         async with open_controller(cluster):
             await add_lan(cluster, f"{FIRST}-{SECOND}")
-            await cluster.serve("web")
-            await cluster.serve("late")
+            await cluster.add_service_and_wait("web")
+            await cluster.add_service_and_wait("late")
             assert (cluster.ips("web"), cluster.ips("late")) == ([SECOND], [FIRST])
 
 
@@ -221,10 +223,10 @@ async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> N
     shared = {"metallb.io/allow-shared-ip": "x"}
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
-        await cluster.serve("web", annotations=shared)
+        await cluster.add_service_and_wait("web", annotations=shared)
         await cluster.add_service("other", type="ClusterIP", externalIPs=[FIRST])
         await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})
-        await cluster.serve("dns", annotations=shared, ports=[{"port": 53}])
+        await cluster.add_service_and_wait("dns", annotations=shared, ports=[{"port": 53}])
         await cluster.rest()
         assert cluster.ips("web") == cluster.ips("dns") == [FIRST]
 
@@ -234,11 +236,11 @@ async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_s
     async with open_cluster() as cluster, open_controller(cluster):
         await make(cluster, resources.NODES, "a")
         await add_lan(cluster, "192.0.2.63/32", "192.0.2.62/32")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         body = facts_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
         await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
         await until(lambda: cluster.ips("web") == ["192.0.2.62"])
-        await cluster.serve("late")
+        await cluster.add_service_and_wait("late")
         assert cluster.ips("late") == ["192.0.2.63"]
 
 
@@ -247,13 +249,13 @@ async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_s
 async def test_a_recreated_service_insists_only_on_an_announced_address(was_announced, address) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         if was_announced:
             await announce(cluster, "web")
             await cluster.api.delete(resources.SERVICE_L2_STATUSES, "l2-web", namespace=SYSTEM)
         await cluster.api.delete(resources.SERVICES, "web", namespace="default")
         await cluster.rest()
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         assert cluster.ips("web") == [FIRST]
         await report(cluster, FIRST)
         await cluster.rest()
@@ -264,7 +266,7 @@ async def test_a_recreated_service_insists_only_on_an_announced_address(was_anno
 async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untried() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await trio.sleep(10 * BGP_TRIAL_TIMEOUT)
         assert (cluster.controllers[0].writes, untried(cluster, "web")) == (1, FIRST)
 
@@ -273,7 +275,7 @@ async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untri
 async def test_a_node_that_replies_for_every_address_does_not_use_up_the_pool() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await add_lan(cluster, "192.0.2.1-192.0.2.9")
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await report(cluster, FIRST, node="gpu-1")  # it may be the address of a second interface
         await until(lambda: cluster.ips("web") == [SECOND])
         await report(cluster, FIRST, SECOND, node="gpu-1")
@@ -289,7 +291,7 @@ async def test_no_service_gets_a_cluster_ip() -> None:
         await cluster.add_service("inner", type="ClusterIP", clusterIP="10.96.7.7")
         async with open_controller(cluster):
             await cluster.add_pool("services", "10.96.7.7-10.96.7.8")
-            await cluster.serve("web")
+            await cluster.add_service_and_wait("web")
             await cluster.add_service("late")
             await cluster.rest()
             assert (cluster.ips("web"), cluster.ips("late")) == (["10.96.7.8"], [])

@@ -158,8 +158,8 @@ def test_a_huge_network_costs_no_more() -> None:
     ],
 )
 def test_capacity(addresses: list[str], avoid: bool, expected: tuple[int, int]) -> None:
-    (found,) = pools(pool("p", *addresses, avoidBuggyIPs=avoid))
-    total = capacity(found)
+    (configured,) = pools(pool("p", *addresses, avoidBuggyIPs=avoid))
+    total = capacity(configured)
     assert (total.ipv4, total.ipv6) == expected
 
 
@@ -168,13 +168,13 @@ def test_capacity_is_what_can_be_given_out() -> None:
         ["192.0.2.0/24", "192.0.2.128/25", "192.0.2.255/32", "192.0.1.250-192.0.3.3", "192.0.2.7/30"],
         [True, False],
     ):
-        (found,) = pools(pool("p", text, avoidBuggyIPs=avoid))
-        table = AllocationTable([found])
+        (configured,) = pools(pool("p", text, avoidBuggyIPs=avoid))
+        table = AllocationTable([configured])
         count = 0
         while (address := table.lowest("p", 4, "s", NOTHING, NO_KEY)) is not None:
             table.assign(assignment(f"s{count}", str(address)))
             count += 1
-        assert count == capacity(found).ipv4, text
+        assert count == capacity(configured).ipv4, text
 
 
 @settings(deadline=None)

@@ -52,8 +52,10 @@ def ports(*numbers, protocol="TCP"):
 @on_virtual_clock
 async def test_services_share_the_address_without_a_probe_or_a_warning():
     async with open_server() as cluster:
-        await cluster.serve("web", annotations=SHARED)
-        await cluster.serve("dns", annotations=SHARED, ports=ports(22, protocol="UDP"), load_balancer_ip=OWN)
+        await cluster.add_service_and_wait("web", annotations=SHARED)
+        await cluster.add_service_and_wait(
+            "dns", annotations=SHARED, ports=ports(22, protocol="UDP"), load_balancer_ip=OWN
+        )
         assert cluster.ips("web") == cluster.ips("dns") == [OWN]
         await cluster.rest()
         assert UNTRIED_ANNOTATION.encode() not in await cluster.api.get(
@@ -67,7 +69,7 @@ async def test_services_share_the_address_without_a_probe_or_a_warning():
 @on_virtual_clock
 async def test_a_range_skips_the_node():
     async with open_server("192.0.2.11-192.0.2.12") as cluster:
-        await cluster.serve("first")
+        await cluster.add_service_and_wait("first")
         await cluster.add_service("second", load_balancer_ip=OWN)
         await until_refused(cluster, "second", "is an address of node a")
         assert cluster.ips("first") == ["192.0.2.12"]
@@ -83,7 +85,7 @@ async def test_a_range_skips_the_node():
 @on_virtual_clock
 async def test_a_protected_port_takes_the_address_away_until_it_is_removed(forbidden, why):
     async with open_server(text="gossip=7000") as cluster:
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await cluster.patch_service("web", {"spec": {"ports": forbidden}})
         await until_refused(cluster, "web", why)
         await cluster.patch_service("web", {"spec": {"ports": ports(80)}})
@@ -105,7 +107,7 @@ async def test_a_service_waits_for_the_speaker_but_keeps_the_address_without_it(
 @on_virtual_clock
 async def test_ipvs_is_refused_once_there_is_a_second_node():
     async with open_server(text="gossip=7946,ipvs") as cluster:
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await add_node(cluster, "b", "192.0.2.12")
         await until_refused(cluster, "web", "IPVS mode (on a) would put it on the other nodes")
 
@@ -113,7 +115,7 @@ async def test_ipvs_is_refused_once_there_is_a_second_node():
 @on_virtual_clock
 async def test_the_address_of_a_deleted_node_does_not_become_a_free_one():
     async with open_server() as cluster:
-        await cluster.serve("web")
+        await cluster.add_service_and_wait("web")
         await cluster.api.delete(resources.NODES, "a")
         await until_refused(cluster, "web", "the node no longer reports it")
         await add_node(cluster, "a", OWN)

@@ -27,7 +27,7 @@ def test_one_service(case: Case) -> None:
         assert annotation == case.pool
     assert bool(annotation) == bool(case.ips)
     for reason, text in case.says.items():
-        assert any(text in message for message in cluster.messages(reason)), cluster.events
+        assert any(text in message for message in cluster.event_messages(reason)), cluster.events
     if case.silent:
         assert cluster.events == []
     if case.untouched:
@@ -140,9 +140,9 @@ def test_a_refusal_is_reported_once() -> None:
     cluster = simulate([SIX], service("default/s")).settle()
     for _ in range(3):
         cluster.put(cluster.services["default/s"]).settle()
-    assert len(cluster.messages("AllocationFailed")) == 1
+    assert len(cluster.event_messages("AllocationFailed")) == 1
     cluster.set_pools(SIX, pool("other", "2001:db8:5::/64")).settle()
-    assert len(cluster.messages("AllocationFailed")) == 2, "another pool was considered"
+    assert len(cluster.event_messages("AllocationFailed")) == 2, "another pool was considered"
 
 
 def test_ports_are_read_with_their_protocol() -> None:

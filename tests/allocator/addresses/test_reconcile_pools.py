@@ -49,7 +49,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
     cluster.allocator.reject(["new", "worse"])
     cluster.settle()
     not_in_use = "; not all pools are in use, because of faults in new, worse"
-    assert cluster.messages("AllocationFailed") == [
+    assert cluster.event_messages("AllocationFailed") == [
         f'Failed to allocate IP for "default/c": no available IPs{not_in_use} (small: {full})',
         f'Failed to allocate IP for "default/d": unknown pool "new"{not_in_use} (small: not requested)',
     ]
@@ -62,7 +62,7 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
     cluster.set_pools(SMALL).settle()
     assert (
         'Failed to allocate IP for "default/d": unknown pool "new" (small: not requested)'
-        in cluster.messages("AllocationFailed")
+        in cluster.event_messages("AllocationFailed")
     )
 
 
@@ -74,7 +74,7 @@ def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
     cluster.allocator.reject(["bad"])
     cluster.put(*cluster.services.values()).settle()
     why = "no available IPs (no pool can be used, because of faults in bad)"
-    assert cluster.messages("AllocationFailed") == [f'Failed to allocate IP for "default/a": {why}']
+    assert cluster.event_messages("AllocationFailed") == [f'Failed to allocate IP for "default/a": {why}']
     assert cluster.ips("b") == ("192.0.2.1",), "what it has is not judged"
     cluster.set_pools(SMALL).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
@@ -130,7 +130,7 @@ def test_a_pool_gone_another_there() -> None:
     cluster = filled()
     cluster.set_pools(pool("other", "198.51.100.0/24")).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert sorted(cluster.ips(name)[0] for name in "abcd") == [f"198.51.100.{n}" for n in range(4)]
-    assert len(cluster.messages("ClearAssignment")) == 2
+    assert len(cluster.event_messages("ClearAssignment")) == 2
 
 
 @pytest.mark.parametrize(
@@ -157,7 +157,7 @@ def test_a_pool_changes(pools: list[object], kept: bool) -> None:
         assert owner is not None
         assert cluster.services["default/a"].annotations[ALLOCATED_FROM] == owner.name
     else:
-        assert cluster.messages("ClearAssignment")
+        assert cluster.event_messages("ClearAssignment")
 
 
 def test_a_larger_pool_serves_waiting_services() -> None:
@@ -241,7 +241,7 @@ def test_a_refusal_that_is_about_to_end_is_not_reported() -> None:
     cluster.change("a", type="ClusterIP")
     cluster.put(replace(service("default/b"), load_balancer_ip="192.0.2.0")).settle()
     assert cluster.ips("b") == ("192.0.2.0",)
-    assert cluster.messages("AllocationFailed") == []
+    assert cluster.event_messages("AllocationFailed") == []
 
 
 def test_a_lost_write_is_decided_again() -> None:
@@ -250,7 +250,7 @@ def test_a_lost_write_is_decided_again() -> None:
     cluster.finish_write("a", lost=True)
     cluster.settle()
     assert cluster.ips("a") == ("192.0.2.0",)
-    assert len(cluster.messages("IPAllocated")) == 1, "reported after the write"
+    assert len(cluster.event_messages("IPAllocated")) == 1, "reported after the write"
 
 
 def test_a_pool_for_a_namespace_and_a_label() -> None:

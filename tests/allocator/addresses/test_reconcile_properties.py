@@ -95,15 +95,15 @@ def reason_to_move(world: SimulatedCluster, svc: Service) -> bool:
         return True
     if svc.ip_family_policy == "RequireDualStack" and len(wanted) < 2:
         return True
-    found = index.locate_all(held)
-    if found is None:
+    owning_pool = index.locate_all(held)
+    if owning_pool is None:
         return True
     namespace = world.namespaces.get(svc.namespace, {})
-    if found.allocation and found.allocation.objection(svc.namespace, namespace, svc.labels):
+    if owning_pool.allocation and owning_pool.allocation.objection(svc.namespace, namespace, svc.labels):
         return True
     asked = svc.annotation("address-pool")
     named = resolve_external(read_request(svc, namespace), world.allocator.table).addresses
-    return (asked in index.pools and asked != found.name) or (bool(named) and {*named} != {*held})
+    return (asked in index.pools and asked != owning_pool.name) or (bool(named) and {*named} != {*held})
 
 
 def is_in_conflict(world: SimulatedCluster, svc: Service) -> bool:

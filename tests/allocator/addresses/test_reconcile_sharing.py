@@ -92,7 +92,7 @@ def test_the_texts_of_refusals() -> None:
         replace(sharer("c", 443), load_balancer_ip="192.0.2.0"),
         replace(sharer("d", 22, key="mine"), load_balancer_ip="192.0.2.0"),
     ).settle()
-    assert cluster.messages("AllocationFailed") == [
+    assert cluster.event_messages("AllocationFailed") == [
         'Failed to allocate IP for "default/c": port TCP/443 is already in use on "192.0.2.0" by default/b',
         (
             'Failed to allocate IP for "default/d": can\'t change sharing key for "default/d", '
@@ -106,7 +106,7 @@ def test_equal_keys_are_not_enough_if_the_policies_differ() -> None:
     local = replace(sharer("b", 443), external_traffic_policy="Local", selector={"app": "b"})
     cluster.put(local).settle()
     cluster.put(replace(local, load_balancer_ip="192.0.2.0")).settle()
-    assert "Their keys are equal, but not their policies" in cluster.messages("AllocationFailed")[-1]
+    assert "Their keys are equal, but not their policies" in cluster.event_messages("AllocationFailed")[-1]
 
 
 def test_a_lower_free_address_comes_before_sharing() -> None:
@@ -136,7 +136,7 @@ def test_an_incompatible_sharer_must_leave_and_can_return() -> None:
     cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
     cluster.change("b", external_traffic_policy="Local", selector={"x": "1"}).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ())
-    assert len(cluster.messages("ClearAssignment")) == 1
+    assert len(cluster.event_messages("ClearAssignment")) == 1
     cluster.change("b", external_traffic_policy="Cluster").settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.0",))
 
@@ -163,7 +163,7 @@ def test_two_services_that_change_together_keep_sharing() -> None:
         cluster.annotate(name, share="new")
     cluster.settle()
     assert cluster.ips("a") == cluster.ips("b") == ("192.0.2.0",)
-    assert cluster.messages("ClearAssignment") == []
+    assert cluster.event_messages("ClearAssignment") == []
 
 
 def test_an_address_leaves_one_status_before_it_enters_another() -> None:
@@ -209,7 +209,7 @@ def test_the_service_whose_change_ends_the_sharing_loses_the_address(
         cluster.change(other, labels={"a": "new label"})  # both are decided about at the same time
         cluster.change(changed, **change).settle()
         assert (cluster.ips(other), cluster.ips(changed)) == (("192.0.2.0",), ("192.0.2.1",))
-        assert len(cluster.messages("ClearAssignment")) == 1
+        assert len(cluster.event_messages("ClearAssignment")) == 1
 
 
 def test_metallbs_scenario_of_changes_to_two_sharers() -> None:
@@ -248,7 +248,7 @@ def test_a_refusal_names_some_of_many_sharers() -> None:
     sharers = [sharer(f"s{number:02}", number + 1) for number in range(40)]
     cluster = simulate([ONLY], *sharers).settle()
     cluster.put(replace(sharer("other", 99, key=""), load_balancer_ip="192.0.2.0")).settle()
-    (message,) = cluster.messages("AllocationFailed")
+    (message,) = cluster.event_messages("AllocationFailed")
     assert message.endswith("default/s08,default/s09,...")
 
 
@@ -266,7 +266,7 @@ def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
     assert cluster.ips("b/four") == ()
     assert (
         'pool pair does not share "192.0.2.0" with another namespace: a/one,a/two'
-        in cluster.messages("AllocationFailed")[-1]
+        in cluster.event_messages("AllocationFailed")[-1]
     )
     with pytest.raises(ConfigError, match=r"'no' must be \"true\" or \"false\""):
         cluster.set_pools(pair("no"))
@@ -292,7 +292,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
     assert {cluster.ips("new"), cluster.ips("guest")} == {("192.0.2.3",), ()}
     assert cluster.ips("named") == ()
     assert any(
-        '"192.0.2.2" is an address of node n2' in text for text in cluster.messages("AllocationFailed")
+        '"192.0.2.2" is an address of node n2' in text for text in cluster.event_messages("AllocationFailed")
     )
     cluster.allocator.set_node_addresses({})
     cluster.settle()
@@ -311,7 +311,7 @@ def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: Node
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
     cluster.put(service("default/web", load_balancer_ip="192.0.2.1")).settle()
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): later})
-    assert why in cluster.settle().messages("AllocationFailed")[-1]
+    assert why in cluster.settle().event_messages("AllocationFailed")[-1]
 
 
 def test_external_addresses_of_nodes_are_no_request() -> None:
@@ -346,7 +346,7 @@ def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:
     many = sharer("many", *range(1, MAX_SHARED_PORTS + 2))
     cluster = simulate([PAIR], sharer("web", 80), many).settle()
     assert (cluster.ips("default/web"), cluster.ips("default/many")) == (("192.0.2.0",), ())
-    (message,) = cluster.messages("AllocationFailed")
+    (message,) = cluster.event_messages("AllocationFailed")
     assert f"at most {MAX_SHARED_PORTS} ports" in message
 
 

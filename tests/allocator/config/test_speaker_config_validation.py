@@ -152,10 +152,10 @@ def test_invalid_configurations(things: Things, texts: list[str]) -> None:
 
 
 def check(things: Things, texts: list[str], result: str) -> None:
-    found = validate(objects(things), POOLS)
-    assert [str(finding) for finding in found] == texts
-    assert all(finding.uid == f"u-{finding.name}" for finding in found)
-    assert any(finding.reason == CONFIGURATION_ERROR for finding in found) == (result == "Invalid")
+    findings = validate(objects(things), POOLS)
+    assert [str(finding) for finding in findings] == texts
+    assert all(finding.uid == f"u-{finding.name}" for finding in findings)
+    assert any(finding.reason == CONFIGURATION_ERROR for finding in findings) == (result == "Invalid")
 
 
 def test_an_object_that_cannot_be_decoded() -> None:

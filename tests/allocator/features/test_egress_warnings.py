@@ -83,8 +83,8 @@ def test_a_service_of_another_class_gets_no_warning() -> None:
 async def test_a_wrong_annotation_gets_an_event_and_the_service_its_address() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/29")
-        await cluster.serve("right", annotations=ASKS, selector=PODS)
-        await cluster.serve("word", annotations={"crier.dev/egress": "on"}, selector=PODS)
+        await cluster.add_service_and_wait("right", annotations=ASKS, selector=PODS)
+        await cluster.add_service_and_wait("word", annotations={"crier.dev/egress": "on"}, selector=PODS)
         await cluster.add_service("inner", annotations=ASKS, selector=PODS, type="ClusterIP")
         await cluster.rest()
         inner, word = cluster.events_with("InvalidEgress")
@@ -104,7 +104,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         metadata = {"name": "speaker-a", "labels": {NODE_NAME_LABEL: "a"}}
         await cluster.api.create(CONFIGURATION_STATES, {**state, "metadata": metadata}, namespace=SYSTEM)
         await cluster.add_pool("one", "192.0.2.0/29")
-        await cluster.serve("mail", annotations=ASKS, selector=PODS)
+        await cluster.add_service_and_wait("mail", annotations=ASKS, selector=PODS)
         await trio.sleep(WARNING_GRACE_PERIOD + 5)
         ((name, message, _),) = cluster.events_with("EgressOff")
         assert name == "mail"

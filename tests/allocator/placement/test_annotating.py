@@ -14,15 +14,15 @@ from tests.allocator.placement.world import POOL, World
 
 @pytest.fixture
 def world() -> World:
-    made = World()
-    made.configure()
-    made.pods("web", node_1="ready")
-    made.allocate("web", "10.20.30.1")
-    return made
+    world = World()
+    world.configure()
+    world.set_pods("web", node_1="ready")
+    world.allocate("web", "10.20.30.1")
+    return world
 
 
 def mark(world: World) -> str:
-    world.wait(0.0)
+    world.run_pass()
     return world.services["default/web"].annotations.get(CHOSEN_NODE_ANNOTATION, "")
 
 
@@ -34,7 +34,7 @@ def without_mark(service):
 def test_only_the_choice_of_crier_is_marked(world: World) -> None:
     assert mark(world) == "node-1"
     world.put(replace(world.services["default/web"], is_pinned=True))
-    assert (mark(world), world.node("web")) == ("", "node-1")
+    assert (mark(world), world.node_of("web")) == ("", "node-1")
 
 
 def test_the_choice_of_an_earlier_release_gets_its_mark_but_not_against_another_client(world: World) -> None:
@@ -49,7 +49,7 @@ def test_the_choice_of_an_earlier_release_gets_its_mark_but_not_against_another_
 def test_a_restored_service_goes_to_its_pods_without_a_warning(world: World, saved_node: str) -> None:
     saved = {NODE_ANNOTATION: saved_node, CHOSEN_NODE_ANNOTATION: saved_node}
     restored = replace(world.services["default/web"], name="copy", ingress_ips=(), annotations=saved)
-    world.pods("copy", node_2="ready")
+    world.set_pods("copy", node_2="ready")
     write = StatusWrite(
         service=restored.key, uid="", resource_version="1", addresses=("10.20.30.2",), pool=POOL
     )

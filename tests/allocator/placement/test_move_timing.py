@@ -24,29 +24,29 @@ VIP = "10.20.30.1"
 @pytest.fixture
 def world() -> World:
     """A cluster in which node-1 announces the Service `web`, and has its only pod."""
-    made = World()
-    made.configure()
-    made.pods("web", node_1="ready")
-    assert made.allocate("web", VIP) == "node-1"
-    made.announce("web", "node-1")
-    made.wait(0.0)
-    made.wait(1000.0)
-    return made
+    world = World()
+    world.configure()
+    world.set_pods("web", node_1="ready")
+    assert world.allocate("web", VIP) == "node-1"
+    world.report_owner("web", "node-1")
+    world.run_pass()
+    world.wait(1000.0)
+    return world
 
 
 def reschedule(world: World, **states: str) -> None:
     """Replace the pods of `web`, and let node-1 report that a handover to node-2 is safe."""
-    world.pods("web", **states)
-    world.announce("web", "node-1", safe_to="node-2")
-    world.wait(0.0)
+    world.set_pods("web", **states)
+    world.report_owner("web", "node-1", safe_to="node-2")
+    world.run_pass()
 
 
 @pytest.mark.parametrize("state", ["ready", "unready"])
 def test_a_new_vip_gets_the_node_of_its_pods_with_its_address(world: World, state: str) -> None:
     for number in range(2, 9):
-        world.pods(f"s{number}", node_1=state, node_2="terminating")
+        world.set_pods(f"s{number}", node_1=state, node_2="terminating")
         assert world.allocate(f"s{number}", f"10.20.30.{number}") == "node-1"
-    world.pods("spread", node_1=state, node_2=state)
+    world.set_pods("spread", node_1=state, node_2=state)
     assert world.allocate("spread", "10.20.30.9") != "node-1"
 
 
@@ -54,55 +54,55 @@ def test_a_new_vip_gets_the_node_of_its_pods_with_its_address(world: World, stat
 def test_an_unused_vip_goes_to_its_first_pod_at_once(world: World, state: str) -> None:
     assert world.allocate("new", "10.20.30.2") != "node-1"
     world.wait(100.0)
-    world.pods("new", node_1=state)
-    world.wait(0.0)
-    assert world.node("new") == "node-1"
+    world.set_pods("new", node_1=state)
+    world.run_pass()
+    assert world.node_of("new") == "node-1"
     assert not world.events
 
 
 def test_a_vip_is_unused_again_when_its_service_has_had_no_pod(world: World) -> None:
-    world.pods("web")
-    world.announce("web")
-    world.wait(0.0)
-    world.pods("web", node_2="unready")
-    world.wait(0.0)
-    assert world.node("web") == "node-2"
+    world.set_pods("web")
+    world.report_owner("web")
+    world.run_pass()
+    world.set_pods("web", node_2="unready")
+    world.run_pass()
+    assert world.node_of("web") == "node-2"
 
 
 @pytest.mark.parametrize("old_pod", ["unready", "terminating"])
 def test_a_pod_that_is_not_ready_may_still_have_connections(world: World, old_pod: str) -> None:
-    world.pods("web", node_3=old_pod)
-    world.announce("web")
-    world.wait(0.0)
-    world.pods("web", node_2="ready")
-    world.wait(0.0)
-    assert world.node("web") == "node-1"
+    world.set_pods("web", node_3=old_pod)
+    world.report_owner("web")
+    world.run_pass()
+    world.set_pods("web", node_2="ready")
+    world.run_pass()
+    assert world.node_of("web") == "node-1"
 
 
 def test_a_delayed_move_of_an_unused_vip_is_dropped(world: World) -> None:
     placed = world.allocate("new", "10.20.30.2")
-    world.pods("new", node_1="ready")
-    world.wait(0.0, limit=0)
+    world.set_pods("new", node_1="ready")
+    world.run_pass(limit=0)
     world.wait(UNUSED_GRACE_PERIOD)
-    assert world.node("new") == placed != "node-1"
+    assert world.node_of("new") == placed != "node-1"
 
 
 def test_nothing_moves_before_all_endpoints_and_statuses_are_known(world: World) -> None:
     placed = world.allocate("new", "10.20.30.2")
-    world.pods("new", node_1="ready")
-    world.wait(0.0, knows_pods=False)
-    assert world.node("new") == placed != "node-1"
+    world.set_pods("new", node_1="ready")
+    world.run_pass(knows_pods=False)
+    assert world.node_of("new") == placed != "node-1"
 
 
 def test_a_vip_follows_its_rescheduled_pod(world: World) -> None:
     reschedule(world, node_1="terminating", node_2="ready")
     assert world.placement.next_at == world.now + SINGLE_POD_DELAY
     world.wait(SINGLE_POD_DELAY - 0.1)
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
     world.wait(0.1)
-    assert (world.node("web"), world.events) == ("node-2", ["NodeChanged"])
+    assert (world.node_of("web"), world.events) == ("node-2", ["NodeChanged"])
     world.wait(SETTLE_DELAY)
-    assert world.node("web") == "node-2", "the speakers have time for the handover"
+    assert world.node_of("web") == "node-2", "the speakers have time for the handover"
 
 
 @pytest.mark.parametrize(
@@ -113,65 +113,65 @@ def test_a_vip_follows_its_rescheduled_pod(world: World) -> None:
 def test_a_vip_stays_unless_its_speaker_calls_the_move_safe(
     world: World, announcing: list[str], safe_to: str
 ) -> None:
-    world.pods("web", node_2="ready")
-    world.announce("web", *announcing, safe_to=safe_to)
-    world.wait(0.0)
+    world.set_pods("web", node_2="ready")
+    world.report_owner("web", *announcing, safe_to=safe_to)
+    world.run_pass()
     world.wait(10_000.0)
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
     reschedule(world, node_2="ready")
-    assert world.node("web") == "node-2"
+    assert world.node_of("web") == "node-2"
 
 
 def test_only_a_new_report_of_an_idle_vip_counts(world: World) -> None:
-    world.pods("web", node_2="ready")
-    world.announce("web", "node-1", safe_to="node-2", idle_at="1")
-    world.wait(0.0)
+    world.set_pods("web", node_2="ready")
+    world.report_owner("web", "node-1", safe_to="node-2", idle_at="1")
+    world.run_pass()
     world.wait(SINGLE_POD_DELAY)
-    world.announce("web", "node-1", safe_to="node-2", idle_at="2")
-    world.wait(0.0, limit=0)
+    world.report_owner("web", "node-1", safe_to="node-2", idle_at="2")
+    world.run_pass(limit=0)
     world.wait(IDLE_REPORT_LIFETIME)
-    assert world.node("web") == "node-1"
-    world.announce("web", "node-1", safe_to="node-2", idle_at="3")
-    world.wait(0.0)
-    assert world.node("web") == "node-2"
+    assert world.node_of("web") == "node-1"
+    world.report_owner("web", "node-1", safe_to="node-2", idle_at="3")
+    world.run_pass()
+    assert world.node_of("web") == "node-2"
 
 
 def test_a_vip_leaves_an_unready_replica_later_and_returns_much_later(world: World) -> None:
     reschedule(world, node_1="unready", node_2="ready")
     world.wait(REPLICAS_DELAY - 1)
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
     world.wait(1)
-    assert world.node("web") == "node-2"
-    world.pods("web", node_1="ready", node_2="unready")
-    world.announce("web", "node-2", safe_to="node-1")
-    world.wait(0.0)
+    assert world.node_of("web") == "node-2"
+    world.set_pods("web", node_1="ready", node_2="unready")
+    world.report_owner("web", "node-2", safe_to="node-1")
+    world.run_pass()
     world.wait(HOLD_DOWN_DELAY - 1)
-    assert world.node("web") == "node-2"
+    assert world.node_of("web") == "node-2"
     world.wait(1)
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
 
 
 def test_the_hold_down_ends_when_the_pods_have_stayed_on_one_node(world: World) -> None:
     reschedule(world, node_1="unready", node_2="ready")
     world.wait(REPLICAS_DELAY)
-    assert world.node("web") == "node-2", "a move among replicas, which starts the hold-down"
-    world.announce("web", "node-2")
+    assert world.node_of("web") == "node-2", "a move among replicas, which starts the hold-down"
+    world.report_owner("web", "node-2")
     world.wait(HOLD_DOWN_DELAY)
 
-    world.pods("web", node_3="ready")
-    world.announce("web", "node-2", safe_to="node-3")
-    world.wait(0.0)
+    world.set_pods("web", node_3="ready")
+    world.report_owner("web", "node-2", safe_to="node-3")
+    world.run_pass()
     world.wait(SINGLE_POD_DELAY)
 
-    assert world.node("web") == "node-3"
+    assert world.node_of("web") == "node-3"
 
 
 def test_the_annotation_of_a_user_wins(world: World) -> None:
     world.put(replace(world.services["default/web"], is_pinned=True))
     reschedule(world, node_2="ready")
     world.wait(10_000.0)
-    assert world.node("web") == "node-1"
-    world.pods("new", node_2="ready")
+    assert world.node_of("web") == "node-1"
+    world.set_pods("new", node_2="ready")
     assert world.allocate("new", "10.20.30.2", annotated="node-3") == "node-3"
 
 
@@ -191,28 +191,28 @@ def test_a_vip_goes_to_its_pods_only_while_their_node_may_get_it(world: World, p
     world.configure(node("node-1", tier="gold"), pod_node, preferredNodeSelectors=preferred)
     reschedule(world, node_2="ready")
     world.wait(10_000.0)
-    world.pods("new", node_2="ready")
-    assert world.node("web") == world.allocate("new", "10.20.30.2") == "node-1"
+    world.set_pods("new", node_2="ready")
+    assert world.node_of("web") == world.allocate("new", "10.20.30.2") == "node-1"
     world.set_nodes(node("node-1", tier="gold"), node("node-2", tier="gold"))
-    world.wait(0.0)
-    assert world.node("web") == "node-2"
+    world.run_pass()
+    assert world.node_of("web") == "node-2"
 
 
 def test_a_shared_address_moves_only_if_the_pods_of_all_its_services_are_on_one_node(world: World) -> None:
-    world.pods("mail", node_2="ready")
+    world.set_pods("mail", node_2="ready")
     assert world.allocate("mail", VIP) == world.allocate("without-pods", VIP) == "node-1"
     for name in ("web", "mail"):
-        world.announce(name, "node-1", safe_to="node-2")
-    world.wait(0.0)
+        world.report_owner(name, "node-1", safe_to="node-2")
+    world.run_pass()
     world.wait(10_000.0)
-    assert world.nodes() == {"node-1": 3}
+    assert world.count_per_node() == {"node-1": 3}
     del world.services["default/web"]
     world.placement.observe("default/web", None, world.now)
-    world.wait(0.0)
+    world.run_pass()
     world.wait(REPLICAS_DELAY, blocked=frozenset({"default/without-pods"}))
-    assert world.nodes() == {"node-1": 2}
-    world.wait(0.0)
-    assert world.nodes() == {"node-2": 2}
+    assert world.count_per_node() == {"node-1": 2}
+    world.run_pass()
+    assert world.count_per_node() == {"node-2": 2}
 
 
 # ------------------------------------------------------------------------------------ random histories
@@ -223,20 +223,22 @@ class Speakers:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.owners = [world.node("web")]
+        self.owners = [world.node_of("web")]
 
     def run(self, seconds: float, pods: dict[str, str]) -> None:
         world, end = self.world, self.world.now + seconds
         ready = [name for name, state in pods.items() if state == "ready"]
-        world.pods("web", **pods)
+        world.set_pods("web", **pods)
         while True:
-            owner = world.node("web")
+            owner = world.node_of("web")
             self.owners += [owner] if owner != self.owners[-1] else []
-            world.announce("web", *([owner] if ready else []), safe_to=ready[0] if len(ready) == 1 else "")
-            world.wait(0.0)
-            if world.node("web") == owner and world.now >= end:
+            world.report_owner(
+                "web", *([owner] if ready else []), safe_to=ready[0] if len(ready) == 1 else ""
+            )
+            world.run_pass()
+            if world.node_of("web") == owner and world.now >= end:
                 return
-            if world.node("web") == owner:
+            if world.node_of("web") == owner:
                 world.wait(min(end, world.placement.next_at) - world.now)
 
 

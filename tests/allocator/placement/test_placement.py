@@ -22,23 +22,23 @@ from tests.speaker.controlplane.builders import node, service
 
 @pytest.fixture
 def world() -> World:
-    made = World()
-    made.configure()
-    return made
+    world = World()
+    world.configure()
+    return world
 
 
 def test_new_vips_are_spread_evenly_and_fill_the_gaps(world: World) -> None:
     rng = random.Random(1)
     for number in range(100):
         world.allocate(f"s{number}", f"10.20.30.{number}", local=rng.random() < 0.3)
-        counts = [world.nodes().get(name, 0) for name in NODES]
+        counts = [world.count_per_node().get(name, 0) for name in NODES]
         assert max(counts) - min(counts) <= 1
     for key in rng.sample(sorted(world.services), 50):
         del world.services[key]
         world.placement.observe(key, None, world.now)
     for number in range(100, 150):
         world.allocate(f"s{number}", f"10.20.30.{number}")
-    assert max(world.nodes().values()) - min(world.nodes().values()) <= 1
+    assert max(world.count_per_node().values()) - min(world.count_per_node().values()) <= 1
 
 
 def test_the_first_vip_gets_the_node_that_metallb_would_choose(world: World) -> None:
@@ -49,10 +49,10 @@ def test_services_of_another_load_balancer_class_do_not_count(world: World) -> N
     first = rank(ip_address("10.20.30.7"), NODES)[0]
     world.put(service("foreign", "10.20.30.7", lb_class="other", placed_on=first))
     assert world.allocate("web", "10.20.30.7") == first
-    world.announce("web", NODES[0] if first != NODES[0] else NODES[1])
+    world.report_owner("web", NODES[0] if first != NODES[0] else NODES[1])
     world.wait(SETTLE_DELAY)
-    assert world.node("web") != first
-    assert world.node("foreign") == first, "the annotation belongs to the other load balancer"
+    assert world.node_of("web") != first
+    assert world.node_of("foreign") == first, "the annotation belongs to the other load balancer"
 
 
 def test_only_healthy_nodes_that_may_announce_the_vip_get_one() -> None:
@@ -98,9 +98,9 @@ def test_a_vip_that_only_bgp_announces_gets_no_node_until_there_is_an_l2_adverti
     for number in range(10):
         assert world.allocate(f"s{number}", f"10.20.30.{number}") == ""
     world.configure()
-    world.wait(0.0, limit=4)
-    world.wait(0.0)
-    assert world.nodes() == dict.fromkeys(NODES, 2)
+    world.run_pass(limit=4)
+    world.run_pass()
+    assert world.count_per_node() == dict.fromkeys(NODES, 2)
 
 
 def test_services_that_share_an_address_get_the_same_node(world: World) -> None:
@@ -109,9 +109,9 @@ def test_services_that_share_an_address_get_the_same_node(world: World) -> None:
     assert world.allocate("mail", "10.20.30.1") == first
     assert world.placement.vips.counts[first] == 1
     other = next(name for name in NODES if name != first)
-    world.announce("web", other)  # `mail` has no endpoints, so it has no status
+    world.report_owner("web", other)  # `mail` has no endpoints, so it has no status
     world.wait(SETTLE_DELAY)
-    assert world.node("web") == world.node("mail") == other
+    assert world.node_of("web") == world.node_of("mail") == other
 
 
 @pytest.mark.parametrize("annotated", ["gone", "no name,\n" * 100, "out"])
@@ -127,21 +127,21 @@ def test_an_annotation_that_cannot_be_followed_is_replaced_and_reported(annotate
 def test_the_annotation_follows_a_failover_after_a_while(world: World) -> None:
     dead = world.allocate("web", "10.20.30.1")
     other, third = [name for name in NODES if name != dead][:2]
-    world.announce("web", dead)
+    world.report_owner("web", dead)
     world.wait(100.0)
-    world.announce("web", dead, other)  # the new owner deletes the status of the dead node
+    world.report_owner("web", dead, other)  # the new owner deletes the status of the dead node
     world.wait(100.0)
-    assert world.node("web") == dead
-    world.announce("web", third)
+    assert world.node_of("web") == dead
+    world.report_owner("web", third)
     world.wait(SETTLE_DELAY - 0.1)
-    world.announce("web", other)
+    world.report_owner("web", other)
     world.wait(SETTLE_DELAY - 0.1)
-    assert world.node("web") == dead
+    assert world.node_of("web") == dead
     world.wait(0.2)
-    assert world.node("web") == other
+    assert world.node_of("web") == other
     assert world.events == ["NodeChanged"]
     assert world.placement.vips.counts[dead] == 0
-    world.announce("web", other)
+    world.report_owner("web", other)
     world.wait(100.0)
     assert world.events == ["NodeChanged"]
 
@@ -149,31 +149,31 @@ def test_the_annotation_follows_a_failover_after_a_while(world: World) -> None:
 def test_the_first_speaker_of_a_booting_cluster_does_not_keep_all_vips(world: World) -> None:
     for number in range(5):
         world.allocate(f"s{number}", f"10.20.30.{number}")
-    before = world.nodes()
+    before = world.count_per_node()
     world.set_nodes(*map(node, NODES), minority=NODES[0])
     for number in range(5):
-        world.announce(f"s{number}", NODES[0])
+        world.report_owner(f"s{number}", NODES[0])
     world.wait(MINORITY_DELAY - 1.0)
-    assert world.nodes() == before
+    assert world.count_per_node() == before
     for key, found in world.services.items():
-        world.announce(key.partition("/")[2], found.annotations[NODE_ANNOTATION])
+        world.report_owner(key.partition("/")[2], found.annotations[NODE_ANNOTATION])
     world.wait(100.0)
-    assert world.nodes() == before
-    world.announce("s0", NODES[0])
-    world.announce("s1", NODES[0])
+    assert world.count_per_node() == before
+    world.report_owner("s0", NODES[0])
+    world.report_owner("s1", NODES[0])
     world.wait(MINORITY_DELAY)
-    assert world.nodes()[NODES[0]] == 2, "the others do not return"
+    assert world.count_per_node()[NODES[0]] == 2, "the others do not return"
 
 
 def test_speakers_have_more_time_for_a_move_that_a_client_asked_for(world: World) -> None:
     before = world.allocate("web", "10.20.30.1")
     after = next(name for name in NODES if name != before)
-    world.announce("web", before)
+    world.report_owner("web", before)
     world.annotate("web", after)
     world.wait(MOVE_TIMEOUT - 0.1)
-    assert world.node("web") == after
+    assert world.node_of("web") == after
     world.wait(0.2)
-    assert world.node("web") == before, "the speakers did not move it"
+    assert world.node_of("web") == before, "the speakers did not move it"
 
 
 def test_without_annotations_services_get_the_nodes_that_have_them(world: World) -> None:
@@ -181,13 +181,13 @@ def test_without_annotations_services_get_the_nodes_that_have_them(world: World)
     for number in range(50):
         name = f"s{number}"
         world.put(replace(service(name, f"10.20.30.{number}"), annotations={ALLOCATED_FROM: POOL}))
-        world.announce(name, NODES[number % 2])
+        world.report_owner(name, NODES[number % 2])
     assert world.allocate("new", "10.20.30.99") not in NODES[:2]
     world.wait(SETTLE_DELAY, limit=10)
     assert len([found for found in world.services.values() if found.annotations.get(NODE_ANNOTATION)]) == 11
     for _ in range(4):
-        world.wait(0.0, limit=10)
-    assert all(world.node(f"s{number}") == NODES[number % 2] for number in range(50))
+        world.run_pass(limit=10)
+    assert all(world.node_of(f"s{number}") == NODES[number % 2] for number in range(50))
     assert not world.events
 
 
@@ -197,47 +197,47 @@ def test_a_vip_returns_to_a_node_that_had_no_speaker_for_a_moment() -> None:
     taint = Taint("example.org/block", "true", "NoSchedule")
     world.configure(replace(node("a"), taints=(taint,)), node("b"))
     world.allocate("web", "10.20.30.1", annotated="a")
-    world.announce("web", "b")
+    world.report_owner("web", "b")
     world.wait(TAINT_DELAY - 1)
-    assert world.node("web") == "a"
+    assert world.node_of("web") == "a"
     world.wait(1)
-    assert world.node("web") == "b"
+    assert world.node_of("web") == "b"
 
 
 def test_a_busy_service_follows_later(world: World) -> None:
     before = world.allocate("web", "10.20.30.1")
     first, second = [name for name in NODES if name != before][:2]
-    world.announce("web", first)
+    world.report_owner("web", first)
     world.wait(SETTLE_DELAY, blocked=frozenset({"default/web"}))
-    assert world.node("web") == before
-    world.announce("web", second)  # it has moved again meanwhile
-    world.wait(0.0)
-    assert world.node("web") == before
+    assert world.node_of("web") == before
+    world.report_owner("web", second)  # it has moved again meanwhile
+    world.run_pass()
+    assert world.node_of("web") == before
     world.wait(SETTLE_DELAY)
-    assert world.node("web") == second
+    assert world.node_of("web") == second
 
 
 def test_a_vip_that_returns_before_the_annotation_could_follow_stays(world: World) -> None:
     """After the failure of a node with many VIPs, the writes take a while."""
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
-    world.announce("web", other)
+    world.report_owner("web", other)
     world.wait(SETTLE_DELAY, limit=0)
-    world.announce("web", home)
+    world.report_owner("web", home)
     world.wait(100.0)
-    assert world.node("web") == home
+    assert world.node_of("web") == home
 
 
 def test_the_annotation_follows_when_the_controller_learns_of_the_node(world: World) -> None:
     home = world.allocate("web", "10.20.30.1")
     other = next(name for name in NODES if name != home)
     world.set_nodes(node(home))
-    world.announce("web", other)
+    world.report_owner("web", other)
     world.wait(SETTLE_DELAY)
-    assert world.node("web") == home
+    assert world.node_of("web") == home
     world.set_nodes(*map(node, NODES))
-    world.wait(0.0)
-    assert world.node("web") == other
+    world.run_pass()
+    assert world.node_of("web") == other
 
 
 def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
@@ -248,4 +248,4 @@ def test_vips_are_spread_evenly_if_the_first_speaker_has_just_started() -> None:
     world.placement.set_nodes({name: node(name) for name in NODES}, [first])
     for number in range(10):
         world.allocate(f"s{number}", f"10.20.30.{number}")
-    assert world.nodes() == dict.fromkeys(NODES, 2)
+    assert world.count_per_node() == dict.fromkeys(NODES, 2)

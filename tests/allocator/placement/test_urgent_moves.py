@@ -20,31 +20,31 @@ def make_world(*, local: bool = False) -> World:
     """Return a cluster in which node-1 announces the Service `web`, and has its only pod."""
     world = World()
     world.configure()
-    world.pods("web", node_1="ready")
+    world.set_pods("web", node_1="ready")
     assert world.allocate("web", VIP, local=local) == "node-1"
-    world.announce("web", "node-1")
+    world.report_owner("web", "node-1")
     world.wait(1000.0)
     return world
 
 
 def cordon(world: World, *names: str) -> None:
     world.set_nodes(*(cordoned(name) if name in names else node(name) for name in NODES))
-    world.wait(0.0)
+    world.run_pass()
 
 
 def report(world: World, owner: str, **fields) -> str:
     """Let the owner's speaker write its status.  Return the Service's node afterwards."""
-    world.announce("web", owner, **fields)
-    world.wait(0.0)
-    return world.node("web")
+    world.report_owner("web", owner, **fields)
+    world.run_pass()
+    return world.node_of("web")
 
 
 def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_return() -> None:
     world = make_world()
-    world.pods("web", node_1="ready", node_2="ready")
+    world.set_pods("web", node_1="ready", node_2="ready")
     cordon(world, "node-1")
     world.wait(10_000.0)
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
     assert report(world, "node-1", safe_to="node-2") == "node-2"
     assert world.events == ["NodeChanged"]
     cordon(world)
@@ -53,10 +53,10 @@ def test_a_vip_leaves_a_cordoned_node_as_soon_as_that_is_safe_and_does_not_retur
 
 def test_the_report_may_arrive_before_the_cordon() -> None:
     world = make_world()
-    world.pods("web", node_2="ready", node_3="ready")
+    world.set_pods("web", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == "node-1"
     cordon(world, "node-1")
-    assert world.node("web") == "node-2"
+    assert world.node_of("web") == "node-2"
 
 
 @pytest.mark.parametrize(
@@ -66,43 +66,43 @@ def test_a_vip_stays_with_its_only_pod_on_a_cordoned_node_until_that_is_replaced
     world = make_world()
     cordon(world, "node-1")
     assert report(world, "node-1", safe_to="node-3") == "node-1"
-    world.pods("web", **later)
-    world.wait(0.0)
-    assert world.node("web") == "node-3"
+    world.set_pods("web", **later)
+    world.run_pass()
+    assert world.node_of("web") == "node-3"
 
 
 def test_a_vip_does_not_leave_for_another_cordoned_node_or_against_a_user_s_choice() -> None:
     world = make_world()
-    world.pods("web", node_2="ready", node_3="ready")
+    world.set_pods("web", node_2="ready", node_3="ready")
     cordon(world, *NODES)
     assert report(world, "node-1", safe_to="node-2") == "node-1"
     world.put(replace(world.services["default/web"], is_pinned=True))
     cordon(world, "node-1")
-    assert world.node("web") == "node-1"
+    assert world.node_of("web") == "node-1"
 
 
 def test_a_hold_down_does_not_delay_a_move_from_a_cordoned_node_and_is_not_caused_by_one() -> None:
     world = make_world()
-    world.pods("web", node_1="unready", node_2="ready")
+    world.set_pods("web", node_1="unready", node_2="ready")
     cordon(world, "node-1")
     assert report(world, "node-1", safe_to="node-2") == "node-2"
-    world.pods("web", node_2="unready", node_3="ready")
+    world.set_pods("web", node_2="unready", node_3="ready")
     report(world, "node-2", safe_to="node-3")
     world.wait(REPLICAS_DELAY)
-    assert world.node("web") == "node-3"
-    world.pods("web", node_3="unready", node_4="ready")
+    assert world.node_of("web") == "node-3"
+    world.set_pods("web", node_3="unready", node_4="ready")
     report(world, "node-3", safe_to="node-4")
     world.wait(HOLD_DOWN_DELAY / 2)
-    assert world.node("web") == "node-3"
+    assert world.node_of("web") == "node-3"
     cordon(world, "node-3")
-    assert world.node("web") == "node-4"
+    assert world.node_of("web") == "node-4"
 
 
 def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
     world = make_world()
-    world.pods("web", node_3="ready", node_4="ready")
+    world.set_pods("web", node_3="ready", node_4="ready")
     cordon(world, "node-2")
-    world.announce("web", "node-1", "node-2")
+    world.report_owner("web", "node-1", "node-2")
     report(world, "node-2")
     world.wait(CORDON_DELAY)
     assert report(world, "node-2", safe_to="node-3") == "node-3"
@@ -111,7 +111,7 @@ def test_a_vip_that_fails_over_to_a_cordoned_node_moves_on() -> None:
 @pytest.mark.parametrize(("local", "expected"), [(True, "node-2"), (False, "node-1")])
 def test_only_a_local_vip_leaves_a_terminating_pod_without_a_delay(local: bool, expected: str) -> None:
     world = make_world(local=local)
-    world.pods("web", node_1="terminating", node_2="ready", node_3="ready")
+    world.set_pods("web", node_1="terminating", node_2="ready", node_3="ready")
     assert report(world, "node-1", safe_to="node-2") == expected
 
 
@@ -119,7 +119,7 @@ def fail_on_node_2(world: World) -> float:
     """Let the VIP follow its pod to node-2, and fail there.  Return the seconds until it moved."""
     started_at = world.now
     report(world, "node-1", safe_to="node-2")
-    while world.node("web") == "node-1":
+    while world.node_of("web") == "node-1":
         world.wait(world.placement.next_at - world.now)
     assert report(world, "node-2", unanswered=UNANSWERED) == "node-2"
     assert report(world, "node-2", unanswered=UNANSWERED, answered_before_by="node-1") == "node-1"
@@ -128,7 +128,7 @@ def fail_on_node_2(world: World) -> float:
 
 def test_a_failed_move_is_undone_and_tried_ever_more_rarely() -> None:
     world = make_world()
-    world.pods("web", node_2="ready")
+    world.set_pods("web", node_2="ready")
     waits = [fail_on_node_2(world) for _ in range(11)]
     assert waits[:4] == [SINGLE_POD_DELAY, FIRST_AVOIDANCE, 2 * FIRST_AVOIDANCE, 4 * FIRST_AVOIDANCE]
     assert waits[-2:] == [MAX_AVOIDANCE, MAX_AVOIDANCE]
@@ -137,7 +137,7 @@ def test_a_failed_move_is_undone_and_tried_ever_more_rarely() -> None:
 
 def test_a_vip_does_not_bounce_between_two_nodes_that_both_seem_to_fail() -> None:
     world = make_world()
-    world.pods("web", node_2="ready")
+    world.set_pods("web", node_2="ready")
     fail_on_node_2(world)
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
     cordon(world, "node-1")
@@ -151,5 +151,5 @@ def test_a_vip_returns_even_to_a_cordoned_node_but_not_against_a_user_s_choice()
     world.put(replace(world.services["default/web"], is_pinned=True))
     assert report(world, "node-1", unanswered=UNANSWERED, answered_before_by="node-2") == "node-1"
     world.put(replace(world.services["default/web"], is_pinned=False))
-    world.wait(0.0)
-    assert world.node("web") == "node-2"
+    world.run_pass()
+    assert world.node_of("web") == "node-2"

@@ -67,7 +67,7 @@ class World:
             service=waiting.key, uid=waiting.uid, resource_version="1", addresses=ips, pool=POOL
         )
         self.apply(self.placement.place(write, waiting), waiting)
-        return self.node(name)
+        return self.node_of(name)
 
     def apply(self, write: StatusWrite, before: Service) -> None:
         optional = {CHOSEN_NODE_ANNOTATION: write.chosen_node, AVOIDED_NODES_ANNOTATION: write.avoided_nodes}
@@ -85,7 +85,7 @@ class World:
         before = self.services[f"default/{name}"]
         self.put(replace(before, annotations={**before.annotations, NODE_ANNOTATION: annotated}))
 
-    def announce(self, name: str, *nodes: str, safe_to: str = "", **report: Any) -> None:
+    def report_owner(self, name: str, *nodes: str, safe_to: str = "", **report: Any) -> None:
         """Let the Service have a status of each of these nodes, and no other.  `report`: further fields."""
         key = f"default/{name}"
         before = {status for status, found in self.statuses.items() if found.service_key == key}
@@ -113,7 +113,11 @@ class World:
             assert (write.addresses, write.pool) == (before.ingress_ips, before.annotations[ALLOCATED_FROM])
             self.apply(write, before)
 
-    def pods(self, name: str, **states: str) -> None:
+    def run_pass(self, **options: Any) -> None:
+        """Let the controller decide and write once, without any time passing."""
+        self.wait(0.0, **options)
+
+    def set_pods(self, name: str, **states: str) -> None:
         """Replace the Service's pods: `node_1="ready"`, or "unready" or "terminating"."""
         key = f"default/{name}"
         endpoints = tuple(
@@ -125,10 +129,10 @@ class World:
         )
         self.placement.read_slices([key], {key: SliceSummary(key, pods)})
 
-    def node(self, name: str) -> str:
+    def node_of(self, name: str) -> str:
         return self.services[f"default/{name}"].annotations[NODE_ANNOTATION]
 
-    def nodes(self) -> Mapping[str, int]:
+    def count_per_node(self) -> Mapping[str, int]:
         return Counter(found.annotations[NODE_ANNOTATION] for found in self.services.values())
 
 

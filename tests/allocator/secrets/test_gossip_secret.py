@@ -34,8 +34,8 @@ async def test_the_secret_is_created_once() -> None:
     async with open_cluster() as cluster:
         await ensure_secret(cluster.api, SYSTEM, "memberlist", "controller")
         raw = await cluster.api.get(SECRETS, "memberlist", namespace=SYSTEM)
-        found = Secret.decode(raw)
-        assert len(found.data["secretkey"]) == 22
+        secret = Secret.decode(raw)
+        assert len(secret.data["secretkey"]) == 22
         await ensure_secret(cluster.api, SYSTEM, "memberlist", "controller")
         assert await cluster.api.get(SECRETS, "memberlist", namespace=SYSTEM) == raw
 

@@ -23,7 +23,7 @@ async def test_metrics_of_pools() -> None:
         assert has(f'{prefix}_ipv4_addresses_total{{pool="one"}} 4')
         assert has(f'{prefix}_ipv6_addresses_total{{pool="one"}} 2')
         assert has(f'{prefix}_addresses_in_use_total{{pool="one"}} 0')
-        await cluster.serve("s", ipFamilyPolicy="RequireDualStack")
+        await cluster.add_service_and_wait("s", ipFamilyPolicy="RequireDualStack")
         assert has(f'{prefix}_addresses_in_use_total{{pool="one"}} 2')
         assert has(f'{prefix}_ipv4_addresses_in_use_total{{pool="one"}} 1')
         await cluster.api.delete(SERVICES, "s", namespace="default")

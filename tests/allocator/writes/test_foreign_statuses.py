@@ -42,7 +42,7 @@ def test_a_restart_with_any_status(status: tuple[str, ...], pools: tuple[object,
 def test_a_restart_keeps_the_address_and_removes_those_of_others(status: tuple[str, ...]) -> None:
     cluster = simulate([LAN], service("default/web", "v4", *status)).settle()
     assert cluster.ips("web") == ("192.0.2.1",)
-    assert not cluster.messages("ClearAssignment")
+    assert not cluster.event_messages("ClearAssignment")
 
 
 @pytest.mark.parametrize("status", [*STATUSES, ("192.0.2.5",), ("192.0.2.0",)])
@@ -87,7 +87,7 @@ def test_a_pool_gets_another_name(named: str) -> None:
         assert cluster.services["default/web"].annotations[ALLOCATED_FROM] == "renamed"
         cluster.restart().settle()
         assert cluster.ips("web") == ("192.0.2.0",)
-    assert not cluster.messages("ClearAssignment")
-    assert bool(cluster.messages("UnknownPool")) == (named == "pool")
+    assert not cluster.event_messages("ClearAssignment")
+    assert bool(cluster.event_messages("UnknownPool")) == (named == "pool")
     cluster.set_pools(SAME_AS_LAN, pool("lan", "198.51.100.0/28")).settle()
     assert cluster.ips("web") == (("198.51.100.0",) if named == "pool" else ("192.0.2.0",))

@@ -22,7 +22,7 @@ from crier.kube.client import PatchType
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import CONFIGURATION_STATES, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_controller
-from tests.allocator.conftest import Opened
+from tests.allocator.conftest import OpenCluster
 from tests.tools.waiting import until
 
 WRITE = ("default/s", ("192.0.2.0", "p"))
@@ -104,14 +104,14 @@ async def undo(cluster: Cluster, address: str) -> None:
 
 
 async def test_the_controller_stops_to_fight_and_names_the_other_client(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(overwrites, "FIRST_PAUSE", overwrites.MAX_PAUSE)
     for address in ("", "203.0.113.9"):
-        async with opened() as cluster, open_controller(cluster) as controller:
+        async with open_any_cluster() as cluster, open_controller(cluster) as controller:
             await cluster.add_pool("one", "192.0.2.0/30")
             async with trio.open_nursery() as nursery:
-                await cluster.serve("s")
+                await cluster.add_service_and_wait("s")
                 nursery.start_soon(undo, cluster, address)
                 await until(lambda: cluster.events_with("StatusOverwritten"))
                 ((name, message, _),) = cluster.events_with("StatusOverwritten")
@@ -148,12 +148,16 @@ async def insist_on_host_name(cluster: Cluster) -> None:
         await write_host_name(cluster)
 
 
-async def test_addresses_of_two_load_balancers_stay_in_one_status(opened: Opened) -> None:
+async def test_addresses_of_two_load_balancers_stay_in_one_status(open_any_cluster: OpenCluster) -> None:
     """The other one only writes if its host name is missing."""
     both = [{"ip": "192.0.2.0"}, HOST_NAME]
-    async with opened() as cluster, open_controller(cluster) as controller, trio.open_nursery() as nursery:
+    async with (
+        open_any_cluster() as cluster,
+        open_controller(cluster) as controller,
+        trio.open_nursery() as nursery,
+    ):
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("s")
+        await cluster.add_service_and_wait("s")
         nursery.start_soon(insist_on_host_name, cluster)
         await until(lambda: ingress(cluster) == both)
         await until(lambda: cluster.events_with("StatusShared"))
@@ -166,25 +170,27 @@ async def test_addresses_of_two_load_balancers_stay_in_one_status(opened: Opened
         nursery.cancel_scope.cancel()
 
 
-async def test_a_single_change_of_the_status_leaves_nothing(opened: Opened) -> None:
-    async with opened() as cluster, open_controller(cluster):
+async def test_a_single_change_of_the_status_leaves_nothing(open_any_cluster: OpenCluster) -> None:
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.serve("s")
+        await cluster.add_service_and_wait("s")
         await write_host_name(cluster)
         await until(lambda: ingress(cluster) == [{"ip": "192.0.2.0"}])
 
 
-async def test_a_fight_about_the_configuration_state_ends(opened: Opened) -> None:
+async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: OpenCluster) -> None:
     """Another controller writes its own result each time."""
-    async with opened() as cluster, open_controller(cluster):
+    async with open_any_cluster() as cluster, open_controller(cluster):
         await until(lambda: cluster.condition("poolReconcilerValid"))
         for _ in range(MAX_UNDONE):
-            await until(lambda: cluster.state().get("result") == "Valid")
+            await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await cluster.patch(
                 cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
                 namespace=SYSTEM, subresource="status",
             )  # fmt: skip
         for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
             await cluster.add_pool(name, addresses)
-            await until(partial(lambda name: cluster.counters(name) == (0, 0, 4, 0), name))
-        assert cluster.state()["result"] == "Unknown", "the controller wrote other statuses, but not this one"
+            await until(partial(lambda name: cluster.pool_counters(name) == (0, 0, 4, 0), name))
+        assert cluster.configuration_state()["result"] == "Unknown", (
+            "the controller wrote other statuses, but not this one"
+        )

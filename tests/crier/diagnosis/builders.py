@@ -24,10 +24,10 @@ def with_host(state: ClusterState, name: str, **fields: Any) -> ClusterState:
     return replace(state, speakers=speakers)
 
 
-TWO_NETWORKS = (SpeakerInterface("eth0", True), SpeakerInterface("eth1", True))
+TWO_NETWORKS = (SpeakerInterface("eth0", up=True), SpeakerInterface("eth1", up=True))
 
 
-def with_ports(state: ClusterState, ports: Mapping[tuple[str, str], dict[str, Any]]) -> ClusterState:
+def with_gossip_ports(state: ClusterState, ports: Mapping[tuple[str, str], dict[str, Any]]) -> ClusterState:
     """Return the cluster with other reports about some gossip ports: `(asker, target)` and the fields."""
     for name in NODES:
         checks = tuple(
@@ -44,17 +44,17 @@ def with_ports(state: ClusterState, ports: Mapping[tuple[str, str], dict[str, An
     return state
 
 
-def policy(**spec: Any) -> NetworkPolicy:
+def network_policy(**spec: Any) -> NetworkPolicy:
     metadata = {"namespace": "default", "name": "closed"}
     return NetworkPolicy.decode(msgspec.json.encode({"metadata": metadata, "spec": spec}))
 
 
 WEB = "10.20.30.1"
 
-MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"
+MAC, OTHER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
 
 
-def losing(state: ClusterState, *nodes: str, lost: int = 4) -> ClusterState:
+def with_packet_loss(state: ClusterState, *nodes: str, lost: int = 4) -> ClusterState:
     """Let the pairs that include all these nodes lose so many of 20 pings."""
     for node in NODES:
         ports = tuple(
@@ -66,12 +66,14 @@ def losing(state: ClusterState, *nodes: str, lost: int = 4) -> ClusterState:
     return state
 
 
-def clones(interface: str, state: ClusterState | None = None, **fault: Any) -> ClusterState:
+def cluster_with_duplicate_mac(
+    interface: str, state: ClusterState | None = None, **fault: Any
+) -> ClusterState:
     """Give iris2 and iris3 one MAC address on an interface.  `fault`: that of their gossip ports."""
     state = state or cluster()
     for node, other in (("iris2", "iris3"), ("iris3", "iris2")):
         state = with_host(
-            state, node, interfaces=(SpeakerInterface(interface, True, MAC),),
+            state, node, interfaces=(SpeakerInterface(interface, up=True, mac=MAC),),
             routes=(KernelRoute("192.0.2.0/24", "eth0"), KernelRoute("10.20.0.0/16", "eth0")),
             gossip=(PortCheck(other, "192.0.2.1", 7946, **fault),),
         )  # fmt: skip
@@ -98,13 +100,13 @@ def with_sessions(state: ClusterState, **sessions: SpeakerBgpSession) -> Cluster
     return replace(state, l2_advertisements=(), speakers=speakers, bgp_statuses=statuses)
 
 
-UP = SpeakerBgpSession("tor", state="Established", wanted=2, sent=2)
+ESTABLISHED = SpeakerBgpSession("tor", state="Established", wanted=2, sent=2)
 
 
 def with_dead_node(name: str, **more: Any) -> ClusterState:
     """Return a cluster in which a node answers on no port.  `more`: for `cluster`."""
     silence = {"tcp": "no answer", "udp": "no answer", "node_answers": False}
-    return with_ports(cluster(dead=[name], **more), {(other, name): silence for other in NODES})
+    return with_gossip_ports(cluster(dead=[name], **more), {(other, name): silence for other in NODES})
 
 
 def with_same_address(state: ClusterState) -> ClusterState:

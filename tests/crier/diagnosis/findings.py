@@ -8,7 +8,7 @@ from crier.inspect.cluster import ClusterState
 from crier_cli.doctor import Check
 
 
-def states(checks: list[Check]) -> dict[str, str]:
+def worst_states(checks: list[Check]) -> dict[str, str]:
     """Return the worst state of each check."""
     worst: dict[str, str] = {}
     for check in checks:
@@ -17,7 +17,7 @@ def states(checks: list[Check]) -> dict[str, str]:
     return worst
 
 
-def only(some: list[Check], name: str) -> Check:
+def only_problem(some: list[Check], name: str) -> Check:
     """Return the only result of a check, which must be a warning or a failure with advice."""
     (check,) = [check for check in some if check.name == name]
     assert check.state in ("warn", "fail")

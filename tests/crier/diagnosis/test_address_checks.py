@@ -16,8 +16,8 @@ from crier.inspect.speaker_documents import (
 )
 from crier.kube.model.states import ConfigurationState
 from tests.crier.diagnosis.builders import WEB, with_host
-from tests.crier.diagnosis.findings import only, states
-from tests.crier_cli.builders import cluster, examine
+from tests.crier.diagnosis.findings import only_problem, worst_states
+from tests.crier_cli.builders import cluster, doctor_checks
 from tests.speaker.controlplane.builders import pool_object
 
 MAC = "02:00:00:00:00:99"
@@ -43,7 +43,7 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
     state = ConfigurationState(
         namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=eth1,10.20.30.7=eth0"
     )
-    checks = examine(cluster(states=(state,)))
+    checks = doctor_checks(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
     assert service.text == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
     assert service.advice.endswith(f"ip address del {WEB} dev eth1")
@@ -56,28 +56,34 @@ def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() ->
     state = ConfigurationState(
         namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=eth0"
     )
-    found = cluster(states=(state,))
-    nodes = {**found.nodes, "iris2": replace(found.nodes["iris2"], internal_ips=(WEB,))}
-    assert "edit ipaddresspools" in only(examine(replace(found, nodes=nodes)), "duplicates").command
+    healthy = cluster(states=(state,))
+    nodes = {**healthy.nodes, "iris2": replace(healthy.nodes["iris2"], internal_ips=(WEB,))}
+    assert (
+        "edit ipaddresspools"
+        in only_problem(doctor_checks(replace(healthy, nodes=nodes)), "duplicates").command
+    )
 
 
 def test_the_name_of_an_interface_is_no_command() -> None:
     state = ConfigurationState(
         namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=x;id"
     )
-    assert only(examine(cluster(states=(state,))), "duplicates").command == f"ip address del {WEB} dev 'x;id'"
+    assert (
+        only_problem(doctor_checks(cluster(states=(state,))), "duplicates").command
+        == f"ip address del {WEB} dev 'x;id'"
+    )
 
 
 def test_a_second_node_that_answers_is_named() -> None:
     state = with_report(cluster(), answered_by=("iris1", "iris2", "iris3"), anomaly="answered_twice")
-    check = only(examine(state), "answers")
+    check = only_problem(doctor_checks(state), "answers")
     assert f"ip address show to {WEB}" in check.advice
     assert "strictARP" not in check.text + check.advice, "nothing shows that there is IPVS"
 
 
 def test_a_router_with_proxy_arp() -> None:
     state = with_report(with_host(cluster(), "iris2", routes=routes(LAN)), claimed_by=MAC)
-    check = only(examine(state), "duplicates")
+    check = only_problem(doctor_checks(state), "duplicates")
     assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
     assert "proxy_arp=0" in check.advice
     (vip,) = vip_lines(state)
@@ -87,7 +93,7 @@ def test_a_router_with_proxy_arp() -> None:
 def test_another_host_may_be_a_router_or_another_cluster() -> None:
     two = {"web": (WEB,), "mail": ("10.20.30.2",)}
     state = with_report(cluster(two), answered_by=("iris1", MAC), anomaly="answered_twice")
-    check = only(examine(state), "duplicates")
+    check = only_problem(doctor_checks(state), "duplicates")
     assert check.text == f"host {MAC}: it uses addresses of Services; it affects 2 addresses of pool default"
     for words in ("MAC table", "proxy ARP", "another load balancer or cluster"):
         assert words in check.advice
@@ -96,7 +102,7 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
 @pytest.mark.parametrize("hosts", [(MAC,), ("iris1", MAC)])
 def test_one_answer_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
     """A speaker reports an anomaly only after the second query, and `crier doctor` lets it send one."""
-    check = only(examine(with_report(cluster(), answered_by=hosts)), "duplicates")
+    check = only_problem(doctor_checks(with_report(cluster(), answered_by=hosts)), "duplicates")
     assert (check.state, check.text) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")
     assert "remove the address from the pool" in check.advice
 
@@ -104,58 +110,62 @@ def test_one_answer_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
 def test_a_router_that_answers_queries_is_named() -> None:
     state = with_host(cluster(), "iris2", routes=routes(LAN))
     state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
-    check = only(examine(state), "duplicates")
+    check = only_problem(doctor_checks(state), "duplicates")
     assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) answers, too, as iris1 reports"
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:
     """Without gossip, speakers do not know each other's MAC addresses."""
-    state = with_host(cluster(), "iris2", interfaces=(SpeakerInterface("eth0", True, MAC),))
-    assert states(examine(with_report(state, answered_by=(MAC,))))["duplicates"] == "ok"
+    state = with_host(cluster(), "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=MAC),))
+    assert worst_states(doctor_checks(with_report(state, answered_by=(MAC,))))["duplicates"] == "ok"
 
 
 def test_a_vip_that_the_node_has_no_route_back_to() -> None:
     away = KernelRoute("192.0.2.0/24", "eth0")
     itself = KernelRoute(f"{WEB}/32", "kube-ipvs0")
-    check = only(examine(with_host(cluster(), "iris1", routes=(away, itself))), "routes")
+    check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=(away, itself))), "routes")
     assert check.text.startswith(f"iris1 has no route back to clients in the subnet of {WEB}, unless")
     router = KernelRoute("10.20.30.254/32", "net1")
-    assert states(examine(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"
-    check = only(examine(with_host(cluster(), "iris1", routes=routes(away))), "routes")
+    assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=(away, router))))["routes"] == "ok"
+    check = only_problem(doctor_checks(with_host(cluster(), "iris1", routes=routes(away))), "routes")
     assert check.text.startswith(f"{WEB} is in no subnet of iris1")
-    assert states(examine(with_host(cluster(), "iris1", routes=routes(LAN))))["routes"] == "ok"
+    assert worst_states(doctor_checks(with_host(cluster(), "iris1", routes=routes(LAN))))["routes"] == "ok"
 
 
 @pytest.mark.parametrize(("address", "kind"), [("10.20.30.0", "network"), ("10.20.30.255", "broadcast")])
 def test_an_edge_of_the_subnet_as_a_vip(address: str, kind: str) -> None:
     pools = {"p": pool_object("p", f"{address}/32")}
     state = with_host(cluster({"web": (address,)}, pools=pools), "iris1", routes=routes(LAN))
-    check = only(examine(state), "subnets")
+    check = only_problem(doctor_checks(state), "subnets")
     assert check.state == "fail"
     assert f"default/web: {address} is the {kind} address" in check.text
-    check = only(examine(with_host(cluster(pools=pools), "iris1", routes=routes(LAN))), "subnets")
+    check = only_problem(
+        doctor_checks(with_host(cluster(pools=pools), "iris1", routes=routes(LAN))), "subnets"
+    )
     assert check.text.startswith(f"pool p: {address} is the {kind} address")
 
 
 def test_the_anycast_address_of_an_ipv6_subnet_in_a_pool() -> None:
     pools = {"p": pool_object("p", "2001:db8::/120")}
     lan = KernelRoute("2001:db8::/64", "eth0")
-    check = only(examine(with_host(cluster(pools=pools), "iris1", routes=routes(lan))), "subnets")
+    check = only_problem(
+        doctor_checks(with_host(cluster(pools=pools), "iris1", routes=routes(lan))), "subnets"
+    )
     assert check.text.startswith("pool p: 2001:db8:: is the subnet-router anycast address")
 
 
 def test_a_cidr_that_does_not_start_on_its_boundary() -> None:
     state = cluster(pools={"p": pool_object("p", "172.30.1.200/28")}, services={})
-    assert "172.30.1.192" in only(examine(state), "pools").text
+    assert "172.30.1.192" in only_problem(doctor_checks(state), "pools").text
 
 
 def test_a_pool_in_the_networks_of_the_cluster() -> None:
     state = cluster()
-    assert not [check for check in examine(state) if check.name == "cluster-networks"]
+    assert not [check for check in doctor_checks(state) if check.name == "cluster-networks"]
     nodes = {**state.nodes, "iris2": replace(state.nodes["iris2"], pod_ranges=("10.20.30.128/25",))}
     inner = replace(state.services["default/web"], name="db", type="ClusterIP", cluster_ips=("10.20.30.9",))
     state = replace(state, nodes=nodes, services={**state.services, "default/db": inner})
-    check = only(examine(state), "cluster-networks")
+    check = only_problem(doctor_checks(state), "cluster-networks")
     assert "the pod range 10.20.30.128/25 of iris2" in check.text
     assert "the cluster IP 10.20.30.9 of default/db" in check.text
     assert "edit ipaddresspool" in check.command

@@ -34,15 +34,15 @@ from crier.kube.model.announcement import WHY
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
 from crier_cli.doctor import Check
-from tests.crier.diagnosis.builders import TWO_NETWORKS, WEB, policy, with_host, with_ports
-from tests.crier.diagnosis.findings import only, states
-from tests.crier_cli.builders import NODES, change_documents, cluster, event, examine
+from tests.crier.diagnosis.builders import TWO_NETWORKS, WEB, network_policy, with_gossip_ports, with_host
+from tests.crier.diagnosis.findings import only_problem, worst_states
+from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks, event
 from tests.speaker.controlplane.bgp.builders import ad
 from tests.speaker.controlplane.builders import ad_object, node, pool_object
 
 
 def test_a_healthy_cluster_passes_every_check() -> None:
-    assert set(states(examine(cluster())).values()) == {"ok"}
+    assert set(worst_states(doctor_checks(cluster())).values()) == {"ok"}
 
 
 def test_bgp_sessions_are_checked() -> None:
@@ -70,9 +70,11 @@ def test_bgp_sessions_are_checked() -> None:
             if speaker.document
         )
         found = [
-            check for check in examine(replace(state, speakers=speakers)) if check.name in ("bgp", "bfd")
+            check
+            for check in doctor_checks(replace(state, speakers=speakers))
+            if check.name in ("bgp", "bfd")
         ]
-        assert states(found) == expected
+        assert worst_states(found) == expected
         if session.last_error or session.bfd_error:
             assert {check.advice for check in found if check.state != "ok"} == {"configure one"}
 
@@ -100,15 +102,15 @@ NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "all excluded": ({"exclude_l2": (".*",)}, "interfaces", "fail"),
     "all excluded, in Go's syntax": ({"exclude_l2": ("(?i)[[:alnum:]]+\\z",)}, "interfaces", "fail"),
     "invalid list": ({"exclude_l2_problem": "excludel2.yaml: a list"}, "interfaces", "fail"),
-    "into the pods": ({"interfaces": (SpeakerInterface("cali1", True),)}, "interfaces", "warn"),
+    "into the pods": ({"interfaces": (SpeakerInterface("cali1", up=True),)}, "interfaces", "warn"),
 }
 
 
 @pytest.mark.parametrize("fault", NODE_FAULTS)
 def test_a_fault_of_one_node(fault: str) -> None:
     fields, name, expected = NODE_FAULTS[fault]
-    checks = examine(with_host(cluster(), "iris1", **fields))
-    assert states(checks)[name] == expected
+    checks = doctor_checks(with_host(cluster(), "iris1", **fields))
+    assert worst_states(checks)[name] == expected
     for check in checks:
         assert check.advice or check.state in ("ok", "skipped"), "every problem has a remedy"
 
@@ -117,22 +119,22 @@ def test_a_speaker_that_reports_its_node_too_late() -> None:
     state = cluster()
     first, *others = state.speakers
     late = replace(first, host=None, host_error="no answer within 3 s")
-    check = only(examine(replace(state, speakers=(late, *others))), "nodes")
+    check = only_problem(doctor_checks(replace(state, speakers=(late, *others))), "nodes")
     assert first.node in check.text
     assert "--timeout" in check.advice
 
 
 def test_only_layer_2_needs_strict_arp() -> None:
     routed = cluster(l2_advertisements=(), bgp_advertisements=(ad(),))
-    assert states(examine(with_host(routed, "iris1", **IPVS)))["kube-proxy"] == "ok"
+    assert worst_states(doctor_checks(with_host(routed, "iris1", **IPVS)))["kube-proxy"] == "ok"
 
 
 def test_strict_arp_that_is_configured_without_effect() -> None:
     state = with_host(cluster(), "iris1", **IPVS)
     assert (
-        states(examine(replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True))))[
-            "kube-proxy"
-        ]
+        worst_states(
+            doctor_checks(replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True)))
+        )["kube-proxy"]
         == "warn"
     )
 
@@ -142,7 +144,7 @@ def test_a_clock_that_differs() -> None:
     speakers = tuple(
         replace(each, skew=skew) for each, skew in zip(state.speakers, (0.0, -2.5, 60.0), strict=True)
     )
-    clocks = [each for each in examine(replace(state, speakers=speakers)) if each.name == "clock"]
+    clocks = [each for each in doctor_checks(replace(state, speakers=speakers)) if each.name == "clock"]
     assert [(check.state, check.text.split()[3]) for check in clocks] == [
         ("fail", "iris3"),
         ("warn", "iris2"),
@@ -150,7 +152,7 @@ def test_a_clock_that_differs() -> None:
 
 
 def test_the_gossip_port_of_a_dead_node_is_not_checked() -> None:
-    found = states(examine(cluster(dead=["iris3"])))
+    found = worst_states(doctor_checks(cluster(dead=["iris3"])))
     assert found["gossip-udp"] != "fail"
     assert found["speakers"] == "fail"
 
@@ -160,21 +162,21 @@ SILENT = {"tcp": "no answer within 1.2 s", "udp": "no answer within 3.6 s"}
 
 def gossip_problems(state: ClusterState) -> dict[str, Check]:
     names = ("gossip", "gossip-tcp", "gossip-udp", "gossip-key", "gossip-path", "mtu")
-    return {each.name: each for each in examine(state) if each.name in names and each.state != "ok"}
+    return {each.name: each for each in doctor_checks(state) if each.name in names and each.state != "ok"}
 
 
 def test_a_closed_port_is_no_dead_node() -> None:
     """Gossip takes a node for dead whose port is closed, but its speaker answers `crier`."""
     blocked = {(asker, "iris3"): SILENT for asker in ("iris1", "iris2")}
-    found = gossip_problems(with_ports(cluster(), blocked))
-    assert found.keys() == {"gossip-tcp", "gossip-udp"}
-    assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946, only on" in found["gossip-tcp"].text
-    assert found["gossip-tcp"].advice.startswith("open TCP and UDP port 7946 on iris3")
-    assert found["gossip-udp"].text == found["gossip-tcp"].text, "it is one problem"
-    assert len(overview(with_ports(cluster(), blocked)).problems) == 1
+    faults = gossip_problems(with_gossip_ports(cluster(), blocked))
+    assert faults.keys() == {"gossip-tcp", "gossip-udp"}
+    assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946, only on" in faults["gossip-tcp"].text
+    assert faults["gossip-tcp"].advice.startswith("open TCP and UDP port 7946 on iris3")
+    assert faults["gossip-udp"].text == faults["gossip-tcp"].text, "it is one problem"
+    assert len(overview(with_gossip_ports(cluster(), blocked)).problems) == 1
     blocked["iris1", "iris3"] = {"udp": "no answer"}
-    found = gossip_problems(with_ports(cluster(), blocked))
-    assert found["gossip-udp"].advice.startswith("open UDP port 7946 on iris3")
+    faults = gossip_problems(with_gossip_ports(cluster(), blocked))
+    assert faults["gossip-udp"].advice.startswith("open UDP port 7946 on iris3")
 
 
 def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
@@ -182,7 +184,7 @@ def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
     refused = {"tcp": "Connection refused", "udp": "Connection refused"}
     pairs = {(asker, "iris2"): refused for asker in ("iris1", "iris3")}
     pairs |= {("iris2", target): refused | {"port": 7947} for target in ("iris1", "iris3")}
-    state = with_ports(cluster(), pairs)
+    state = with_gossip_ports(cluster(), pairs)
     (rejected,) = overview(state).problems
     assert rejected.text.startswith("iris2 does not answer")
     assert "its speaker has the port open, so a firewall" in rejected.text
@@ -205,9 +207,9 @@ def with_own_member(state: ClusterState, name: str, **fields: Any) -> ClusterSta
 
 def test_silence_on_the_gossip_port_is_not_always_a_firewall() -> None:
     silent = {(asker, "iris3"): SILENT for asker in ("iris1", "iris2")}
-    state = with_ports(cluster(), silent)
+    state = with_gossip_ports(cluster(), silent)
     taken = {"iris3": DataPlaneStatus(gossip_problem="the port is in use")}
-    dark = with_ports(cluster(), dict.fromkeys(silent, SILENT | {"node_answers": False}))
+    dark = with_gossip_ports(cluster(), dict.fromkeys(silent, SILENT | {"node_answers": False}))
     for broken, cause in (
         (
             change_documents(state, dataplane=lambda node: taken.get(node, DataPlaneStatus())),
@@ -223,7 +225,7 @@ def test_silence_on_the_gossip_port_is_not_always_a_firewall() -> None:
 
 def test_a_node_that_got_another_address_is_not_down() -> None:
     silent = {(asker, "iris3"): SILENT | {"node_answers": False} for asker in ("iris1", "iris2")}
-    state = with_ports(cluster(dead=["iris3"]), silent)
+    state = with_gossip_ports(cluster(dead=["iris3"]), silent)
     *others, last = state.speakers
     moved = replace(last, pod=replace(last.pod, ip="192.0.2.42", ready=True))
     (problem,) = overview(replace(state, speakers=(*others, moved))).problems
@@ -240,7 +242,7 @@ def test_there_is_no_advice_about_a_deleted_node() -> None:
 def test_a_node_that_is_down_and_a_speaker_that_does_not_run() -> None:
     for answers, expected, words in ((False, "error", "answers on no port"), (True, "error", "is not ready")):
         silent = {(asker, "iris3"): SILENT | {"node_answers": answers} for asker in ("iris1", "iris2")}
-        (problem,) = overview(with_ports(cluster(dead=["iris3"]), silent)).problems
+        (problem,) = overview(with_gossip_ports(cluster(dead=["iris3"]), silent)).problems
         assert (problem.about, problem.severity) == ("iris3", expected)
         assert words in problem.text
 
@@ -248,7 +250,7 @@ def test_a_node_that_is_down_and_a_speaker_that_does_not_run() -> None:
 def test_another_gossip_key_is_no_closed_port() -> None:
     pairs = [("iris1", "iris2"), ("iris2", "iris1"), ("iris3", "iris2"), ("iris2", "iris3")]
     other = {key: {"other_key": True, "udp": SILENT["udp"]} for key in pairs}
-    (check,) = gossip_problems(with_ports(cluster(), other)).values()
+    (check,) = gossip_problems(with_gossip_ports(cluster(), other)).values()
     assert (check.name, check.state) == ("gossip-key", "fail")
     assert "of iris2 is not that of iris1, iris3" in check.text
     assert check.advice.endswith(": kubectl -n metallb-system delete pod speaker-iris2")
@@ -258,28 +260,28 @@ def test_another_gossip_key_is_no_closed_port() -> None:
 def test_the_direction_in_which_packets_get_lost(sign: str) -> None:
     lost = SILENT | {"node_answers": False}
     one_way = {("iris1", "iris2"): lost | {sign: True}, ("iris2", "iris1"): lost}
-    (check,) = gossip_problems(with_ports(cluster(), one_way)).values()
+    (check,) = gossip_problems(with_gossip_ports(cluster(), one_way)).values()
     assert (check.name, check.state) == ("gossip-path", "fail")
     assert "packets from iris1 do not reach iris2" in check.text
-    (check,) = gossip_problems(with_ports(cluster(), dict.fromkeys(one_way, lost))).values()
+    (check,) = gossip_problems(with_gossip_ports(cluster(), dict.fromkeys(one_way, lost))).values()
     assert "no packet arrives between iris1 and iris2" in check.text
 
 
 def test_a_smaller_mtu_is_named_with_its_interface() -> None:
     lost = {(asker, "iris2"): {"lost_size": 9000} for asker in ("iris1", "iris3")}
-    state = with_ports(cluster(), lost)
+    state = with_gossip_ports(cluster(), lost)
     (second,) = (speaker.host for speaker in state.speakers if speaker.node == "iris2" and speaker.host)
     small = with_host(
         state,
         "iris2",
         gossip=second.gossip,
-        interfaces=(SpeakerInterface("eth0", True, mtu=1500),),
+        interfaces=(SpeakerInterface("eth0", up=True, mtu=1500),),
         routes=(KernelRoute("192.0.2.0/24", "eth0"),),
     )
-    check = only(examine(small), "mtu")
+    check = only_problem(doctor_checks(small), "mtu")
     assert "packets of 9000 bytes from iris1, iris3 do not reach iris2" in check.text
     assert check.advice == "eth0 has an MTU of 1500; on iris2: ip link set eth0 mtu 9000"
-    assert "switch" in only(examine(state), "mtu").text
+    assert "switch" in only_problem(doctor_checks(state), "mtu").text
 
 
 def with_pod(state: ClusterState, name: str, **fields: Any) -> ClusterState:
@@ -302,7 +304,7 @@ def test_a_speaker_that_is_being_updated_is_no_problem() -> None:
         ({"changed": long_ago}, "fail"),
         ({"changed": just_now, "restarts": 9}, "fail"),
     ):
-        assert states(examine(with_pod(state, "iris2", **fields)))["speakers"] == expected
+        assert worst_states(doctor_checks(with_pod(state, "iris2", **fields)))["speakers"] == expected
 
 
 def test_versions_may_differ_during_an_update() -> None:
@@ -321,17 +323,19 @@ def test_versions_may_differ_during_an_update() -> None:
             if each.document
         ]
         state = replace(cluster(), speakers=(replace(first, document=document), *settled))
-        assert states(examine(state)).get("versions") == expected
+        assert worst_states(doctor_checks(state)).get("versions") == expected
 
 
 def test_a_node_without_disk_space_and_a_renamed_node() -> None:
     state = cluster()
     full = replace(state.nodes["iris1"], pressures=("DiskPressure",))
-    check = only(examine(replace(state, nodes={**state.nodes, "iris1": full})), "pressure")
+    check = only_problem(doctor_checks(replace(state, nodes={**state.nodes, "iris1": full})), "pressure")
     assert "iris1 has no free disk space (DiskPressure)" in check.text
     new = replace(state.nodes["iris1"], internal_ips=("192.0.2.7",))
     old = replace(new, name="old", ready=False)
-    check = only(examine(replace(state, nodes={**state.nodes, "iris1": new, "old": old})), "node-names")
+    check = only_problem(
+        doctor_checks(replace(state, nodes={**state.nodes, "iris1": new, "old": old})), "node-names"
+    )
     assert check.command == "kubectl delete node old"
 
 
@@ -343,14 +347,14 @@ def test_a_network_policy_that_admits_no_client() -> None:
     inside = {"ingress": [{"from": [{"podSelector": {}}]}]}
     outside = {"ingress": [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]}]}
     for policies, expected in (
-        ([policy(**pods)], "warn"),
-        ([policy(podSelector={}, policyTypes=["Ingress"], **inside)], "warn"),
-        ([policy(**pods), policy(**pods, **outside)], "ok"),
-        ([policy(**pods, ingress=[{}])], "ok"),
-        ([policy(**pods, policyTypes=["Egress"])], "ok"),
-        ([policy(podSelector={"matchLabels": {"app": "other"}})], "ok"),
+        ([network_policy(**pods)], "warn"),
+        ([network_policy(podSelector={}, policyTypes=["Ingress"], **inside)], "warn"),
+        ([network_policy(**pods), network_policy(**pods, **outside)], "ok"),
+        ([network_policy(**pods, ingress=[{}])], "ok"),
+        ([network_policy(**pods, policyTypes=["Egress"])], "ok"),
+        ([network_policy(podSelector={"matchLabels": {"app": "other"}})], "ok"),
     ):
-        checks = examine(replace(selected, surroundings=Surroundings(policies=tuple(policies))))
+        checks = doctor_checks(replace(selected, surroundings=Surroundings(policies=tuple(policies))))
         (check,) = (each for each in checks if each.name == "network-policy")
         assert check.state == expected, policies
         assert expected == "ok" or "default/closed" in check.text
@@ -373,20 +377,23 @@ CLUSTER_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
 @pytest.mark.parametrize("fault", CLUSTER_FAULTS)
 def test_a_fault_of_the_cluster(fault: str) -> None:
     fields, name, state = CLUSTER_FAULTS[fault]
-    assert states(examine(cluster(**fields)))[name] == state
+    assert worst_states(doctor_checks(cluster(**fields)))[name] == state
 
 
 def test_two_services_with_one_address_and_no_sharing_key() -> None:
-    assert states(examine(cluster({"a": ("10.20.30.1",), "b": ("10.20.30.1",)})))["duplicates"] == "fail"
+    assert (
+        worst_states(doctor_checks(cluster({"a": ("10.20.30.1",), "b": ("10.20.30.1",)})))["duplicates"]
+        == "fail"
+    )
 
 
 def test_a_vip_that_no_node_answers_for() -> None:
-    assert states(examine(cluster(answering={})))["answers"] == "fail"
+    assert worst_states(doctor_checks(cluster(answering={})))["answers"] == "fail"
 
 
 def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:
     state = cluster({"web": ()}, speakers=(), controllers=(), read_errors={"pods": "forbidden"})
-    check = only(examine(state), "services")
+    check = only_problem(doctor_checks(state), "services")
     assert check.text == "default/web: no address: the controller could not be asked: forbidden"
 
 
@@ -394,7 +401,7 @@ def test_a_misspelt_annotation() -> None:
     state = cluster()
     (service,) = state.services.values()
     wrong = replace(service, annotations={"metallb.universe.tf/loadbalancer-ips": WEB})
-    check = only(examine(replace(state, services={service.key: wrong})), "annotations")
+    check = only_problem(doctor_checks(replace(state, services={service.key: wrong})), "annotations")
     assert check.text.startswith('default/web: annotation "metallb.universe.tf/loadbalancer-ips" is unknown')
     assert "metallb.io/loadBalancerIPs" in check.text
 
@@ -402,7 +409,7 @@ def test_a_misspelt_annotation() -> None:
 def test_a_drain_annotation_that_is_no_address() -> None:
     state = cluster()
     wrong = replace(state.nodes["iris1"], drain_fault="annotation crier.dev/drain: 'x' is not an address")
-    check = only(examine(replace(state, nodes={**state.nodes, "iris1": wrong})), "annotations")
+    check = only_problem(doctor_checks(replace(state, nodes={**state.nodes, "iris1": wrong})), "annotations")
     assert "iris1" in check.text
 
 
@@ -418,7 +425,7 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
         seen = event("default/web", "StatusOverwritten", text, format_time(state.at - age))
         found = [
             each
-            for each in examine(replace(state, events=(seen,), services={service.key: service}))
+            for each in doctor_checks(replace(state, events=(seen,), services={service.key: service}))
             if each.name == "other-load-balancer"
         ]
         assert bool(found) == expected, (service.ingress_ips, age)
@@ -435,14 +442,15 @@ def test_the_controller_passes_the_summary_of_its_event() -> None:
         written.service, written.reason, "other words", format_time(state.at), facts={WHY: written.summary}
     )
     assert (
-        "kube-vip undid 3 writes" in only(examine(replace(state, events=(seen,))), "other-load-balancer").text
+        "kube-vip undid 3 writes"
+        in only_problem(doctor_checks(replace(state, events=(seen,))), "other-load-balancer").text
     )
 
 
 def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:
     state = cluster(pools={"default": pool_object("default", "10.20.30.9-10.20.30.1")})
     old = event("default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.at - 60))
-    assert "other-load-balancer" not in states(examine(replace(state, events=(old,))))
+    assert "other-load-balancer" not in worst_states(doctor_checks(replace(state, events=(old,))))
 
 
 def test_a_vip_that_namespaces_share() -> None:
@@ -450,41 +458,44 @@ def test_a_vip_that_namespaces_share() -> None:
     sharing = {"metallb.io/allow-shared-ip": "key"}
     a, b = (replace(service, annotations=sharing) for service in state.services.values())
     b = replace(b, namespace="tenant")
-    check = only(examine(replace(state, services={a.key: a, b.key: b})), "sharing")
+    check = only_problem(doctor_checks(replace(state, services={a.key: a, b.key: b})), "sharing")
     assert check.text == f"Services of several namespaces share {WEB}: default/a, tenant/b"
 
 
 def test_a_local_service_without_a_pod_on_the_node_of_its_shared_vip() -> None:
     state = cluster({"a": (WEB,), "b": (WEB,)}, local={"a": "iris1", "b": "iris2"}, owners={WEB: "iris1"})
-    text = only(examine(state), "sharing").text
+    text = only_problem(doctor_checks(state), "sharing").text
     assert text.startswith("default/b has the policy Local, but no pod on iris1")
 
 
 def test_refused_real_time_priority() -> None:
-    assert "iris1" in only(examine(with_host(cluster(), "iris1", realtime_refused=True)), "realtime").text
+    assert (
+        "iris1"
+        in only_problem(doctor_checks(with_host(cluster(), "iris1", realtime_refused=True)), "realtime").text
+    )
 
 
 def test_nothing_is_ok_that_no_speaker_has_confirmed() -> None:
-    checks = states(examine(cluster(silent=NODES)))
+    checks = worst_states(doctor_checks(cluster(silent=NODES)))
     assert checks["answers"] == checks["duplicates"] == checks["nodes"] == "skipped"
 
 
 def test_an_annotation_that_is_written_as_a_label() -> None:
     state = cluster()
     wrong = replace(state.services["default/web"], labels={"metallb.io/loadBalancerIPs": WEB})
-    check = only(examine(replace(state, services={wrong.key: wrong})), "annotations")
+    check = only_problem(doctor_checks(replace(state, services={wrong.key: wrong})), "annotations")
     assert check.advice.startswith("move it to metadata.annotations")
 
 
 def test_the_configmap_of_an_old_metallb() -> None:
     state = cluster({}, pools={}, surroundings=Surroundings(has_old_configuration=True))
-    assert "MetalLB 0.12" in only(examine(state), "pools").text
+    assert "MetalLB 0.12" in only_problem(doctor_checks(state), "pools").text
 
 
 def test_an_external_ip_that_no_node_answers_for() -> None:
     state = cluster()
     web = replace(state.services["default/web"], external_ips=(WEB, "192.0.2.170"))
-    check = only(examine(replace(state, services={web.key: web})), "external-ips")
+    check = only_problem(doctor_checks(replace(state, services={web.key: web})), "external-ips")
     assert check.text == "default/web: Crier does not announce 192.0.2.170 of its spec.externalIPs"
 
 
@@ -492,14 +503,14 @@ def test_a_service_without_a_selector_needs_no_pods() -> None:
     state = cluster({"web": (WEB,), "other": ("10.20.30.2",)})
     why = HinderedServices("no endpoint is ready", services=("default/web",), fix="START_PODS")
     state = change_documents(replace(state, slices=state.slices[1:]), unannounced=(why,), vips=())
-    assert any("create an EndpointSlice" in check.advice for check in examine(state))
+    assert any("create an EndpointSlice" in check.advice for check in doctor_checks(state))
 
 
 def test_a_cluster_without_kube_proxy_hears_nothing_about_its_modes() -> None:
     state = cluster()
     for name in NODES:
         state = with_host(state, name, kube_proxy="")
-    (check,) = (each for each in examine(state) if each.name == "kube-proxy")
+    (check,) = (each for each in doctor_checks(state) if each.name == "kube-proxy")
     assert check.state == "ok"
     assert "network plugin" in check.text
 

@@ -14,7 +14,7 @@ from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.states import ConfigurationState
-from tests.crier_cli.builders import cluster, examine, pod
+from tests.crier_cli.builders import cluster, doctor_checks, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
 PEER = (
@@ -46,7 +46,7 @@ def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older:
         if each.document
     )
     written = ConfigurationState(namespace="m", name="speaker-iris1", node="iris1", error_summary=message)
-    checks = examine(replace(state, speakers=speakers, states=(written,)))
+    checks = doctor_checks(replace(state, speakers=speakers, states=(written,)))
     found = (each for each in checks if (each.name, each.state) == ("configuration", "fail"))
     return [each.command.removeprefix("kubectl -n metallb-system edit ") for each in found]
 
@@ -78,7 +78,7 @@ def test_why_services_wait_for_an_address() -> None:
         (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems
         assert words in problem.text
         assert "default/db" in str(problem)
-        checks = examine(cluster({"db": ()}, controllers=controllers))
+        checks = doctor_checks(cluster({"db": ()}, controllers=controllers))
         assert {each.command for each in checks if each.state == "fail"} == {problem.command}
         assert command in problem.command
 

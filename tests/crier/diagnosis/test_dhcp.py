@@ -12,7 +12,7 @@ from crier.kube.model.dynamic_pools import DynamicState, Grant, LanReport, Lease
 from crier.kube.model.node_facts import NodeFacts
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import WEB
-from tests.crier_cli.builders import cluster, examine
+from tests.crier_cli.builders import cluster, doctor_checks
 
 GRANT = Grant(IPv4Address(WEB), IPv4Address("10.20.30.254"), 3600)
 LEASE = WantedLease("default", "default/web", "default/web", "02:00:00:00:00:01", "web", 7, grant=GRANT)
@@ -28,7 +28,7 @@ def test_the_newest_result_of_a_renewal_counts(problems: tuple[str, str]) -> Non
     state = replace(cluster(), dynamic_pools=DynamicState(leases=(LEASE,)), leases=leases)
     for found in (
         overview(state).problems,
-        examine(state),
+        doctor_checks(state),
         explain(state, state.services["default/web"]).steps,
     ):
         assert sum("not renewed: silence" in each.text for each in found) == bool(problems[-1])

@@ -77,9 +77,9 @@ def test_any_other_label_is_removed(name):
     ],
 )
 def test_kube_proxy_is_restarted_as_it_runs(name, command):
-    state = change_documents(running(name), kube_proxy=KubeProxyStatus("unhealthy", AT, True))
-    found = problems(with_host(state, "iris1", kube_proxy="nftables"))
-    assert {each.remedy.command[: len(command)] for each in found} == {command}
+    state = change_documents(running(name), kube_proxy=KubeProxyStatus("unhealthy", at=AT, has_worked=True))
+    findings = problems(with_host(state, "iris1", kube_proxy="nftables"))
+    assert {each.remedy.command[: len(command)] for each in findings} == {command}
 
 
 @pytest.mark.parametrize(
@@ -87,5 +87,5 @@ def test_kube_proxy_is_restarted_as_it_runs(name, command):
 )
 def test_strict_arp_is_set_where_kube_proxy_is_configured(name, words):
     state = with_host(running(name), "iris1", kube_proxy="ipvs", interfaces=(SpeakerInterface("kube-ipvs0"),))
-    (found,) = problems(state, "kube-proxy")
-    assert words in str(found.remedy)
+    (finding,) = problems(state, "kube-proxy")
+    assert words in str(finding.remedy)

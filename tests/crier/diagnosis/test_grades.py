@@ -112,37 +112,39 @@ def heard_by_all(*hosts: str, anomaly: str) -> ClusterState:
 
 def test_an_unheard_owner_gets_a_symptom_and_one_command() -> None:
     state = heard_by_all(anomaly="unanswered")
-    (found,) = problems(state)
-    assert (found.grade, found.ruled_out) == ("possible", ())
-    assert "another VLAN" in found.causes[0]
-    assert found.tested_from
-    assert found.remedy.command == "tcpdump -eni any arp host 10.20.30.1"
+    (finding,) = problems(state)
+    assert (finding.grade, finding.ruled_out) == ("possible", ())
+    assert "another VLAN" in finding.causes[0]
+    assert finding.tested_from
+    assert finding.remedy.command == "tcpdump -eni any arp host 10.20.30.1"
     assert overview(state).problems[0].grade == "possible"
     gossip = (PortCheck("iris2", "10.20.30.102", 7946),)
-    (found,) = problems(with_host(state, "iris1", routes=(LAN,), gossip=gossip))
-    assert "another VLAN" in found.ruled_out[0], "gossip passes this port"
-    assert "VLAN" not in "".join(found.causes)
+    (finding,) = problems(with_host(state, "iris1", routes=(LAN,), gossip=gossip))
+    assert "another VLAN" in finding.ruled_out[0], "gossip passes this port"
+    assert "VLAN" not in "".join(finding.causes)
 
 
 def test_the_gateways_own_address_is_no_proxy_arp() -> None:
-    found = explain_other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
-    assert str(found.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
+    finding = explain_other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
+    assert str(finding.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
 
 def test_clones_on_the_lan_of_the_vips_explain_the_second_answer() -> None:
     """Gossip uses another network."""
     state = heard_by_all("iris2", anomaly="answered_by_another")
     for node in ("iris1", "iris2"):
-        state = with_host(state, node, interfaces=(SpeakerInterface("eth0", True, MAC),), routes=(LAN,))
-    (found,) = problems(state)
-    assert found.text.startswith("iris1, iris2 have the same MAC address on eth0")
+        state = with_host(
+            state, node, interfaces=(SpeakerInterface("eth0", up=True, mac=MAC),), routes=(LAN,)
+        )
+    (finding,) = problems(state)
+    assert finding.text.startswith("iris1, iris2 have the same MAC address on eth0")
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
     ports = tuple(PortCheck(name, "192.0.2.2", 7946, mac=MAC) for name in ("iris2", "old"))
     state = with_host(cluster(), "iris1", gossip=ports)
-    state = with_host(state, "iris2", interfaces=(SpeakerInterface("eth0", True, MAC),))
+    state = with_host(state, "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=MAC),))
     if not is_deleted:
         state = replace(state, nodes={**state.nodes, "old": replace(state.nodes["iris2"], name="old")})
     assert not problems(state, "mac-addresses")
@@ -155,14 +157,18 @@ def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
     up = SpeakerBgpSession("tor", state="Established")
     state = change_documents(cluster(l2_advertisements=(), bgp_statuses=(status,)), vips=(), bgp=(up,))
     assert not problems(on_all_hosts(state, routes=(KernelRoute("0.0.0.0/0", "eth0", "192.0.2.254"),)))
-    (found,) = problems(on_all_hosts(state, routes=(LAN,)))
-    assert "hosts in 10.20.0.0/16 ask for it with ARP" in found.text
-    assert (found.grade, found.remedy.words) == ("follows", "create an L2Advertisement")
+    (finding,) = problems(on_all_hosts(state, routes=(LAN,)))
+    assert "hosts in 10.20.0.0/16 ask for it with ARP" in finding.text
+    assert (finding.grade, finding.remedy.words) == ("follows", "create an L2Advertisement")
 
 
 @pytest.mark.parametrize(
     "port",
-    [KubeProxyStatus("works", AT, True), KubeProxyStatus("absent", AT), KubeProxyStatus("absent", AT, True)],
+    [
+        KubeProxyStatus("works", at=AT, has_worked=True),
+        KubeProxyStatus("absent", at=AT),
+        KubeProxyStatus("absent", at=AT, has_worked=True),
+    ],
 )
 def test_a_cluster_without_kube_proxy_is_healthy(port: KubeProxyStatus) -> None:
     """A plugin may answer on the health port, and it may have replaced kube-proxy just now."""
@@ -177,12 +183,14 @@ def test_the_configmap_of_a_removed_kube_proxy_proves_nothing() -> None:
 
 
 def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
-    ports = {"iris2": KubeProxyStatus("unhealthy", AT, True)}
-    state = change_documents(cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", AT)))
-    (found,) = problems(state)
-    assert (found.grade, found.remedy.command) == ("possible", "curl -m 5 http://localhost:10256/healthz")
-    (found,) = problems(with_host(state, "iris1", kube_proxy="nftables"))
-    assert (found.grade, found.remedy.words) == ("seen", "restart it")
+    ports = {"iris2": KubeProxyStatus("unhealthy", at=AT, has_worked=True)}
+    state = change_documents(
+        cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", at=AT))
+    )
+    (finding,) = problems(state)
+    assert (finding.grade, finding.remedy.command) == ("possible", "curl -m 5 http://localhost:10256/healthz")
+    (finding,) = problems(with_host(state, "iris1", kube_proxy="nftables"))
+    assert (finding.grade, finding.remedy.words) == ("seen", "restart it")
 
 
 @pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"]), (None, ["possible"])])
@@ -194,9 +202,9 @@ def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: l
 
 def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
     state = with_host(cluster(), "iris1", gossip=(PortCheck("iris2", "192.0.2.2", 7946, lost_size=1500),))
-    tunnel = SpeakerInterface("vxlan.calico", True, mtu=1450)
-    (found,) = problems(with_host(state, "iris2", interfaces=(tunnel,)), "mtu")
-    assert found.grade == "possible"
+    tunnel = SpeakerInterface("vxlan.calico", up=True, mtu=1450)
+    (finding,) = problems(with_host(state, "iris2", interfaces=(tunnel,)), "mtu")
+    assert finding.grade == "possible"
 
 
 def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
@@ -205,9 +213,9 @@ def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
 
 
 def test_a_silent_controller_may_be_behind_a_policy() -> None:
-    (found,) = problems(cluster(controllers=(Controller(pod("c", "controller"), error="timed out"),)))
-    assert found.grade == "possible"
-    assert "network policy or firewall blocks the API server's access to port 9120" in found.details
+    (finding,) = problems(cluster(controllers=(Controller(pod("c", "controller"), error="timed out"),)))
+    assert finding.grade == "possible"
+    assert "network policy or firewall blocks the API server's access to port 9120" in finding.details
 
 
 def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
@@ -242,7 +250,9 @@ def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
     ],
 )
 def test_each_reason_against_keeping_has_its_remedy(problem: str, grade: str, advice: str) -> None:
-    (hint,) = overview(change_documents(cluster(), keeping=KeepingStatus(True, problem))).problems
+    (hint,) = overview(
+        change_documents(cluster(), keeping=KeepingStatus(enabled=True, problem=problem))
+    ).problems
     assert hint.grade == grade
     assert advice in hint.remedy
 

@@ -43,7 +43,7 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Vip
         "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
         "reporting_nodes": frozenset(NODES),
         "has_kube_proxy": True,
-        "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", NOW - 1)),
+        "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", at=NOW - 1)),
     }
     return judge_health(Observations(address=VIP, services=("default/web",), now=NOW, **{**usual, **fields}))
 
@@ -185,7 +185,7 @@ def test_a_stand_in_keeps_the_vip_healthy() -> None:
     assert result.note == "it stays on n1, whose speaker is away; n2 answers for it"
 
 
-BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
+BROKEN = {"n1": KubeProxyStatus("silent", at=NOW - 1), "n2": KubeProxyStatus("works", at=NOW - 1)}
 
 
 def test_the_kube_proxy_of_the_owner_counts() -> None:
@@ -217,15 +217,18 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
 def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
     state: Any, others: Any, age: float, health: str
 ) -> None:
-    odd, usual = KubeProxyStatus(state, AT - age), KubeProxyStatus(others, AT - 1)
-    found = change_documents(
+    odd, usual = KubeProxyStatus(state, at=AT - age), KubeProxyStatus(others, at=AT - 1)
+    changed = change_documents(
         cluster(placed={"web": "iris1"}), kube_proxy=lambda node: odd if node == "iris1" else usual
     )
-    assert vip_lines(found)[0].health == health
+    assert vip_lines(changed)[0].health == health
 
 
 def test_pods_that_do_not_answer_the_owner_are_named() -> None:
-    pods = (Connection("10.1.2.1", 8080, "n2"), Connection("10.1.3.1", 8080, "n3", "no answer within 1 s"))
+    pods = (
+        Connection("10.1.2.1", 8080, node="n2"),
+        Connection("10.1.3.1", 8080, node="n3", error="no answer within 1 s"),
+    )
     result = seen(connections={"n1": (Connection(VIP, 80), *pods)})
     assert result.health == "unserved"
     assert result.note.startswith("the address reaches n1, but pods on n3 do not answer there")
@@ -244,7 +247,7 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
 def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
     node: str, error: str, command: str, first_cause: str
 ) -> None:
-    tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node, error)
+    tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node=node, error=error)
     cause = seen(connections={"n1": tried}).cause
     assert cause
     assert (cause.remedy.command.split()[0], cause.causes[0]) == (command, first_cause)

@@ -7,14 +7,14 @@ from hypothesis import strategies as st
 
 from crier.diagnosis.history import Move, Outage, moves, outages
 from speaker.controlplane.status.events import assigned, not_announced
-from tests.crier_cli.builders import event, taken
+from tests.crier_cli.builders import assigned_event, event
 from tests.speaker.controlplane.builders import service
 
 FIRST, THEN, LAST = (f"2026-01-01T00:00:0{second}Z" for second in (1, 5, 9))
 
 
 def test_a_move_names_the_previous_node() -> None:
-    assert moves([taken("default/web", "a", FIRST), taken("default/web", "b", THEN)]) == (
+    assert moves([assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]) == (
         Move(THEN, "default/web", "b", "layer2", "a"),
         Move(FIRST, "default/web", "a", "layer2", ""),
     )
@@ -36,7 +36,7 @@ def test_metallbs_speakers_write_only_a_text() -> None:
 def test_an_outage_lasts_until_a_node_answers_again() -> None:
     ended = not_announced(service("web"), "no endpoint is ready")
     events = [
-        taken("default/web", "a", FIRST),
+        assigned_event("default/web", "a", FIRST),
         event("default/web", ended.reason, ended.message, THEN, facts=ended.facts),
         event("default/db", "addressUnanswered", "", FIRST),
     ]
@@ -44,26 +44,26 @@ def test_an_outage_lasts_until_a_node_answers_again() -> None:
         Outage("default/db", FIRST, "", ""),
         Outage("default/web", THEN, "", "no endpoint is ready"),
     )
-    back = [taken("default/web", "b", LAST), event("default/db", "addressAnsweredWell", "", LAST)]
+    back = [assigned_event("default/web", "b", LAST), event("default/db", "addressAnsweredWell", "", LAST)]
     assert [outage.end for outage in outages([*events, *back])] == [LAST, LAST]
 
 
 def test_a_repeated_event_is_two_moves() -> None:
-    events = [taken("default/web", "a", LAST, first=FIRST), taken("default/web", "b", THEN)]
+    events = [assigned_event("default/web", "a", LAST, first=FIRST), assigned_event("default/web", "b", THEN)]
     assert [move.node for move in moves(events)] == ["a", "b", "a"]
 
 
 def test_the_owners_event_is_the_last_of_the_last_second() -> None:
-    events = [taken("default/web", "a", THEN), taken("default/web", "b", THEN)]
+    events = [assigned_event("default/web", "a", THEN), assigned_event("default/web", "b", THEN)]
     for owner in "ab":
         assert moves(events, {"default/web": owner})[0].node == owner
 
 
 def test_events_of_an_earlier_second_are_ordered_by_resource_version() -> None:
     events = [
-        taken("default/web", "a", FIRST, revision=1),
-        taken("default/web", "b", FIRST, revision=2),
-        taken("default/web", "a", LAST, revision=3),
+        assigned_event("default/web", "a", FIRST, revision=1),
+        assigned_event("default/web", "b", FIRST, revision=2),
+        assigned_event("default/web", "a", LAST, revision=3),
     ]
     assert [move.node for move in moves(events, {"default/web": "a"})] == ["a", "b", "a"]
 
@@ -75,7 +75,7 @@ def test_any_message_is_at_most_one_move(message: str, at: str) -> None:
 
 def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
     """The owner has no newer Event, so it has never stopped.  Its own Event can have expired."""
-    events = [taken("default/web", "a", FIRST), taken("default/web", "b", THEN)]
+    events = [assigned_event("default/web", "a", FIRST), assigned_event("default/web", "b", THEN)]
     for known in (events, events[1:]):
         last = moves(known, {"default/web": "a"})[0]
         assert last == Move(THEN, "default/web", "a", "layer2", "a", "b was a second owner", "b")
@@ -83,6 +83,6 @@ def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
 
 
 def test_all_nodes_that_started_after_the_owner_are_second_owners() -> None:
-    events = [taken("default/web", *each) for each in (("a", FIRST), ("b", THEN), ("c", LAST))]
+    events = [assigned_event("default/web", *each) for each in (("a", FIRST), ("b", THEN), ("c", LAST))]
     found = moves(events, {"default/web": "a"})
     assert [(move.node, move.second) for move in found] == [("a", "c"), ("a", "b"), ("a", "")]

@@ -18,7 +18,13 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     SpeakerInterface,
 )
-from tests.crier.diagnosis.builders import MAC, OTHER, clones, losing, with_host
+from tests.crier.diagnosis.builders import (
+    MAC,
+    OTHER_MAC,
+    cluster_with_duplicate_mac,
+    with_host,
+    with_packet_loss,
+)
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import NODES, change_documents, cluster, pod
 
@@ -29,8 +35,8 @@ def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
         (("iris1", "iris3"), "iris1 and iris3", ("iris1", "iris3")),
         ((), "the nodes iris1, iris2, iris3", NODES),
     ):
-        (found,) = problems(losing(cluster(), *nodes))
-        assert (found.text, found.names("Node")) == (
+        (finding,) = problems(with_packet_loss(cluster(), *nodes))
+        assert (finding.text, finding.names("Node")) == (
             f"20% of the packets between {between} get lost",
             subjects,
         )
@@ -47,23 +53,25 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
         {"tcp": "no answer", "node_answers": False},
         {"pings": 9, "lost_pings": 5},
     ):
-        (found,) = problems(clones("eth0", **fault))
-        assert found.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
-    assert not problems(clones("idrac"))
+        (finding,) = problems(cluster_with_duplicate_mac("eth0", **fault))
+        assert finding.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
+    assert not problems(cluster_with_duplicate_mac("idrac"))
 
 
 def test_all_that_follows_from_clones_has_their_remedy() -> None:
     """Also iris1 misses their answers, and so do the API server and the router."""
     cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
     state = with_host(
-        clones("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))
+        cluster_with_duplicate_mac("eth0"),
+        "iris1",
+        gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500)),
     )
     one, two, three = state.speakers
     assert one.document
     assert two.document
-    keeping = KeepingStatus(True, "no test frame returns", silent=("iris3",))
-    balancing = BalancingStatus(True, "a connection gets no answer", silent=("iris1",))
-    works, session = BalancingStatus(True), SpeakerBgpSession("tor", last_error="hold timer expired")
+    keeping = KeepingStatus(enabled=True, problem="no test frame returns", silent=("iris3",))
+    balancing = BalancingStatus(enabled=True, problem="a connection gets no answer", silent=("iris1",))
+    works, session = BalancingStatus(enabled=True), SpeakerBgpSession("tor", last_error="hold timer expired")
     one = replace(one, document=change(one.document, keeping=keeping, balancing=works))
     two = replace(two, document=change(two.document, keeping=keeping, balancing=balancing, bgp=(session,)))
     state = replace(state, speakers=(one, two, replace(three, document=None, error="timed out")))
@@ -73,7 +81,10 @@ def test_all_that_follows_from_clones_has_their_remedy() -> None:
 
 
 def test_clones_explain_no_fault_that_has_another_cause() -> None:
-    state = change_documents(clones("eth0"), balancing=BalancingStatus(True, "it lacks NET_ADMIN"))
+    state = change_documents(
+        cluster_with_duplicate_mac("eth0"),
+        balancing=BalancingStatus(enabled=True, problem="it lacks NET_ADMIN"),
+    )
     assert problems(state, "balancing")
 
 
@@ -81,15 +92,17 @@ def test_no_vips_should_move_to_clones() -> None:
     services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
     uneven = cluster(services, placed=dict.fromkeys(services, "iris1"))
     assert [each.check for each in overview(uneven).problems] == ["spread"]
-    assert [each.check for each in overview(clones("eth0", uneven)).problems] == ["mac-addresses"]
+    assert [each.check for each in overview(cluster_with_duplicate_mac("eth0", uneven)).problems] == [
+        "mac-addresses"
+    ]
 
 
 def test_a_neighbour_names_clones_that_do_not_answer() -> None:
     ports = tuple(PortCheck(f"iris{n}", f"192.0.2.{n}", 7946, mac=MAC) for n in (2, 3))
-    (found,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
-    assert found.names("Node") == ("iris2", "iris3")
+    (finding,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
+    assert finding.names("Node") == ("iris2", "iris3")
     proxied = with_host(
-        cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", True, OTHER),)
+        cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", up=True, mac=OTHER_MAC),)
     )
     assert not problems(with_host(proxied, "iris1", gossip=ports), "mac-addresses")
 
@@ -97,10 +110,10 @@ def test_a_neighbour_names_clones_that_do_not_answer() -> None:
 def test_forwarding_counts_for_the_families_in_use() -> None:
     ipv6 = {"kernel": {"net.ipv6.conf.all.forwarding": 0}}
     assert not problems(with_host(cluster(), "iris2", **ipv6))
-    (found,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
-    assert found.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
-    (found,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
-    assert (found.about, found.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
+    (finding,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
+    assert finding.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
+    (finding,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
+    assert (finding.about, finding.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
     sysctls = {"all": {"forwarding": 0}, "eth0": {"forwarding": 1}}
     routes = (KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1"),)
     assert not problems(with_host(cluster(), "iris2", sysctls=sysctls, routes=routes), "forwarding")

@@ -12,7 +12,7 @@ from crier.kube.model.pool import Counters
 from crier.kube.model.service import ServicePort
 from crier_cli.common.election import elect
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import change_documents, cluster, examine
+from tests.crier_cli.builders import change_documents, cluster, doctor_checks
 from tests.crier_cli.check.preflight_builders import node, preflight, service
 from tests.speaker.controlplane.builders import pool_object
 
@@ -37,7 +37,7 @@ def test_no_speaker_announces_it_and_nothing_is_wrong():
     assert plan.services["default/web"].objection == ServedByNode(("iris2",))
     (vip,) = vip_lines(state)
     assert (vip.health, vip.owner, vip.protocols) == ("ok", "iris2", ("node",))
-    assert not [check for check in examine(state) if OWN in check.text]
+    assert not [check for check in doctor_checks(state) if OWN in check.text]
     explanation = explain(state, state.services["default/web"])
     assert explanation.healthy
     assert any("there is no failover" in step.text for step in explanation.steps)
@@ -75,10 +75,12 @@ def test_a_migration_keeps_the_address_unless_a_port_is_protected():
 def test_a_pool_of_only_a_node_address_is_meant_to_be_full_and_unadvertised():
     def is_reported(address):
         pool = replace(pool_object("server", f"{address}/32"), counters=Counters(1, 0, 0, 0))
-        return any("no free" in check.text for check in examine(replace(server(), pools={"server": pool})))
+        return any(
+            "no free" in check.text for check in doctor_checks(replace(server(), pools={"server": pool}))
+        )
 
     alone = replace(server(), pools={"server": pool_object("server", f"{OWN}/32")}, l2_advertisements=())
-    assert not any("no advertisement" in check.text for check in examine(alone))
+    assert not any("no advertisement" in check.text for check in doctor_checks(alone))
     assert not is_reported(OWN)
     assert is_reported("192.0.2.50")
 
@@ -89,7 +91,7 @@ def test_annotations_that_cannot_apply_to_it_get_a_warning_and_no_guess():
         web = replace(
             state.services["default/web"], annotations=annotations, selector={"a": "b"}, is_pinned=True
         )
-        state = change_documents(replace(state, services={web.key: web}), egress=EgressStatus(True))
+        state = change_documents(replace(state, services={web.key: web}), egress=EgressStatus(enabled=True))
         steps = explain(state, web).steps
         return [each.text.split('"')[1] for each in steps if "own address of node iris2" in each.text], steps
 

@@ -18,7 +18,7 @@ from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSessio
 from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from speaker.controlplane.bgp.backend import with_error
-from tests.crier.diagnosis.builders import UP, with_sessions
+from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
 from tests.crier_cli.builders import NODES, cluster, event, pod
 from tests.speaker.controlplane.builders import ad_object, service
 
@@ -208,7 +208,7 @@ NO_BFD = SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error="no
 
 def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
     state = cluster({"web": ("10.20.30.1", "fd00::1")})
-    well = overview(with_sessions(state, **dict.fromkeys(NODES, UP)))
+    well = overview(with_sessions(state, **dict.fromkeys(NODES, ESTABLISHED)))
     assert [(vip.health, vip.bgp_nodes) for vip in well.vips] == [("ok", NODES)] * 2
     assert well.problems == ()
 
@@ -217,7 +217,7 @@ def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
     assert "no router has its route; iris1: the session with tor does not carry" in summary.vips[1].note
     assert not summary.healthy
 
-    summary = overview(with_sessions(state, iris1=UP, iris2=FULL, iris3=FULL))
+    summary = overview(with_sessions(state, iris1=ESTABLISHED, iris2=FULL, iris3=FULL))
     assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", ("iris1",))] * 2
     assert [problem.about for problem in summary.problems] == ["iris2, iris3"], "one cause is one problem"
     assert "Maximum Number of Prefixes Reached" in summary.problems[0].text
@@ -275,7 +275,7 @@ def test_a_session_whose_cause_is_known_comes_first() -> None:
 
 
 def test_bfd_that_does_not_come_up_is_a_problem() -> None:
-    summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=UP, iris3=UP))
+    summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=ESTABLISHED, iris3=ESTABLISHED))
     (problem,) = summary.problems
     assert (problem.severity, problem.about) == ("warning", "iris1")
     assert problem.text == "the session with tor: BFD is Down: no BFD packet has arrived"
@@ -314,7 +314,10 @@ def test_the_versions_show_how_far_an_update_is() -> None:
     state = cluster()
     old, *new = state.speakers
     assert old.document
-    assert overview(state).versions == (VersionLine("1", 3, 0), VersionLine("", 0, 1))
+    assert overview(state).versions == (
+        VersionLine("1", speakers=3, controllers=0),
+        VersionLine("", speakers=0, controllers=1),
+    )
     speakers = [
         replace(each, document=msgspec.structs.replace(each.document, version="2.0.dev20261224+g1"))
         for each in new

@@ -23,7 +23,7 @@ ROUTES = (
         ("active", {"kube_proxy": "nftables"}, []),
         (
             "active",
-            {"kube_proxy": "", "interfaces": (SpeakerInterface("cilium_host", True),)},
+            {"kube_proxy": "", "interfaces": (SpeakerInterface("cilium_host", up=True),)},
             [("warning", "no effect")],
         ),
         ("active", {"kube_proxy": ""}, [("note", "no effect")]),

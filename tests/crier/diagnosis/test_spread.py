@@ -18,7 +18,7 @@ from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import uneven_vips
 from crier.inspect.cluster import ClusterState
-from tests.crier_cli.builders import NODES, avoid, cluster, cordon
+from tests.crier_cli.builders import NODES, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
@@ -28,8 +28,8 @@ def moves(**arguments: object) -> dict[str, tuple[str, str]]:
     """Return the moves in a cluster of three nodes, by Service."""
     state = cluster(VIPS, **arguments)  # type: ignore[arg-type]
     vips = vip_lines(state)
-    found = uneven_vips(state, vips, node_lines(state, vips))
-    return {move.group.services[0]: (move.before, move.after) for move in found}
+    relocations = uneven_vips(state, vips, node_lines(state, vips))
+    return {move.group.services[0]: (move.before, move.after) for move in relocations}
 
 
 def test_vips_move_from_the_fullest_node_until_all_have_as_many() -> None:
@@ -97,8 +97,8 @@ def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixe
         AddressGroup((str(number),), (str(number),)): (node, Mobility(1, frozenset(options | {node})))
         for number, (node, options) in enumerate(drawn)
     }
-    found = spread_evenly(vips, fixed)
-    assert all(found[group] in kind[1] for group, (_, kind) in vips.items())
+    placed = spread_evenly(vips, fixed)
+    assert all(placed[group] in kind[1] for group, (_, kind) in vips.items())
     everywhere = {*fixed, *itertools.chain.from_iterable(kind[1] for _, kind in vips.values())}
 
     def unevenness(placement: tuple[str, ...]) -> int:
@@ -106,7 +106,7 @@ def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixe
         return sum(counts[node] ** 2 for node in everywhere)
 
     possible = itertools.product(*(sorted(kind[1]) for _, kind in vips.values()))
-    assert unevenness(tuple(found[group] for group in vips)) == min(map(unevenness, possible))
+    assert unevenness(tuple(placed[group] for group in vips)) == min(map(unevenness, possible))
 
 
 def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
@@ -139,8 +139,8 @@ def test_vips_leave_a_cordoned_node_unless_their_pods_need_it() -> None:
 
 def test_nothing_moves_to_an_avoided_node_until_its_time_is_over() -> None:
     state = with_pods_on("iris2", dict.fromkeys(VIPS, "iris1"))
-    assert set(targets(avoid(state, "iris2")).values()) == {"iris3"}
-    assert targets(avoid(state, "iris2", seconds=-1)) == targets(state)
+    assert set(targets(with_avoided_node(state, "iris2")).values()) == {"iris3"}
+    assert targets(with_avoided_node(state, "iris2", seconds=-1)) == targets(state)
 
 
 def test_a_vip_that_a_user_has_placed_is_not_spread() -> None:

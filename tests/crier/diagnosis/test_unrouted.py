@@ -89,7 +89,7 @@ def test_a_refused_object_is_the_cause_of_what_it_leaves_out(
     state = unannounced((HinderedServices("nothing selects it", services=("default/web",), fix=fix.name),))
     state = replace(state, bgp_advertisements=(ad("wide", ipAddressPools=pools),))
     state = change_documents(state, mistakes=(Mistake("wide: spec.field: is wrong", kind, "wide"),))
-    found = explain(state, state.services["default/web"])
-    assert (f"Crier refuses {kind} wide: spec.field" in found.conclusion) == is_cause
-    assert found.command.endswith(f"edit {kind.lower()} wide") == is_cause
-    assert ("configuration" in {step.step for step in found.steps}) == (pools != ["another"])
+    explanation = explain(state, state.services["default/web"])
+    assert (f"Crier refuses {kind} wide: spec.field" in explanation.conclusion) == is_cause
+    assert explanation.command.endswith(f"edit {kind.lower()} wide") == is_cause
+    assert ("configuration" in {step.step for step in explanation.steps}) == (pools != ["another"])

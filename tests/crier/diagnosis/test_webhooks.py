@@ -46,8 +46,8 @@ def examine(*webhooks, service=None, ready=None, mode="enabled"):
     "server", [{}, {"service": SERVICE}, {"service": SERVICE, "ready": True, "mode": "disabled"}]
 )
 def test_a_leftover_is_to_be_deleted(server):
-    (found,) = examine(webhook(), webhook(resources=["bgppeers"]), **server)
-    assert (found.severity, found.about, found.remedy.command) == ("error", f"{KIND} any-name", DELETE)
+    (finding,) = examine(webhook(), webhook(resources=["bgppeers"]), **server)
+    assert (finding.severity, finding.about, finding.remedy.command) == ("error", f"{KIND} any-name", DELETE)
 
 
 def test_a_webhook_with_a_server_is_no_finding():
@@ -57,8 +57,8 @@ def test_a_webhook_with_a_server_is_no_finding():
 
 
 def test_a_server_that_is_not_ready_is_to_be_repaired():
-    (found,) = examine(webhook(), service=SERVICE, ready=False)
-    assert found.remedy.words == "repair its pods"
+    (finding,) = examine(webhook(), service=SERVICE, ready=False)
+    assert finding.remedy.words == "repair its pods"
 
 
 def test_webhooks_for_other_resources_are_no_finding():
@@ -67,8 +67,8 @@ def test_webhooks_for_other_resources_are_no_finding():
 
 @pytest.mark.parametrize("webhooks", [[webhook(["*"], ["*"])], [webhook(), webhook(["apps"])]])
 def test_a_configuration_that_covers_more_is_not_to_be_deleted(webhooks):
-    (found,) = examine(*webhooks)
-    assert found.remedy.command.startswith("kubectl edit")
+    (finding,) = examine(*webhooks)
+    assert finding.remedy.command.startswith("kubectl edit")
 
 
 @pytest.mark.parametrize(

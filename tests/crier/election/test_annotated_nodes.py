@@ -91,9 +91,9 @@ def test_thousands_of_services_can_share_an_address() -> None:
     """Comparing each with all others would take minutes."""
     world = {f"s{number}": service(f"s{number}", ADDRESS) for number in range(3000)}
     world["s7"] = service("s7", ADDRESS, placed_on="node-b")
-    found = AnnotatedNodes()
-    assert found.update(world, world) == world.keys()
-    assert {found.find(key) for key in world} == {"node-b"}
+    placements = AnnotatedNodes()
+    assert placements.update(world, world) == world.keys()
+    assert {placements.find(key) for key in world} == {"node-b"}
 
 
 @given(

@@ -98,9 +98,9 @@ def test_the_order_is_metallbs(address: str, expected: str) -> None:
 
 @pytest.mark.parametrize("text", ["FC00:F853:0CCD:E799:0:0:0:0", "fc00:f853:ccd:e799::0"])
 def test_an_address_is_hashed_in_its_canonical_text(text: str) -> None:
-    found = decision(service("web", text), [endpoint()], nodes("node-a", "node-b", "node-c"))
-    assert found.candidates == ("node-b", "node-c", "node-a")
-    assert found.addresses == ("fc00:f853:ccd:e799::",)
+    elected = decision(service("web", text), [endpoint()], nodes("node-a", "node-b", "node-c"))
+    assert elected.candidates == ("node-b", "node-c", "node-a")
+    assert elected.addresses == ("fc00:f853:ccd:e799::",)
 
 
 def test_a_mapped_address_is_the_ipv4_address() -> None:
@@ -131,21 +131,21 @@ def test_usable_nodes_epslices(ready: bool | None, serving: bool | None, usable:
     """TestUsableNodesEPSlices: with externalTrafficPolicy Local, a node needs a usable endpoint."""
     other = endpoint("iris2")
     mine = endpoint("iris1", ready=ready, serving=serving)
-    found = decision(service("web", "10.20.30.1", local=True), [mine, other], nodes(*IRIS))
-    assert set(found.candidates) == ({"iris1", "iris2"} if usable else {"iris2"})
+    elected = decision(service("web", "10.20.30.1", local=True), [mine, other], nodes(*IRIS))
+    assert set(elected.candidates) == ({"iris1", "iris2"} if usable else {"iris2"})
     if not usable:
-        assert found.excluded["iris1"] is NodeExclusion.NO_LOCAL_ENDPOINT
+        assert elected.excluded["iris1"] is NodeExclusion.NO_LOCAL_ENDPOINT
 
 
 @pytest.mark.parametrize(("ready", "serving", "usable"), MATRIX)
 def test_one_servable_endpoint_is_enough_for_cluster(
     ready: bool | None, serving: bool | None, usable: bool
 ) -> None:
-    found = decision(
+    elected = decision(
         service("web", "10.20.30.1"), [endpoint("iris1", ready=ready, serving=serving)], nodes(*IRIS)
     )
-    assert bool(found.candidates) is usable
-    assert found.objection is (None if usable else L2Objection.NO_ENDPOINT)
+    assert bool(elected.candidates) is usable
+    assert elected.objection is (None if usable else L2Objection.NO_ENDPOINT)
 
 
 def test_one_ready_endpoint_on_a_node_is_enough() -> None:
@@ -189,8 +189,8 @@ def test_should_announce_epslices(
     some = [endpoint(name, ready=ready) for name, ready in located]
     for address, winner in (("10.20.30.1", one), ("10.20.30.2", two)):
         for me in IRIS:
-            found = decision(service("web", address, local=local), some, nodes(*IRIS), me=me)
-            assert reason(found, me, IRIS) == ("" if me == winner else "notOwner")
+            elected = decision(service("web", address, local=local), some, nodes(*IRIS), me=me)
+            assert reason(elected, me, IRIS) == ("" if me == winner else "notOwner")
 
 
 # --------------------------------------------------------------------------- TestShouldAnnounceFromNodes
@@ -272,8 +272,8 @@ NOT_WEB = [{"matchExpressions": [{"key": "app", "operator": "NotIn", "values": [
 def test_l2_service_selectors(selectors: list[Any], labels: dict[str, str], announced: bool) -> None:
     """TestL2ServiceSelectors."""
     ads = [ad_object(f"ad{n}", serviceSelectors=some) for n, some in enumerate(selectors)]
-    found = decision(service("web", "10.20.30.1", labels=labels), [endpoint()], nodes(*IRIS), *ads)
-    assert found.objection is (None if announced else L2Objection.NO_ADVERTISEMENT)
+    elected = decision(service("web", "10.20.30.1", labels=labels), [endpoint()], nodes(*IRIS), *ads)
+    assert elected.objection is (None if announced else L2Objection.NO_ADVERTISEMENT)
 
 
 def test_l2_ads_for_service() -> None:
@@ -316,9 +316,9 @@ def test_l2_no_matching_ad_for_service_and_node() -> None:
         ad_object("a", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="db")),
         ad_object("b", nodeSelectors=on_node("iris2")),
     ]
-    found = decision(service("web", "10.20.30.2"), [endpoint()], nodes(*IRIS), *ads)
-    assert reason(found, "iris1", IRIS) == "noMatchingAdvertisement"
-    assert found.candidates == ("iris2",)
+    elected = decision(service("web", "10.20.30.2"), [endpoint()], nodes(*IRIS), *ads)
+    assert reason(elected, "iris1", IRIS) == "noMatchingAdvertisement"
+    assert elected.candidates == ("iris2",)
 
 
 def test_l2_service_selector_filters_candidate_nodes() -> None:
@@ -422,14 +422,14 @@ def test_endpoints_without_a_node_restrict_no_node() -> None:
 
 
 def test_every_excluded_node_has_a_reason() -> None:
-    found = decision(
+    elected = decision(
         service("web", "10.20.30.1", local=True),
         [endpoint("a"), endpoint("b", ready=False)],
         [node("a"), node("b"), node("c", unavailable=True), node("d", excluded=True), node("e", zone="x")],
         ad_object(nodeSelectors=on_node("a", "b", "c", "d")),
     )
-    assert found.candidates == ("a",)
-    assert found.excluded == {
+    assert elected.candidates == ("a",)
+    assert elected.excluded == {
         "b": NodeExclusion.NO_LOCAL_ENDPOINT,
         "c": NodeExclusion.NETWORK_UNAVAILABLE,
         "d": NodeExclusion.EXCLUDED,
@@ -438,10 +438,10 @@ def test_every_excluded_node_has_a_reason() -> None:
 
 
 def test_the_reason_of_a_drained_node_is_not_the_label_that_the_drain_has_set() -> None:
-    found = decision(
+    elected = decision(
         service("web", "10.20.30.1"), [endpoint()], [node("a", excluded=True, drain="*")], ad_object()
     )
-    assert found.excluded == {"a": NodeExclusion.DRAINED}
+    assert elected.excluded == {"a": NodeExclusion.DRAINED}
 
 
 def test_all_addresses_of_a_service_have_the_same_owner() -> None:
@@ -532,10 +532,10 @@ def plan_with_drained(*drains: str) -> L2Plan:
 
 
 def test_a_drained_node_is_not_a_candidate() -> None:
-    found = plan_with_drained(ALL_ADDRESSES, "", "")
+    l2_plan = plan_with_drained(ALL_ADDRESSES, "", "")
     for key in ("default/web", "default/dual"):
-        assert set(found.decisions[key].candidates) == {"b", "c"}
-        assert found.decisions[key].why_not("a") is NodeExclusion.DRAINED
+        assert set(l2_plan.decisions[key].candidates) == {"b", "c"}
+        assert l2_plan.decisions[key].why_not("a") is NodeExclusion.DRAINED
     assert DRAIN_ANNOTATION in NodeExclusion.DRAINED.text
     assert NodeExclusion.DRAINED.reason == "notOwner"
 

@@ -23,8 +23,8 @@ def member(ready: str, terminating: str = "", *, local: bool = False, preferred:
 def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveReason, str] | None:
     """Return the reason, and the targets in their order.  Of the others, node b has the most VIPs."""
     nodes = {name: cordoned(name) if name in cordon else node(name) for name in "abcd"}
-    found = find_move("a", group, nodes, now)
-    return found and (found.reason, "".join(found.rank_targets({"b": 2, "c": 1})))
+    proposal = find_move("a", group, nodes, now)
+    return proposal and (proposal.reason, "".join(proposal.rank_targets({"b": 2, "c": 1})))
 
 
 @pytest.mark.parametrize(
@@ -66,13 +66,13 @@ def test_services_that_share_an_address_move_only_where_all_of_them_work() -> No
 
 
 def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:
-    avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", 600.0, 1)])}
+    avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", until=600.0, failures=1)])}
     pods = member("b")._replace(service=replace(service(), annotations=avoided))
     assert [move(pods, now=599.0), move(pods, now=600.0)] == [(PODS, ""), (PODS, "b")]
 
 
 def test_the_list_of_avoided_nodes_is_bounded_and_survives_a_user_s_edit() -> None:
-    nodes = [AvoidedNode(letter * 200, 600.0, 2) for letter in "abc"]
+    nodes = [AvoidedNode(letter * 200, until=600.0, failures=2) for letter in "abc"]
     assert parse_avoided(format_avoided(nodes)) == tuple(nodes[:2])
     edited = "a,b=soon/1,c=1970-01-01T00:10:00Z/1000,d=1970-01-01T00:10:00Z"
-    assert parse_avoided(edited) == (AvoidedNode("c", 600.0, 99),)
+    assert parse_avoided(edited) == (AvoidedNode("c", until=600.0, failures=99),)

@@ -64,8 +64,8 @@ def test_only_nodes_in_the_vips_subnet_are_candidates() -> None:
 
 def test_a_dual_stack_service_needs_an_interface_for_each_address() -> None:
     known = {"a": "", "b": IN_V4, "c": IN_V6, "d": f"{IN_V4},{IN_V6}"}
-    found = planned(known, V4, V6)
-    assert {vip.address: (vip.candidates, vip.in_subnet) for vip in found.vips} == {
+    l2_plan = planned(known, V4, V6)
+    assert {vip.address: (vip.candidates, vip.in_subnet) for vip in l2_plan.vips} == {
         V4: (("d",), True),
         V6: (("d",), True),
     }
@@ -143,9 +143,9 @@ def test_an_address_that_appears_on_one_node_moves_no_vip_from_another(ip: str) 
     before = placed(dict.fromkeys("abcd", ""), "c", ip)
     assert placed(known, "c", ip).vips == before.vips
     for place in ("", "b", "gone"):
-        found = placed(known, place, ip)
-        assert candidates(found) == {"b"}, "perhaps only this node is connected to the VIP's network"
-        assert [vip.in_subnet for vip in found.vips] == [False], (
+        l2_plan = placed(known, place, ip)
+        assert candidates(l2_plan) == {"b"}, "perhaps only this node is connected to the VIP's network"
+        assert [vip.in_subnet for vip in l2_plan.vips] == [False], (
             "it also answers on the interfaces used before"
         )
     both = placed(known | {"d": f"{IN_V4},{IN_V6}"}, "c", ip)
@@ -171,9 +171,9 @@ def test_nodes_on_the_same_lan_stay_candidates() -> None:
     """Node b has an address in a second subnet on the interface with which it is on the others' LAN."""
     known = dict.fromkeys("abcd", "") | {"b": "10.20.30.0/24=eth0,192.0.2.0/24=eth0"}
     for place in ("", *"abcd"):
-        found = placed(known, place, V4, near="abc")
-        assert candidates(found) == set("abc")
-        assert [(vip.in_subnet, vip.subnets) for vip in found.vips] == [
+        l2_plan = placed(known, place, V4, near="abc")
+        assert candidates(l2_plan) == set("abc")
+        assert [(vip.in_subnet, vip.subnets) for vip in l2_plan.vips] == [
             (True, ("192.0.2.0/24", "10.20.30.0/24"))
         ]
 

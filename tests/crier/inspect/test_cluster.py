@@ -13,7 +13,7 @@ from crier.diagnosis.overview import overview
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.reader import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.speaker_documents import SpeakerDocument
-from tests.crier.diagnosis.builders import with_ports
+from tests.crier.diagnosis.builders import with_gossip_ports
 from tests.crier_cli.builders import cluster, host, pod
 
 
@@ -81,7 +81,7 @@ async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewal
         yield SimpleNamespace(items=())
 
     silent = {("iris1", "iris2"): {"udp": "no answer"}}
-    state = with_ports(cluster(), silent)
+    state = with_gossip_ports(cluster(), silent)
     assert overview(state).problems
     api: Any = SimpleNamespace(list_pages=list_pages)
     reader = ClusterReader(api, "n", api)

@@ -54,10 +54,12 @@ class Speakers:
         self.age: Callable[[str, str], float] = lambda *_: 1.0
 
     def _look(self, me: str) -> Snapshot:
-        dataplane = DataPlaneState(Hello(PROTOCOL, me, 1, True, 1))
+        dataplane = DataPlaneState(Hello(PROTOCOL, me, generation=1, membership=True, controlplane_starts=1))
         reached = {name: name == me or not (self.cut(me, name) or name in self.silent) for name in self.names}
-        members = (MemberStatus(name, "192.0.2.1", 7946, "alive", ok) for name, ok in reached.items())
-        dataplane.record(Members(tuple(members), True))
+        members = (
+            MemberStatus(name, "192.0.2.1", 7946, "alive", reachable=ok) for name, ok in reached.items()
+        )
+        dataplane.record(Members(tuple(members), joined=True))
         statuses = (
             VipStatus(
                 vip.address, vip.placed_on, vip.placed_on == me, (), False, 0, 0, 0,
@@ -97,9 +99,11 @@ class Speakers:
 
 
 def summarize(state: ClusterState) -> object:
-    found = overview(state)
-    vips = [replace(vip, seen="") for vip in found.vips]
-    return msgspec.to_builtins((found.nodes, vips, found.problems), enc_hook=tuple), read_availability(state)
+    summary = overview(state)
+    vips = [replace(vip, seen="") for vip in summary.vips]
+    return msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=tuple), read_availability(
+        state
+    )
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,12 @@ VIP = "10.20.30.1"
 
 def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
     state = with_host(cluster(), "iris1", routes=(speaker_documents.KernelRoute("10.20.30.0/24", "eth0"),))
-    snapshot = Snapshot(DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1)), elect(state).plan)
+    snapshot = Snapshot(
+        DataPlaneState(
+            Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
+        ),
+        elect(state).plan,
+    )
     valid = {
         SpeakerDocument: msgspec.json.encode(state.speakers[0].document),
         WhyDocument: b"".join(snapshot.why(WhyDocument("iris1"), Routes(), {})),
@@ -48,8 +53,12 @@ def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
 
 
 def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
-    dataplane = DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1))
-    dataplane.record(Members((MemberStatus("iris2", "192.0.2.2", 7946, "alive", True),), True))
+    dataplane = DataPlaneState(
+        Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
+    )
+    dataplane.record(
+        Members((MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable=True),), joined=True)
+    )
     snapshot = Snapshot(dataplane, elect(cluster()).plan)
     found = speaker_documents.decode(b"".join(snapshot.status(SpeakerDocument("iris1"))), SpeakerDocument)
     assert [(each.name, each.reachable) for each in found.members] == [("iris2", True)]
@@ -65,8 +74,12 @@ def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
 def test_a_node_yields_while_others_keep_all_its_vips() -> None:
     """Older versions of `crier` find the owners with this field."""
     state = cluster(placed={"web": "iris2"})
-    dataplane = DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1))
-    dataplane.record(Members(tuple(MemberStatus(name, "", 0, "alive", True) for name in NODES), True))
+    dataplane = DataPlaneState(
+        Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
+    )
+    dataplane.record(
+        Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)
+    )
     for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
         dataplane.record(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
         pieces = Snapshot(dataplane, elect(state).plan).status(SpeakerDocument("iris1"))
@@ -80,7 +93,7 @@ async def test_the_command_reads_the_host_document_that_speakers_write(
     monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener:
-        other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", True)
+        other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", reachable=True)
         document = await host.document(settings(), [other], ping=lambda each: ping_member(each, settings()))
     assert msgspec.json.decode(msgspec.json.encode(document), type=HostDocument) == document
     assert [(port.name, port.tcp, port.node_answers) for port in document.gossip] == [("iris2", "", True)]

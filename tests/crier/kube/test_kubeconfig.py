@@ -96,9 +96,9 @@ def test_impersonation(home: Path) -> None:
     user = {"as": "jürgen", "as-groups": ["ops", "dev"], "as-user-extra": {"a/b": ["1", "2"]}, "token": "t"}
     (home / "config").write_text(yaml.safe_dump(kubeconfig(**user)))
     with serve() as (url, requests):
-        found = find_access("config")
-        found.host = url
-        Transport(found).request("GET", "/version", timeout=PATIENCE)
+        credentials = find_access("config")
+        credentials.host = url
+        Transport(credentials).request("GET", "/version", timeout=PATIENCE)
     sent = [(name, value) for name, value in requests[0] if name.startswith("Impersonate")]
     assert sent == [
         ("Impersonate-User", "jürgen".encode().decode("latin-1")),
@@ -153,9 +153,9 @@ def test_a_token_file_is_read_again(home: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(access, "TOKEN_LIFETIME", 0.0)
     (home / "token").write_text("first")
     (home / "config").write_text(yaml.safe_dump(kubeconfig(tokenFile="token")))
-    found = find_access("config")
+    credentials = find_access("config")
     (home / "token").write_text("second")
-    assert found.credentials()["authorization"] == "Bearer second"
+    assert credentials.credentials()["authorization"] == "Bearer second"
 
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET}\x00", f"{SECRET}“"])

@@ -12,7 +12,7 @@ def dotted(address: bytes) -> str:
     return ".".join(map(str, address))
 
 
-def oracle(message: Arp) -> bytes:
+def encode_with_scapy(message: Arp) -> bytes:
     ether = Ether(
         dst=render_mac(message.ether_destination), src=render_mac(message.ether_source), type=0x0806
     )

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from crier.net import arp
 from crier.net.arp import Arp, Operation
 from crier.net.ethernet import BROADCAST, MIN_FRAME, BadFrame
-from tests.crier.net.scapy_arp import oracle
+from tests.crier.net.scapy_arp import encode_with_scapy
 
 MACS = st.binary(min_size=6, max_size=6)
 IPS = st.binary(min_size=4, max_size=4)
@@ -22,7 +22,7 @@ ARPS = st.builds(Arp, MACS, MACS, st.just(arp.ETHERNET_IPV4), st.integers(0, 655
 def test_scapy_reads_encoded_messages_and_the_other_way_round(message: Arp) -> None:
     ours = arp.encode(message)
     assert len(ours) == MIN_FRAME
-    theirs = oracle(message)
+    theirs = encode_with_scapy(message)
     assert ours[: len(theirs)] == theirs
     assert not any(ours[len(theirs) :])
     assert arp.decode(theirs) == message == arp.decode(ours)
@@ -42,7 +42,9 @@ def test_short_frames_are_refused(message: Arp, length: int) -> None:
 
 @pytest.mark.parametrize("at", range(12, 20))
 def test_other_hardware_and_protocols_are_refused(at: int) -> None:
-    frame = bytearray(oracle(Arp(BROADCAST, b"\2" * 6, b"", 1, b"\2" * 6, b"\1" * 4, b"\0" * 6, b"\3" * 4)))
+    frame = bytearray(
+        encode_with_scapy(Arp(BROADCAST, b"\2" * 6, b"", 1, b"\2" * 6, b"\1" * 4, b"\0" * 6, b"\3" * 4))
+    )
     arp.decode(bytes(frame))
     frame[at] ^= 1
     with pytest.raises(BadFrame):
@@ -54,7 +56,7 @@ def test_a_gratuitous_announcement_has_the_same_two_frames_as_metallbs(mac: byte
     frames = arp.gratuitous(mac, address)
     for frame, operation in zip(frames, (Operation.REQUEST, Operation.REPLY), strict=True):
         expected = Arp(BROADCAST, mac, arp.ETHERNET_IPV4, operation, mac, address, BROADCAST, address)
-        assert frame[:42] == oracle(expected)
+        assert frame[:42] == encode_with_scapy(expected)
 
 
 @given(MACS, IPS, MACS, IPS)
@@ -62,4 +64,4 @@ def test_a_reply_equals_scapys(mac: bytes, address: bytes, asker: bytes, asker_i
     expected = Arp(asker, mac, arp.ETHERNET_IPV4, Operation.REPLY, mac, address, asker, asker_ip)
     reply = arp.reply(arp.reply_middle(mac, address), asker, asker_ip)
     assert len(reply) == MIN_FRAME
-    assert reply[:42] == oracle(expected)
+    assert reply[:42] == encode_with_scapy(expected)

@@ -29,14 +29,14 @@ OURS6 = ["2001:db8::1", "fe80::ffff:ffff"]
 
 @given(st.sets(st.integers(0, 2**29 - 1), max_size=100))
 def test_few_separate_ranges_cover_all_blocks(blocks: set[int]) -> None:
-    found = bpf.ranges(blocks)
-    assert all(any(a <= n * bpf.BLOCK and n * bpf.BLOCK + 7 <= z for a, z in found) for n in blocks)
-    assert all(a // bpf.BLOCK in blocks and z // bpf.BLOCK in blocks for a, z in found), (
+    ranges = bpf.ranges(blocks)
+    assert all(any(a <= n * bpf.BLOCK and n * bpf.BLOCK + 7 <= z for a, z in ranges) for n in blocks)
+    assert all(a // bpf.BLOCK in blocks and z // bpf.BLOCK in blocks for a, z in ranges), (
         "no wider than needed"
     )
-    assert all(z + 1 < a for (_, z), (a, _) in itertools.pairwise(found))
+    assert all(z + 1 < a for (_, z), (a, _) in itertools.pairwise(ranges))
     apart = sum(n - 1 not in blocks for n in blocks)
-    assert len(found) == min(apart, bpf.MAX_RANGES)
+    assert len(ranges) == min(apart, bpf.MAX_RANGES)
 
 
 @given(st.binary(min_size=16, max_size=16))

@@ -79,12 +79,12 @@ def test_encoded_messages_equal_scapys(
 
 @given(MACS, UNICAST)
 def test_an_unsolicited_advertisement_equals_metallbs(mac: bytes, target: bytes) -> None:
-    found = Ether(ndp.unsolicited(mac, target))
-    assert found.dst == "33:33:00:00:00:01"
-    assert (found[IPv6].dst, found[IPv6].hlim) == ("ff02::1", 255)
-    advertisement = found[ICMPv6ND_NA]
+    frame = Ether(ndp.unsolicited(mac, target))
+    assert frame.dst == "33:33:00:00:00:01"
+    assert (frame[IPv6].dst, frame[IPv6].hlim) == ("ff02::1", 255)
+    advertisement = frame[ICMPv6ND_NA]
     assert (advertisement.R, advertisement.S, advertisement.O) == (0, 0, 1)
-    assert found[ICMPv6NDOptDstLLAddr].lladdr == render_mac(mac)
+    assert frame[ICMPv6NDOptDstLLAddr].lladdr == render_mac(mac)
 
 
 @given(UNICAST)

@@ -59,13 +59,13 @@ def workload(*arguments, component="speaker", tag="v0.16.1", env=(), container=N
     return decode_workload(json.dumps(document).encode())
 
 
-def installed(*arguments, tag="v0.16.1", env=(), container=None, pod=None, **metadata):
+def metallb_workloads(*arguments, tag="v0.16.1", env=(), container=None, pod=None, **metadata):
     """Return both workloads.  Only the speaker has own settings."""
     speaker = workload(*arguments, tag=tag, env=env, container=container, pod=pod, **metadata)
     return {"controller": workload(component="controller", tag=tag, **metadata), "speaker": speaker}
 
 
-def member(kind, name, namespace=SYSTEM, **annotations):
+def installed_object(kind, name, namespace=SYSTEM, **annotations):
     return Member(kind, Metadata(name, namespace, annotations=annotations))
 
 
@@ -79,7 +79,7 @@ def preflight(*services, running=None, crd=None, members=(), instances=None, rel
         ConfigObjects(**usual | objects),
         {each.key: each for each in services},
         {},
-        installed() if running is None else running,
+        metallb_workloads() if running is None else running,
         crd,
         surroundings,
         {},
@@ -94,10 +94,10 @@ def errors(result):
     return [f"{each.object}: {each.cause}" for each in result.findings if each.severity == "error"]
 
 
-def script(result):
+def printed_steps(result):
     return "\n".join(result.installation.steps)
 
 
 def written_file(result):
     """Return the YAML document in the here-document of the steps."""
-    return yaml.safe_load(script(result).partition("<<'EOF'\n")[2].partition("\nEOF")[0])
+    return yaml.safe_load(printed_steps(result).partition("<<'EOF'\n")[2].partition("\nEOF")[0])

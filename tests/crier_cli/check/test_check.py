@@ -221,8 +221,8 @@ def test_input_without_effect_gets_a_warning(text: str, line: int, words: str) -
     ],
 )
 def test_each_annotation_of_another_load_balancer_gets_a_warning(key: str, is_foreign: bool) -> None:
-    found = check(service("a", meta=f"annotations: {{{key}: x}}"))
-    assert [f'"{key}" is for another load balancer' in each.cause for each in found] == [True] * is_foreign
+    findings = check(service("a", meta=f"annotations: {{{key}: x}}"))
+    assert [f'"{key}" is for another load balancer' in each.cause for each in findings] == [True] * is_foreign
 
 
 @pytest.mark.parametrize(
@@ -283,8 +283,8 @@ def test_every_field_of_the_crds_is_known() -> None:
             # Some decoders refuse null.
             text = json.dumps(spec).replace("[null]", "[]").replace('"weight": null', '"weight": 1')
             text = re.sub(r'("(?:key|operator|name|value)": )null', r'\1"a"', text)
-            found = check(ours(crd["names"]["kind"], text[1:-1], version=f"metallb.io/{version['name']}"))
-            assert [each for each in found if re.search("no such|expected `", each.cause)] == []
+            findings = check(ours(crd["names"]["kind"], text[1:-1], version=f"metallb.io/{version['name']}"))
+            assert [each for each in findings if re.search("no such|expected `", each.cause)] == []
 
 
 def test_the_command_reads_directories_and_standard_input(
@@ -318,8 +318,8 @@ def test_an_annotation_for_a_cloud_names_its_field_unless_that_is_set(
 ) -> None:
     meta = f"{{name: a, annotations: {{service.beta.kubernetes.io/{annotation}: x}}}}"
     head = f"apiVersion: v1\nkind: Service\nmetadata: {meta}\n"
-    (found,) = check(head + "spec: {type: LoadBalancer}")
-    assert (found.severity, found.cause.endswith(f"write spec.{field}")) == ("warning", True)
+    (finding,) = check(head + "spec: {type: LoadBalancer}")
+    assert (finding.severity, finding.cause.endswith(f"write spec.{field}")) == ("warning", True)
     assert check(head + f"spec: {{type: LoadBalancer, {field}: {value}}}") == []
 
 
@@ -340,8 +340,8 @@ SPECS = {
 def annotated(kind: str, key: str, value: str = "x", field: str = "annotations") -> list[str]:
     """Return the findings about the metadata of an object, each with its fix."""
     version, spec = SPECS[kind]
-    found = check(ours(kind, spec, f"name: a, {field}: {{{key}: '{value}'}}", version))
-    return [f"{each.cause} {each.fix}" for each in found if each.line == 4]
+    findings = check(ours(kind, spec, f"name: a, {field}: {{{key}: '{value}'}}", version))
+    return [f"{each.cause} {each.fix}" for each in findings if each.line == 4]
 
 
 @pytest.mark.parametrize("name", SET_BY_USERS)
@@ -382,18 +382,18 @@ def test_a_request_for_a_lease_needs_a_pool_with_dhcp() -> None:
     advertisement = ours("L2Advertisement", "")
     assert not check(web)
     assert not check(ours("IPAddressPool", "addresses: [0.0.0.0/32]") + advertisement + web)
-    (found,) = check(POOL + advertisement + web)
-    assert "by DHCP, which no pool uses" in found.cause
+    (finding,) = check(POOL + advertisement + web)
+    assert "by DHCP, which no pool uses" in finding.cause
 
 
 def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
     node = ours("Node", "", version="v1") + "status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}\n"
     files = node + ours("IPAddressPool", "addresses: [192.0.2.1/32]") + ours("L2Advertisement", "")
     assert not check(files + service("web", ONE))
-    (found,) = check(files + service("git", ONE).replace("port: 80", "port: 22"))
-    assert "needs port TCP/22 for SSH" in found.cause
-    (found,) = check(files + service("web", ONE, "annotations: {crier.dev/node: other}"))
-    assert "192.0.2.1 is the own address of node" in found.cause
+    (finding,) = check(files + service("git", ONE).replace("port: 80", "port: 22"))
+    assert "needs port TCP/22 for SSH" in finding.cause
+    (finding,) = check(files + service("web", ONE, "annotations: {crier.dev/node: other}"))
+    assert "192.0.2.1 is the own address of node" in finding.cause
 
 
 @pytest.mark.parametrize(
@@ -413,8 +413,10 @@ def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
 )
 def test_egress_destinations_that_match_no_packet_are_named(annotations: str, spec: str, words: str) -> None:
     meta = f"annotations: {{crier.dev/egress: 'true', {annotations}}}"
-    found = check(POOL + ours("L2Advertisement", "") + service("mail", f"selector: {{a: b}}, {spec}", meta))
-    assert [words in each.cause for each in found] == [True] * bool(words)
+    findings = check(
+        POOL + ours("L2Advertisement", "") + service("mail", f"selector: {{a: b}}, {spec}", meta)
+    )
+    assert [words in each.cause for each in findings] == [True] * bool(words)
 
 
 @pytest.mark.parametrize(

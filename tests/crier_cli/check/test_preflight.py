@@ -24,11 +24,11 @@ from tests.crier_cli.check.preflight_builders import (
     LAN,
     SYSTEM,
     errors,
-    installed,
-    member,
+    installed_object,
+    metallb_workloads,
     node,
     preflight,
-    script,
+    printed_steps,
     service,
     workload,
     written_file,
@@ -107,30 +107,34 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
 
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
-    result = preflight(WEB, running=installed(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
+    result = preflight(
+        WEB, running=metallb_workloads(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),)
+    )
     (error,) = errors(result)
     assert EXCLUDE_LABEL in error
     assert result.announcements[0].after.layer2 == ("n1",)
     if metadata:
         assert written_file(result) == {"speaker": {"ignoreExcludeLB": True}}
     else:
-        assert script(result).count("value: --ignore-exclude-lb") == 2
+        assert printed_steps(result).count("value: --ignore-exclude-lb") == 2
 
 
 def test_a_newer_metallb_reads_the_exclude_label_already():
-    result = preflight(WEB, running=installed(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2")))
+    result = preflight(
+        WEB, running=metallb_workloads(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2"))
+    )
     assert (result.findings, result.announcements[0].before.layer2) == ((), ("n2",))
-    assert "exclude" not in script(result)
+    assert "exclude" not in printed_steps(result)
 
 
 def test_the_charts_value_for_the_exclude_label_needs_no_addition():
-    running = installed("--ignore-exclude-lb", annotations=HELM)
+    running = metallb_workloads("--ignore-exclude-lb", annotations=HELM)
     result = preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),))
     assert (result.findings, result.announcements[0].after.layer2) == ((), ("n1",))
 
 
 def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
-    running = installed(tag="latest")
+    running = metallb_workloads(tag="latest")
     assert errors(preflight(WEB, running=running)) == []
     assert "unknown" in errors(preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),)))[0]
 
@@ -139,7 +143,7 @@ def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
     ("cluster", "words"),
     [
         (
-            {"running": installed(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
+            {"running": metallb_workloads(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
             "n1: its condition NetworkUnavailable",
         ),
         ({"nodes": (replace(node("n1"), labels={}),)}, "n1: no speaker"),
@@ -170,7 +174,7 @@ def test_a_service_that_no_node_would_answer_for_is_a_change(cluster, words):
 @pytest.mark.parametrize(("tag", "is_lost"), [("v0.14.9", True), ("v0.15.2", False)])
 def test_frr_sent_ipv6_routes_over_ipv4_sessions_before_0_15(tag, is_lost):
     web = service("web", "2001:db8::1", cluster_ips=("fd00::9",))
-    result = preflight(web, running=installed(tag=tag, env=mode("frr")), **BGP)
+    result = preflight(web, running=metallb_workloads(tag=tag, env=mode("frr")), **BGP)
     assert ["dualStackAddressFamily" in each.why for each in result.changes] == [True] * is_lost
 
 
@@ -198,7 +202,7 @@ def test_local_services_whose_only_common_node_is_excluded_are_reported():
 
 def test_a_node_that_stops_announcing_a_served_service_is_listed():
     nodes = node("n1", network_unavailable=True), node("n2")
-    result = preflight(WEB, running=installed(tag="v0.13.9"), nodes=nodes, **BGP)
+    result = preflight(WEB, running=metallb_workloads(tag="v0.13.9"), nodes=nodes, **BGP)
     assert (result.changes, errors(result)) == ((), [])
     causes = [each.cause for each in result.findings if each.object == "Node n1"]
     assert [each.partition(":")[0] for each in causes] == [
@@ -211,7 +215,7 @@ def test_a_node_that_stops_announcing_a_served_service_is_listed():
 
 
 def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
-    result = preflight(WEB, running=installed(pod={"tolerations": [TOLERATION]}), **ON_EDGE)
+    result = preflight(WEB, running=metallb_workloads(pod={"tolerations": [TOLERATION]}), **ON_EDGE)
     (error,) = errors(result)
     assert error == (
         "Service default/web: after the guide's plain commands, no node would answer in layer 2 "
@@ -225,7 +229,9 @@ def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
 def test_an_affinity_for_a_nodes_name_holds_before_and_after():
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}]
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
-    (web,) = preflight(WEB, running=installed(pod={"affinity": {"nodeAffinity": required}})).announcements
+    (web,) = preflight(
+        WEB, running=metallb_workloads(pod={"affinity": {"nodeAffinity": required}})
+    ).announcements
     assert web.before.layer2 == web.after.layer2 == ("n2",)
 
 
@@ -233,7 +239,9 @@ def test_an_affinity_for_a_nodes_name_holds_before_and_after():
 def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
     fields = [INSTALLER, *[editor("kubectl-edit", "tolerations")] * is_edited]
     pod = {"tolerations": [*CONTROL_PLANE_TOLERATIONS, TOLERATION]}
-    result = preflight(WEB, running=installed(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE)
+    result = preflight(
+        WEB, running=metallb_workloads(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE
+    )
     assert len(errors(result)) == is_edited
     assert written_file(result) == {"speaker": {"tolerateMaster": True, "tolerations": [TOLERATION]}}
 
@@ -241,24 +249,24 @@ def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
 @pytest.mark.parametrize("place", ["pod", "container"])
 def test_an_unknown_field_is_carried_over_or_an_error(place):
     own = {place: {"fieldOfTheFuture": {"size": 1}}}
-    result = preflight(running=installed(**own))
+    result = preflight(running=metallb_workloads(**own))
     assert "fieldOfTheFuture" in result.findings[0].cause
     assert "fieldOfTheFuture" in written_file(result)["patches"][0]["patch"]
-    assert errors(preflight(running=installed(annotations=HELM, **own))) == [
+    assert errors(preflight(running=metallb_workloads(annotations=HELM, **own))) == [
         "DaemonSet speaker: fieldOfTheFuture: Crier's chart has no value for it"
     ]
 
 
 def test_tight_limits_are_reported_and_relaxed():
     container = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
-    result = preflight(running=installed(container=container, annotations=HELM))
+    result = preflight(running=metallb_workloads(container=container, annotations=HELM))
     assert [(each.severity, each.cause.partition(":")[0]) for each in result.findings] == [
         ("error", "resources[limits.memory]"),
         ("warning", "resources[limits.cpu]"),
     ]
     assert written_file(result) == {"speaker": {"resources": {"limits": {"cpu": None, "memory": "512Mi"}}}}
     enough = {"resources": {"limits": {"memory": "0.5Gi"}}}
-    assert preflight(running=installed(container=enough, annotations=HELM)).findings == ()
+    assert preflight(running=metallb_workloads(container=enough, annotations=HELM)).findings == ()
 
 
 @pytest.mark.parametrize(
@@ -272,7 +280,7 @@ def test_tight_limits_are_reported_and_relaxed():
 )
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM, "managedFields": [editor("kubectl", "env")]}])
 def test_a_secret_in_a_setting_is_not_printed(own, metadata):
-    result = preflight(running=installed(**own, **metadata))
+    result = preflight(running=metallb_workloads(**own, **metadata))
     assert "hunter2" not in repr(result)
     is_in_values = metadata and "pod" in own
     assert is_in_values or any(each.object == "DaemonSet speaker" for each in result.findings)
@@ -280,7 +288,7 @@ def test_a_secret_in_a_setting_is_not_printed(own, metadata):
 
 def test_a_text_cannot_end_the_here_document():
     env = [{"name": "NOTE", "value": "\nEOF\nrm -r ~\n\x1b[2J"}]
-    result = preflight(running=installed(env=env))
+    result = preflight(running=metallb_workloads(env=env))
     assert result.installation.steps.count("EOF") == 1
     assert all(each.isprintable() for each in result.installation.steps)
     patch = yaml.safe_load(written_file(result)["patches"][0]["patch"])
@@ -290,20 +298,28 @@ def test_a_text_cannot_end_the_here_document():
 @pytest.mark.parametrize(
     ("cluster", "severity", "words"),
     [
-        ({"running": installed("--enable-pprof")}, "warning", "would refuse --enable-pprof: unknown flag"),
-        ({"running": installed("--help")}, "warning", "would exit"),
-        ({"running": installed("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
-        ({"running": installed("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
-        ({"running": installed(container={"command": ["/wrap"]})}, "warning", "command: Crier needs its own"),
-        ({"running": installed(container={"env": []})}, "warning", "no gossip"),
-        ({"running": installed(tag="v0.13.12")}, "warning", "cannot gossip"),
-        ({"running": installed(tag="v0.12.1")}, "error", "too old"),
-        ({"running": installed(name="lb")}, "error", "both would run"),
+        (
+            {"running": metallb_workloads("--enable-pprof")},
+            "warning",
+            "would refuse --enable-pprof: unknown flag",
+        ),
+        ({"running": metallb_workloads("--help")}, "warning", "would exit"),
+        ({"running": metallb_workloads("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
+        ({"running": metallb_workloads("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
+        (
+            {"running": metallb_workloads(container={"command": ["/wrap"]})},
+            "warning",
+            "command: Crier needs its own",
+        ),
+        ({"running": metallb_workloads(container={"env": []})}, "warning", "no gossip"),
+        ({"running": metallb_workloads(tag="v0.13.12")}, "warning", "cannot gossip"),
+        ({"running": metallb_workloads(tag="v0.12.1")}, "error", "too old"),
+        ({"running": metallb_workloads(name="lb")}, "error", "both would run"),
         ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),
         ({"related": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
         ({"related": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
         (
-            {"running": installed(env=mode("frr")), "related": {"has_bgp_extras": True}},
+            {"running": metallb_workloads(env=mode("frr")), "related": {"has_bgp_extras": True}},
             "error",
             "no effect",
         ),
@@ -320,13 +336,18 @@ def test_other_differences_are_listed(cluster, severity, words):
 
 FRR_CRD = "frrconfigurations.frrk8s.metallb.io"
 WITH_FRR_K8S = {
-    "running": installed(env=mode("frr-k8s"), annotations=HELM),
-    "members": (member("DaemonSet", "lb-frr-k8s"), member("CustomResourceDefinition", FRR_CRD, "")),
+    "running": metallb_workloads(env=mode("frr-k8s"), annotations=HELM),
+    "members": (
+        installed_object("DaemonSet", "lb-frr-k8s"),
+        installed_object("CustomResourceDefinition", FRR_CRD, ""),
+    ),
 }
 
 
 def test_an_unused_frr_k8s_is_deleted():
-    result = preflight(**WITH_FRR_K8S, instances={FRR_CRD: [member("FRRConfiguration", "metallb-n1")]})
+    result = preflight(
+        **WITH_FRR_K8S, instances={FRR_CRD: [installed_object("FRRConfiguration", "metallb-n1")]}
+    )
     assert ([each.origin for each in result.deletions], result.findings) == (["frr-k8s"] * 3, ())
 
 
@@ -334,37 +355,42 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
     result = preflight(
         **WITH_FRR_K8S,
         **BGP,
-        instances={FRR_CRD: [member("FRRConfiguration", "mine")]},
+        instances={FRR_CRD: [installed_object("FRRConfiguration", "mine")]},
         related={"own_frr_configurations": ("metallb-system/mine",)},
     )
     (error,) = errors(result)
     assert "end all BGP sessions at once and delete your FRRConfiguration metallb-system/mine" in error
     assert result.deletions == ()
-    assert f"customresourcedefinition/{FRR_CRD} daemonset/lb-frr-k8s helm.sh/resource-policy=keep" in script(
-        result
+    assert (
+        f"customresourcedefinition/{FRR_CRD} daemonset/lb-frr-k8s helm.sh/resource-policy=keep"
+        in printed_steps(result)
     )
     assert written_file(result) == {"frrk8s": {"enabled": False, "external": True}}
 
 
 def test_manifests_get_the_component_for_frr_k8s():
     result = preflight(
-        running=installed(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP
+        running=metallb_workloads(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP
     )
     components = [each.rpartition("/")[2] for each in written_file(result)["components"]]
     assert components == ["frr-k8s", "no-admission-policies"]
 
 
 def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
-    kept = member("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
-    members = member("IPAddressPool", "lan"), member("Deployment", "controller", "ingress"), kept
-    result = preflight(running=installed(annotations=HELM), members=members)
+    kept = installed_object("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
+    members = (
+        installed_object("IPAddressPool", "lan"),
+        installed_object("Deployment", "controller", "ingress"),
+        kept,
+    )
+    result = preflight(running=metallb_workloads(annotations=HELM), members=members)
     deleted = ["Deployment ingress/controller", "IPAddressPool metallb-system/lan"]
     assert (
         [each.title for each in result.deletions]
         == [each.partition(":")[0] for each in errors(result)]
         == deleted
     )
-    assert "helm upgrade" not in script(result)
+    assert "helm upgrade" not in printed_steps(result)
 
 
 @pytest.mark.parametrize(
@@ -376,16 +402,18 @@ def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
     ],
 )
 def test_argo_cd_keeps_an_object_with_prune_false_among_its_sync_options(sync_options, deleted):
-    running = installed(annotations={"argocd.argoproj.io/tracking-id": "lb:apps/Deployment:controller"})
-    pool = member("IPAddressPool", "lan", **{"argocd.argoproj.io/sync-options": sync_options})
+    running = metallb_workloads(
+        annotations={"argocd.argoproj.io/tracking-id": "lb:apps/Deployment:controller"}
+    )
+    pool = installed_object("IPAddressPool", "lan", **{"argocd.argoproj.io/sync-options": sync_options})
     assert [each.title for each in preflight(running=running, members=[pool]).deletions] == deleted
 
 
 def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
-    running = installed(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
+    running = metallb_workloads(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
     result = preflight(running=running, related={"flux_chart": "platform"})
     assert "Flux uninstalls" in errors(result)[0]
-    assert "spec.chart" not in script(result)
+    assert "spec.chart" not in printed_steps(result)
 
 
 # ----------------------------------------------------------------------------------------------- managers
@@ -416,10 +444,10 @@ K3S = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
     ],
 )
 def test_the_steps_match_the_installation(metadata, tool, words):
-    result = preflight(running=installed(**metadata))
+    result = preflight(running=metallb_workloads(**metadata))
     assert (result.installation.tool, result.installation.version) == (tool, "v0.16.1")
-    assert words in script(result)
-    assert ("spec.upgrade.crds: Skip" in script(result)) == (tool == "flux-helmrelease")
+    assert words in printed_steps(result)
+    assert ("spec.upgrade.crds: Skip" in printed_steps(result)) == (tool == "flux-helmrelease")
 
 
 @pytest.mark.parametrize(
@@ -434,17 +462,19 @@ def test_the_steps_match_the_installation(metadata, tool, words):
     ],
 )
 def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, related, words):
-    assert words in errors(preflight(running=installed(**metadata), related=related))[0]
+    assert words in errors(preflight(running=metallb_workloads(**metadata), related=related))[0]
 
 
 def test_an_unknown_program_that_edits_the_pods_is_a_warning():
     fields = [INSTALLER, editor("kubectl-rollout", "annotations"), editor("Reloader", "annotations")]
-    result = preflight(running=installed(managedFields=fields))
+    result = preflight(running=metallb_workloads(managedFields=fields))
     assert {(each.severity, each.cause.split()[0]) for each in result.findings} == {("warning", "Reloader")}
 
 
 def test_kubernetes_before_1_30_gets_its_own_file():
-    assert "-f dist/crier-before-1.30.yaml" in script(preflight(related={"has_admission_policies": False}))
+    assert "-f dist/crier-before-1.30.yaml" in printed_steps(
+        preflight(related={"has_admission_policies": False})
+    )
 
 
 def test_a_server_side_installation_first_releases_the_ca_bundle():
@@ -454,7 +484,7 @@ def test_a_server_side_installation_first_releases_the_ca_bundle():
         "managedFields": [{"manager": "helm", "operation": "Apply"}, writer],
     }
     crd = decode_metadata(json.dumps({"metadata": metadata}).encode())
-    first = preflight(running=installed(annotations=HELM), crd=crd).installation.steps[0]
+    first = preflight(running=metallb_workloads(annotations=HELM), crd=crd).installation.steps[0]
     guard, removal = json.loads(shlex.split(first)[-1])
     assert (guard["value"], removal["path"]) == ("it's; rm", "/metadata/managedFields/1")
 
@@ -466,7 +496,7 @@ def test_it_checks_either_files_or_the_cluster(arguments):
 
 
 def test_argo_cd_stops_syncing_before_any_other_step():
-    result = preflight(running=installed(managedFields=[{"manager": "argocd-controller"}]))
+    result = preflight(running=metallb_workloads(managedFields=[{"manager": "argocd-controller"}]))
     assert "turn off automated sync" in result.installation.steps[0]
 
 
@@ -478,7 +508,9 @@ DELETE_HOOK = "kubectl delete validatingwebhookconfiguration any-name --ignore-n
 @pytest.mark.parametrize("services", [(), (HOOK_SERVICE,)])
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_delete_the_webhooks_of_metallb_under_any_name(services, metadata):
-    result = preflight(*services, running=installed(**metadata), surroundings=Surroundings(webhooks=(HOOK,)))
+    result = preflight(
+        *services, running=metallb_workloads(**metadata), surroundings=Surroundings(webhooks=(HOOK,))
+    )
     assert DELETE_HOOK in result.installation.steps
     assert [(each.name, each.origin) for each in result.deletions] == [("any-name", "metallb")]
     assert [(each.severity, each.object) for each in result.findings] == [("warning", HOOK.title)]
@@ -486,11 +518,11 @@ def test_the_steps_delete_the_webhooks_of_metallb_under_any_name(services, metad
 
 def test_helm_deletes_the_webhooks_of_its_release_itself():
     result = preflight(
-        running=installed(annotations=HELM),
-        members=[member(HOOK.kind, HOOK.name, "")],
+        running=metallb_workloads(annotations=HELM),
+        members=[installed_object(HOOK.kind, HOOK.name, "")],
         surroundings=Surroundings(webhooks=(HOOK,)),
     )
-    assert (errors(result), len(result.deletions), DELETE_HOOK in script(result)) == ([], 1, False)
+    assert (errors(result), len(result.deletions), DELETE_HOOK in printed_steps(result)) == ([], 1, False)
 
 
 @pytest.mark.parametrize(
@@ -506,13 +538,13 @@ def test_another_webhook_without_a_server_is_an_error_but_is_not_deleted(webhook
         replace(HOOK_SERVICE, selector=selector), surroundings=Surroundings(webhooks=(webhook,))
     )
     assert [each.partition(":")[0] for each in errors(result)] == [HOOK.title]
-    assert (result.deletions, "delete" in script(result)) == ((), False)
+    assert (result.deletions, "delete" in printed_steps(result)) == ((), False)
 
 
 def test_unread_webhooks_make_the_result_incomplete():
     result = preflight(surroundings=Surroundings(unread={WEBHOOKS: "forbidden"}))
     assert result.unread == (WEBHOOKS,)
-    assert "delete MetalLB's webhook configuration" in script(result)
+    assert "delete MetalLB's webhook configuration" in printed_steps(result)
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import pytest
 from crier_cli import main as main_module
 from crier_cli.common.command import Exit
 from crier_cli.common.output import CannotWrite, Output, Styled, Table
-from tests.crier_cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier
+from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
 
 EMBEDDED = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
@@ -87,7 +87,7 @@ def hostile(stage: Stage) -> Iterator[Stage]:
 
 @pytest.mark.system
 @EMBEDDED
-@pytest.mark.parametrize("verb", CLUSTER_VERBS)
+@pytest.mark.parametrize("verb", CLUSTER_SUBCOMMANDS)
 def test_no_verb_lets_hostile_text_through(hostile: Stage, verb: str, tmp_path: Path) -> None:
     arguments = {**ARGUMENTS, "why": ["waits"], "support-bundle": ["--output", str(tmp_path / "bundle")]}
     done = crier(hostile.kubeconfig, verb, *arguments.get(verb, []), "--timeout", TIMEOUT)

@@ -36,7 +36,7 @@ Reply = RoutesDocument | str
 
 
 def document(node: str, *routes: SpeakerRoute) -> RoutesDocument:
-    return RoutesDocument(node, True, routes)
+    return RoutesDocument(node, visible=True, routes=routes)
 
 
 def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ...]]:
@@ -57,7 +57,7 @@ def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ..
 
 @pytest.mark.parametrize("prefix", [f"{WEB}/32", "198.51.100.0/24", "0.0.0.0/0"])
 async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
-    route = SpeakerRoute(prefix, ("x", "y"), ("y",))
+    route = SpeakerRoute(prefix, peers=("x", "y"), graceful_shutdown=("y",))
     client, speakers = command({"a": [document("a", route)], "b": [document("b")]})
     state = await routes.read_announcements(client, speakers, (WEB, WEB6))
     assert state.at(WEB, "a").peers == frozenset({"x", "y"})
@@ -68,7 +68,7 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
 
 
 async def test_nodes_with_unknown_routes_have_the_reason() -> None:
-    client, speakers = command({"a": [RoutesDocument("a", False)], "b": ["no answer"]})
+    client, speakers = command({"a": [RoutesDocument("a", visible=False)], "b": ["no answer"]})
     state = await routes.read_announcements(client, speakers, (WEB,))
     assert state.errors == {"a": ROUTES_UNKNOWN, "b": "no answer"}
 
@@ -93,11 +93,16 @@ async def test_it_waits_until_all_peers_prefer_other_nodes(
     client, speakers = command(
         {
             "a": [
-                document("a", SpeakerRoute(web, ("x", "y"))),
-                document("a", SpeakerRoute(web, ("x", "y"), ("x",))),
-                document("a", SpeakerRoute(web, ("x", "y"), ("x", "y"))),
+                document("a", SpeakerRoute(web, peers=("x", "y"))),
+                document("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x",))),
+                document("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x", "y"))),
             ],
-            "b": [document("b"), document("b"), document("b"), document("b", SpeakerRoute(web, ("x",)))],
+            "b": [
+                document("b"),
+                document("b"),
+                document("b"),
+                document("b", SpeakerRoute(web, peers=("x",))),
+            ],
         }
     )
     assert await wait_for_others(client, speakers, 10) == ("b", "", pytest.approx(3 * POLL_INTERVAL))
@@ -107,13 +112,17 @@ async def test_it_waits_until_all_peers_prefer_other_nodes(
     ("mine", "theirs", "why"),
     [
         (
-            document("a", SpeakerRoute(f"{WEB}/32", ("x",))),
+            document("a", SpeakerRoute(f"{WEB}/32", peers=("x",))),
             document("b"),
             "x was not yet asked to prefer other nodes",
         ),
-        (document("a"), document("b", SpeakerRoute(f"{WEB}/32", ("x",), ("x",))), "no other node announces"),
+        (
+            document("a"),
+            document("b", SpeakerRoute(f"{WEB}/32", peers=("x",), graceful_shutdown=("x",))),
+            "no other node announces",
+        ),
         (document("a"), "gone", "no other node announces 198.51.100.1; no answer from b"),
-        ("gone", document("b", SpeakerRoute(f"{WEB}/32", ("x",))), "a: gone"),
+        ("gone", document("b", SpeakerRoute(f"{WEB}/32", peers=("x",))), "a: gone"),
     ],
 )
 async def test_the_reason_after_the_timeout(
@@ -127,14 +136,16 @@ async def test_the_reason_after_the_timeout(
 
 async def test_it_does_not_wait_for_invisible_routes(autojump_clock: trio.testing.MockClock) -> None:
     began = trio.current_time()
-    client, speakers = command({"a": [RoutesDocument("a", False)], "b": [RoutesDocument("b", False)]})
+    client, speakers = command(
+        {"a": [RoutesDocument("a", visible=False)], "b": [RoutesDocument("b", visible=False)]}
+    )
     assert (await wait_for_others(client, speakers, 30)).fault == ROUTES_UNKNOWN
     assert await wait_for_withdrawal(client, speakers, 30) == ROUTES_UNKNOWN
     assert trio.current_time() - began < 1
 
 
 async def test_it_waits_until_no_peer_has_the_route(autojump_clock: trio.testing.MockClock) -> None:
-    route = SpeakerRoute(f"{WEB}/32", ("x",), ("x",))
+    route = SpeakerRoute(f"{WEB}/32", peers=("x",), graceful_shutdown=("x",))
     client, speakers = command({"a": [document("a", route), document("a")], "b": [document("b", route)]})
     assert await wait_for_withdrawal(client, speakers, 3) == ""
     client, speakers = command({"a": [document("a", route)]})
@@ -190,14 +201,14 @@ async def test_it_waits_until_all_established_sessions_announce_it_normally(
     client, speakers = node_a(
         (BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")),
         (PLACED, UP, document("a")),
-        (PLACED, UP, document("a", SpeakerRoute(web, ("x",), ("x",)))),
-        (PLACED, UP, document("a", SpeakerRoute(web, ("x",)))),
+        (PLACED, UP, document("a", SpeakerRoute(web, peers=("x",), graceful_shutdown=("x",)))),
+        (PLACED, UP, document("a", SpeakerRoute(web, peers=("x",)))),
     )
     assert await wait_for_return(client, speakers, 10) == ("x, y", "", pytest.approx(3 * POLL_INTERVAL))
 
 
 async def test_an_aggregate_is_normal_after_its_last_address() -> None:
-    shutdown = document("a", SpeakerRoute("198.51.100.0/24", ("x",), ("x",)))
+    shutdown = document("a", SpeakerRoute("198.51.100.0/24", peers=("x",), graceful_shutdown=("x",)))
     client, speakers = node_a((PLACED, UP, shutdown))
     assert (await wait_for_return(client, speakers, 10, ("198.51.100.7",))).fault == ""
     result = await wait_for_return(client, speakers, 0, ("198.51.101.7",))
@@ -216,7 +227,7 @@ async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None)
         ((PLACED, UP, document("a")), f"{WEB} is not yet announced to x", True),
         ((PLACED, DOWN, document("a")), "a has no established session with x, y", True),
         ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")), "does not know yet", True),
-        ((PLACED, UP, RoutesDocument("a", False)), ROUTES_UNKNOWN, False),
+        ((PLACED, UP, RoutesDocument("a", visible=False)), ROUTES_UNKNOWN, False),
         ("refused", "the speaker on a does not answer: refused", False),
     ],
 )

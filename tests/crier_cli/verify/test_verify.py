@@ -30,7 +30,7 @@ ADDRESS = "10.20.30.1"
 VIP = CheckedVip(Target("lan", "IPv4"), ADDRESS, 0.2)
 MACS = {name: f"02:00:00:00:00:0{number}" for number, name in enumerate(NODES, 1)}
 OWNER = NODES[0]
-GOOD = VipReport("", (MACS[OWNER],), 10, 10, 0.1)
+GOOD = VipReport(error="", macs=(MACS[OWNER],), queries=10, connected=10, gap=0.1)
 OTHER_HOST = "02:99:99:99:99:99"
 
 
@@ -47,11 +47,19 @@ def clients(*reports: VipReport, lan_error: str = "") -> list[Client]:
     [
         ((VipReport(), GOOD, GOOD), "ok", "iris1 answers and accepts connections, asked from iris2, iris3"),
         ((VipReport(), VipReport(queries=9), GOOD), "fail", "no host answers ARP queries from iris2"),
-        ((GOOD, VipReport("", (MACS[OWNER], OTHER_HOST), 9, 9), GOOD), "fail", f"{OTHER_HOST}, iris1"),
-        ((GOOD, GOOD, VipReport("", (MACS[OWNER],), 9, 0)), "fail", "accepts no connection from iris3"),
+        (
+            (GOOD, VipReport(error="", macs=(MACS[OWNER], OTHER_HOST), queries=9, connected=9), GOOD),
+            "fail",
+            f"{OTHER_HOST}, iris1",
+        ),
+        (
+            (GOOD, GOOD, VipReport(error="", macs=(MACS[OWNER],), queries=9, connected=0)),
+            "fail",
+            "accepts no connection from iris3",
+        ),
         ((GOOD,), "skipped", "there is no second node"),
     ],
-)  # fmt: skip
+)
 def test_the_lan_must_have_one_host_that_answers_and_accepts_connections(
     reports: tuple[VipReport, ...], state: str, text: str
 ) -> None:
@@ -84,7 +92,7 @@ def test_a_cluster_that_refuses_packet_sockets_is_no_failure() -> None:
 
 def test_a_node_from_which_the_service_does_not_answer_is_named() -> None:
     assert findings.check_service(VIP, clients(GOOD, GOOD)).state == "ok"
-    check = findings.check_service(VIP, clients(GOOD, VipReport("Connection refused")))
+    check = findings.check_service(VIP, clients(GOOD, VipReport(error="Connection refused")))
     assert (check.state, "no connection from iris2: Connection refused" in check.text) == ("fail", True)
 
 

@@ -8,7 +8,7 @@ from crier_cli.common.output import Output
 from crier_cli.why.command import Explanation, render
 
 
-def show(explanation: Explanation, how: Any = render) -> list[str]:
+def printed_lines(explanation: Explanation, how: Any = render) -> list[str]:
     stream = io.StringIO()
     out = Output(stream)
     how(SimpleNamespace(out=out, say=out.say, table=out.table), explanation)

@@ -56,7 +56,7 @@ def without_a_pod_on_the_owner() -> ClusterState:
 def sending(*, has_component: bool) -> ClusterState:
     """Return a cluster in which `web` asks for egress.  `has_component`: the speakers run with `--egress`."""
     state = with_web(cluster(), annotations={"crier.dev/egress": "true"}, selector={"app": "web"})
-    return change_documents(state, egress=EgressStatus(has_component))
+    return change_documents(state, egress=EgressStatus(enabled=has_component))
 
 
 def overwritten() -> ClusterState:
@@ -87,7 +87,12 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
     """Run `crier why web` on a client all of whose connections succeed."""
     service = state.services[KEY]
     own = [
-        LocalProbe(each, ClientLocation("10.20.30.9", "eth0"), None, (LanConnection("", each, 80, 3, 3),))
+        LocalProbe(
+            each,
+            ClientLocation("10.20.30.9", "eth0"),
+            answer=None,
+            connections=(LanConnection("", each, 80, sent=3, accepted=3),),
+        )
         for each in service.ingress_ips
     ]
     explanation = command.explain(state, service, {}, own)

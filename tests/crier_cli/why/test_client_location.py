@@ -15,27 +15,41 @@ from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import Explanation, explain
 from crier_cli.why.local_probes import confirm_with_kernel, try_closing
 from tests.crier.diagnosis.builders import with_host
-from tests.crier_cli.admission_states import CLIENTS, VIP, limited
+from tests.crier_cli.admission_states import CLIENTS, VIP, cluster_with_policies
 
 NODE_MAC, STRANGER, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30.50"
-STATE = with_host(limited(), "iris1", interfaces=(SpeakerInterface("eth0", True, NODE_MAC),))
+STATE = with_host(
+    cluster_with_policies(), "iris1", interfaces=(SpeakerInterface("eth0", up=True, mac=NODE_MAC),)
+)
 DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10.20.0.0/16", "eth0")
 BESIDE, FAR = ClientLocation(SOURCE, "eth0"), ClientLocation("192.168.1.5", doubt="it may have no way there")
 OPENS = "It works from this machine, as far as a handshake shows."
 OPENS_AND_CLOSES = "It works from this machine: connections open and close. No request was sent."
-NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
+NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
 
 
 @pytest.mark.parametrize(
     ("machine", "source", "interface", "is_doubted", "is_sent"),
     [
-        (Machine([DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
-        (Machine([LAN], [NODE_MAC], "127.0.0.1"), SOURCE, "eth0", False, True),  # kind
-        (Machine([DEFAULT, LAN], [STRANGER], "k8s.example.org"), SOURCE, "eth0", True, True),
-        (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),
-        (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
-        (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
-        (Machine([], api_host="10.20.31.101"), "", "", False, False),
+        (Machine(routes=[DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
+        (
+            Machine(routes=[LAN], neighbors=[NODE_MAC], api_host="127.0.0.1"),
+            SOURCE,
+            "eth0",
+            False,
+            True,
+        ),  # kind
+        (
+            Machine(routes=[DEFAULT, LAN], neighbors=[STRANGER], api_host="k8s.example.org"),
+            SOURCE,
+            "eth0",
+            True,
+            True,
+        ),
+        (Machine(routes=[DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),
+        (Machine(routes=[DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
+        (Machine(routes=[LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
+        (Machine(routes=[], api_host="10.20.31.101"), "", "", False, False),
     ],
 )
 def test_the_place(machine: Machine, source: str, interface: str, is_doubted: bool, is_sent: bool) -> None:
@@ -50,23 +64,27 @@ def test_the_place(machine: Machine, source: str, interface: str, is_doubted: bo
 def why(location: ClientLocation, accepted: int, *macs: str, asks: bool = True) -> Explanation:
     nodes = tuple("iris1" if mac == NODE_MAC else "" for mac in macs)
     answer = Answer(VIP, macs, nodes=nodes) if asks else None
-    own = LocalProbe(VIP, location, answer, (LanConnection("", VIP, 80, 3, accepted),))
+    own = LocalProbe(
+        VIP, location, answer=answer, connections=(LanConnection("", VIP, 80, sent=3, accepted=accepted),)
+    )
     return explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
 
 
 def test_the_node_that_answers_is_named() -> None:
-    found = why(BESIDE, 3, NODE_MAC)
-    assert (found.conclusion, found.remedy) == (OPENS, "")
-    assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [step.text for step in found.steps]
+    explanation = why(BESIDE, 3, NODE_MAC)
+    assert (explanation.conclusion, explanation.remedy) == (OPENS, "")
+    assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [step.text for step in explanation.steps]
 
 
 def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> None:
-    found = why(BESIDE, 3, NODE_MAC, STRANGER)
-    assert (found.healthy, found.grade) == (False, "seen")
-    assert f"iris1 and host {STRANGER}, which has no speaker, both answer" in found.conclusion
-    found = why(BESIDE, 3, STRANGER)
-    assert (found.healthy, found.grade) == (True, "possible"), "an access point may answer for the node"
-    assert f"{STRANGER} answers this machine, and is not a node" in found.conclusion
+    explanation = why(BESIDE, 3, NODE_MAC, STRANGER)
+    assert (explanation.healthy, explanation.grade) == (False, "seen")
+    assert f"iris1 and host {STRANGER}, which has no speaker, both answer" in explanation.conclusion
+    explanation = why(BESIDE, 3, STRANGER)
+    assert (explanation.healthy, explanation.grade) == (True, "possible"), (
+        "an access point may answer for the node"
+    )
+    assert f"{STRANGER} answers this machine, and is not a node" in explanation.conclusion
 
 
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
@@ -80,24 +98,26 @@ def test_a_machine_without_a_way_there_finds_no_fault() -> None:
 @pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
 def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -> None:
     state = with_host(STATE, "iris1", routes=routes)
-    own = LocalProbe(VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, 3),))
-    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
-    assert found.healthy, "this machine may have no way there"
-    assert (found.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
+    own = LocalProbe(
+        VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, sent=3),)
+    )
+    explanation = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert explanation.healthy, "this machine may have no way there"
+    assert (explanation.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
 
 
 def test_a_machine_outside_the_source_ranges_finds_no_fault() -> None:
-    state = limited(has_source_ranges=True, source_ranges=(CLIENTS,))
-    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3),))
+    state = cluster_with_policies(has_source_ranges=True, source_ranges=(CLIENTS,))
+    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, sent=3),))
     assert explain(state, state.services["default/web"], {}, [own]).healthy
 
 
 def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
-    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3, 3),))
-    found = explain(
-        STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]}, [own]
+    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, sent=3, accepted=3),))
+    explanation = explain(
+        STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, sent=3)]}, [own]
     )
-    assert found.conclusion == OPENS
+    assert explanation.conclusion == OPENS
 
 
 @pytest.mark.parametrize("error", [None, TimeoutError()])
@@ -112,17 +132,21 @@ async def test_it_works_from_here_only_if_programs_can_connect(
 
     monkeypatch.setattr(tcp_check, "connect", connect)
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",))
-    own = await confirm_with_kernel(LocalProbe(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 12, 12),)))
-    found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
-    assert found.healthy == (error is None)
-    assert ("route back to this machine" in found.conclusion) == (error is not None)
-    assert ("old MAC address" in found.conclusion) == (error is not None)
-    assert "admits only the cluster" not in found.conclusion, "its frames have passed"
+    own = await confirm_with_kernel(
+        LocalProbe(
+            VIP, BESIDE, answer=answer, connections=(LanConnection("", VIP, 80, sent=12, accepted=12),)
+        )
+    )
+    explanation = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+    assert explanation.healthy == (error is None)
+    assert ("route back to this machine" in explanation.conclusion) == (error is not None)
+    assert ("old MAC address" in explanation.conclusion) == (error is not None)
+    assert "admits only the cluster" not in explanation.conclusion, "its frames have passed"
 
 
 @pytest.mark.parametrize(("node", "has_moved"), [("iris1", False), ("iris3", True), ("", False)])
 def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, has_moved: bool) -> None:
-    own = LocalProbe(VIP, BESIDE, Answer(VIP, (NODE_MAC,), nodes=(node,)))
+    own = LocalProbe(VIP, BESIDE, answer=Answer(VIP, (NODE_MAC,), nodes=(node,)))
     assert explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own]).has_moved == has_moved
 
 
@@ -144,12 +168,16 @@ async def test_a_handshake_alone_is_not_enough(
     results = iter(answers)
     monkeypatch.setattr(tcp_check, "is_fin_acknowledged", close)
     state = with_host(STATE, "iris1", routes=(LAN,))
-    location = find_location(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
-    own = await try_closing(LocalProbe(VIP, location, connections=(LanConnection("", VIP, 80, 3, 3),)))
-    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
-    assert found.conclusion.startswith(verdict)
+    location = find_location(
+        state, Machine(routes=[KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE
+    )
+    own = await try_closing(
+        LocalProbe(VIP, location, connections=(LanConnection("", VIP, 80, sent=3, accepted=3),))
+    )
+    explanation = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert explanation.conclusion.startswith(verdict)
     path = "the SYN went to the router 10.20.0.1, and the reply came straight from iris1"
-    assert (path in found.conclusion, found.healthy) == (not all(answers), all(answers))
+    assert (path in explanation.conclusion, explanation.healthy) == (not all(answers), all(answers))
 
 
 @pytest.mark.parametrize(
@@ -165,10 +193,16 @@ def test_an_old_entry_of_the_neighbor_table_is_named(
     known: str, asks: bool, accepted: int, is_old: bool
 ) -> None:
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if asks else None
-    own = LocalProbe(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 3, accepted),), known_mac=known)
-    found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
-    assert (f"still had the MAC address of a former owner ({known})" in found.conclusion) == is_old
-    assert found.healthy != is_old
+    own = LocalProbe(
+        VIP,
+        BESIDE,
+        answer=answer,
+        connections=(LanConnection("", VIP, 80, sent=3, accepted=accepted),),
+        known_mac=known,
+    )
+    explanation = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+    assert (f"still had the MAC address of a former owner ({known})" in explanation.conclusion) == is_old
+    assert explanation.healthy != is_old
 
 
 def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:

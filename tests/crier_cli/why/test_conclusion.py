@@ -33,14 +33,18 @@ FAULTS = {
 
 def from_here(*accepted: int, answer: Answer | None = None) -> list[LocalProbe]:
     """Return a test in which the ports 80, 81 and so on have each accepted so many of 3 connections."""
-    connections = (LanConnection("", VIP, port, 3, count) for port, count in enumerate(accepted, 80))
-    return [LocalProbe(VIP, ClientLocation("10.20.31.9", "eth0"), answer, tuple(connections))]
+    connections = (
+        LanConnection("", VIP, port, sent=3, accepted=count) for port, count in enumerate(accepted, 80)
+    )
+    return [
+        LocalProbe(VIP, ClientLocation("10.20.31.9", "eth0"), answer=answer, connections=tuple(connections))
+    ]
 
 
 def verdict(state, own=(), tests=None) -> str:
-    found = explain(state, state.services["default/web"], tests or {}, own)
-    assert not found.healthy
-    return found.conclusion.partition(":")[0]
+    explanation = explain(state, state.services["default/web"], tests or {}, own)
+    assert not explanation.healthy
+    return explanation.conclusion.partition(":")[0]
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -61,13 +65,16 @@ def test_a_connection_proves_nothing_if_another_host_answers() -> None:
 
 def test_one_closed_port_of_two_is_a_part() -> None:
     assert verdict(HEALTHY, from_here(3, 0)) == "It works only in part"
-    ports = [LanConnection("iris1", VIP, 80, 3, 3), LanConnection("iris1", VIP, 81, 3, refused=3)]
+    ports = [
+        LanConnection("iris1", VIP, 80, sent=3, accepted=3),
+        LanConnection("iris1", VIP, 81, sent=3, refused=3),
+    ]
     assert verdict(HEALTHY, tests={"iris2": ports}) == "It works only in part"
 
 
 def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
     split = cluster(answering={VIP: ("iris1", "iris2")})
-    tests = {"iris3": [LanConnection("iris1", VIP, 80, 3, 3)]}
+    tests = {"iris3": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     assert verdict(split, tests=tests) == "Other nodes get through, but it has a fault"
     assert verdict(split, from_here(0), tests) == "It does not work"
 
@@ -78,16 +85,19 @@ def with_master(state):
 
 def test_a_node_without_a_speaker_is_no_fault() -> None:
     state = with_master(HEALTHY)
-    found = explain(state, WEB)
-    assert {step.state for step in found.steps} == {"ok"}
-    assert (found.nodes[-1].node, found.nodes[-1].objection) == ("master", "no speaker is meant to run there")
+    explanation = explain(state, WEB)
+    assert {step.state for step in explanation.steps} == {"ok"}
+    assert (explanation.nodes[-1].node, explanation.nodes[-1].objection) == (
+        "master",
+        "no speaker is meant to run there",
+    )
 
 
 def test_a_service_whose_only_pod_is_on_such_a_node_is_not_announced() -> None:
     state = with_master(cluster(local={"web": "master"}))
-    found = explain(state, state.services["default/web"])
-    assert found.conclusion.startswith("It does not work")
-    assert "master: no speaker is meant to run there" in found.conclusion
+    explanation = explain(state, state.services["default/web"])
+    assert explanation.conclusion.startswith("It does not work")
+    assert "master: no speaker is meant to run there" in explanation.conclusion
 
 
 def test_some_connections_that_work_make_a_part_whatever_else_fails() -> None:
@@ -110,7 +120,7 @@ def test_pods_of_which_only_some_answer_make_a_part(error: str, expected: str) -
     )
     state = with_why(HEALTHY, "iris1", connections=(Connection(VIP, 80, error="timeout"), *pods))
     assert verdict(state) == expected
-    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, 3, 1)]}
+    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=1)]}
     assert verdict(state, tests=some_syns) == "It works only in part"
 
 
@@ -128,8 +138,8 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
     state = with_host(HEALTHY, "iris1", routes=routes, gossip=(other_node,))
     claimed = tuple(change(vip, claimed_by=router) for vip in state.documents["iris1"].vips)
     state = with_why(state, "iris1", vips=claimed)
-    found = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
-    assert found.conclusion.startswith(
+    explanation = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
+    assert explanation.conclusion.startswith(
         "It works from this machine" if answers_for_nodes else "It does not work"
     )
 
@@ -142,9 +152,9 @@ def test_only_a_routed_client_tests_an_asymmetric_return_path(
     default: str, subnet: str, is_limited: bool
 ) -> None:
     routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
-    found = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
-    assert found.healthy
-    assert ("Not tested: clients behind a router" in found.conclusion) == is_limited
+    explanation = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
+    assert explanation.healthy
+    assert ("Not tested: clients behind a router" in explanation.conclusion) == is_limited
     untested = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {})
     assert untested.verdict == "unconfirmed"
     assert ("Not tested: clients behind a router" in untested.conclusion) == (default == "eth1")

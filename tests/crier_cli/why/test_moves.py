@@ -10,14 +10,21 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import KeepingStatus
 from crier.kube.model.endpoints import Endpoint
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import NODES, avoid, change_documents, cluster, cordon, fail_tests
+from tests.crier_cli.builders import (
+    NODES,
+    change_documents,
+    cluster,
+    cordon,
+    with_avoided_node,
+    with_failed_test_connections,
+)
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 TERMINATING = replace(endpoint("iris1", ready=False, serving=True), terminating=True)
 
 
 def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
-    state = change_documents(cluster(placed={"web": "iris1"}), keeping=KeepingStatus(True))
+    state = change_documents(cluster(placed={"web": "iris1"}), keeping=KeepingStatus(enabled=True))
     web = replace(state.services["default/web"], external_traffic_policy=policy)
     return replace(state, services={web.key: web}, slices=(slice_of("web", *pods),))
 
@@ -25,7 +32,7 @@ def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
 ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), endpoint("iris3"))
 CASES = {
     "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
-    "move to iris2 as soon as": fail_tests(cordon(SPREAD, "iris1"), "iris3"),
+    "move to iris2 as soon as": with_failed_test_connections(cordon(SPREAD, "iris1"), "iris3"),
     "but no other node can take over (iris2: it is cordoned, iris3: it is cordoned)": cordon(SPREAD, *NODES),
     "but the addresses stay until its pods terminate": cordon(on_iris1(endpoint("iris1")), "iris1"),
     "stay until a pod is ready elsewhere": cordon(on_iris1(TERMINATING, policy="Local"), "iris1"),
@@ -33,8 +40,10 @@ CASES = {
         TERMINATING, endpoint("iris2"), policy="Local"
     ),
     "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
-    "on iris2, but test connections through it fail": fail_tests(ELSEWHERE, "iris2"),
-    "on iris2, but a move there was undone, and it is avoided until 2027-": avoid(ELSEWHERE, "iris2"),
+    "on iris2, but test connections through it fail": with_failed_test_connections(ELSEWHERE, "iris2"),
+    "on iris2, but a move there was undone, and it is avoided until 2027-": with_avoided_node(
+        ELSEWHERE, "iris2"
+    ),
     "without connection persistence on iris1, iris2": change_documents(ELSEWHERE, keeping=KeepingStatus()),
 }
 

@@ -18,20 +18,20 @@ from crier.kube.model.service import ServicePort
 from crier_cli.why.client_location import Machine, find_location
 from crier_cli.why.command import Explanation, explain
 from tests.crier.diagnosis.builders import (
+    ESTABLISHED,
     TWO_NETWORKS,
-    UP,
     WEB,
     with_dead_node,
     with_host,
     with_service_ports,
     with_sessions,
 )
-from tests.crier_cli.admission_states import limited
+from tests.crier_cli.admission_states import cluster_with_policies
 from tests.crier_cli.builders import NODES, change_documents, cluster
 
 KEY, SECOND = "default/web", "10.20.30.2"
 BESIDE = ClientLocation("10.20.30.9", "eth0")
-NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, 3, 3)]}
+NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, sent=3, accepted=3)]}
 UDP_REPLIES, TCP_REPLIES = (ClientFlows(WEB, protocol, 80, replied=3) for protocol in ("UDP", "TCP"))
 ASYMMETRIC = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth1", "10.9.9.1")
 
@@ -43,7 +43,9 @@ def serving(*protocols: str, addresses: tuple[str, ...] = (WEB,)) -> ClusterStat
 
 
 def from_here(accepted: int, location: ClientLocation = BESIDE) -> LocalProbe:
-    return LocalProbe(WEB, location, None, (LanConnection("", WEB, 80, 3, accepted),))
+    return LocalProbe(
+        WEB, location, answer=None, connections=(LanConnection("", WEB, 80, sent=3, accepted=accepted),)
+    )
 
 
 def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explanation:
@@ -79,14 +81,18 @@ def test_only_proof_without_a_fault_works() -> None:
 def test_each_protocol_needs_proof(
     protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
 ) -> None:
-    found = why(serving(*protocols.split()), *own, **clients)
-    assert (found.verdict, found.conclusion.startswith("It works")) == (verdict, verdict == "works")
+    explanation = why(serving(*protocols.split()), *own, **clients)
+    assert (explanation.verdict, explanation.conclusion.startswith("It works")) == (
+        verdict,
+        verdict == "works",
+    )
 
 
 def test_each_address_needs_proof() -> None:
-    found = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
+    explanation = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
     assert (
-        found.conclusion == f"Not confirmed: this machine connects to it, but no client has tested {SECOND}"
+        explanation.conclusion
+        == f"Not confirmed: this machine connects to it, but no client has tested {SECOND}"
     )
 
 
@@ -97,13 +103,13 @@ def test_only_its_own_client_can_test_udp() -> None:
 @pytest.mark.parametrize("is_routed", [False, True])
 def test_a_udp_reply_on_an_asymmetric_return_path_is_no_proof(is_routed: bool) -> None:
     state = with_host(serving("UDP"), "iris1", routes=ASYMMETRIC)
-    found = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed, replied=3))
-    assert found.verdict == ("unconfirmed" if is_routed else "works")
+    explanation = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed=is_routed, replied=3))
+    assert explanation.verdict == ("unconfirmed" if is_routed else "works")
 
 
 def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
     state, routes = (
-        limited(),
+        cluster_with_policies(),
         (KernelRoute("10.20.31.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.31.1")),
     )
     for node in NODES:
@@ -113,9 +119,9 @@ def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
 
 def test_a_pool_in_no_subnet_is_the_first_line() -> None:
     state, routes = off_subnet()
-    location = find_location(state, Machine(routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
-    found = why(state, from_here(0, location))
-    assert found.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
+    location = find_location(state, Machine(routes=routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
+    explanation = why(state, from_here(0, location))
+    assert explanation.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
     assert f"over the LAN, but {WEB} is in no subnet" in why(state).conclusion
     assert why(state, from_here(3, location)).verdict == "works", "a router has a route for it"
 
@@ -127,20 +133,20 @@ def test_a_gateway_gives_the_nodes_its_subnet() -> None:
     assert {each.severity for each in diagnose(state) if each.check == "routes"} == {"ok"}
 
 
-@pytest.mark.parametrize("to_pod", [(), (Connection("10.1.0.1", 80, "iris3", "no answer"),)])
+@pytest.mark.parametrize("to_pod", [(), (Connection("10.1.0.1", 80, node="iris3", error="no answer"),)])
 def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Connection, ...]) -> None:
     state = with_dead_node("iris3", placed={"web": "iris1"})
     owner, *others = state.speakers
     state = replace(state, speakers=(replace(owner, why=WhyDocument("iris1", connections=to_pod)), *others))
-    found = why(state, from_here(2))
-    assert found.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
-    assert found.command == "kubectl describe node iris3"
-    assert not any("tcpdump" in step.remedy for step in found.steps)
+    explanation = why(state, from_here(2))
+    assert explanation.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
+    assert explanation.command == "kubectl describe node iris3"
+    assert not any("tcpdump" in step.remedy for step in explanation.steps)
 
 
 def test_a_dead_node_without_its_pods_does_not_appear() -> None:
-    found = why(with_dead_node("iris3", local={"web": "iris1"}), from_here(3))
-    assert (found.verdict, {step.state for step in found.steps}) == ("works", {"ok"})
+    explanation = why(with_dead_node("iris3", local={"web": "iris1"}), from_here(3))
+    assert (explanation.verdict, {step.state for step in explanation.steps}) == ("works", {"ok"})
 
 
 def test_the_return_path_of_another_service_does_not_appear() -> None:
@@ -155,15 +161,19 @@ def test_the_return_path_of_another_service_does_not_appear() -> None:
 def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     state = with_dead_node("iris3", placed={"web": "iris1"})
     members = tuple(change(each, away=each.name == "iris3") for each in state.documents["iris1"].members)
-    why_document = WhyDocument("iris1", connections=(Connection("10.1.0.1", 80, "iris3", "no answer"),))
+    why_document = WhyDocument(
+        "iris1", connections=(Connection("10.1.0.1", 80, node="iris3", error="no answer"),)
+    )
     running = change_documents(replace(state, speakers=state.speakers[:2]), members=members).speakers
     state = replace(state, speakers=(replace(running[0], why=why_document), running[1], state.speakers[2]))
     assert "iris3: answers on no port, only by ARP or NDP" in why(state).conclusion
 
 
 def test_replies_may_be_older_than_an_error_of_their_node() -> None:
-    found = why(with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES)
-    assert found.conclusion.startswith(
+    explanation = why(
+        with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES
+    )
+    assert explanation.conclusion.startswith(
         "Not confirmed: some clients get replies, but iris1: net.ipv4.ip_forward"
     )
 
@@ -174,7 +184,7 @@ def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
         key: replace(each, annotations={"metallb.io/allow-shared-ip": "a"})
         for key, each in state.services.items()
     }
-    state = with_sessions(replace(state, services=shares), **dict.fromkeys(NODES, UP))
+    state = with_sessions(replace(state, services=shares), **dict.fromkeys(NODES, ESTABLISHED))
     assert "has the policy Local, but no pod on iris2, iris3" in why(state).conclusion
 
 

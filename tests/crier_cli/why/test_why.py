@@ -29,9 +29,9 @@ from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
 from crier_cli.common.command import CliError, Exit
 from crier_cli.why.command import Explanation, explain, find_service, render_all
 from crier_cli.why.speaker_probes import add_result
-from tests.crier.diagnosis.builders import TWO_NETWORKS, policy, with_host
-from tests.crier_cli.builders import AT, change_documents, cluster, pod, taken
-from tests.crier_cli.why.rendering import show
+from tests.crier.diagnosis.builders import TWO_NETWORKS, network_policy, with_host
+from tests.crier_cli.builders import AT, assigned_event, change_documents, cluster, pod
+from tests.crier_cli.why.rendering import printed_lines
 from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, service, slice_of
 
 
@@ -164,7 +164,7 @@ def node_reason(**arguments: Any) -> str:
 def test_the_reason_for_the_node() -> None:
     placed = {"web": "iris2"}
     assert node_reason(placed=placed) == "iris2: the controller placed the addresses there"
-    history = taken("default/web", "iris1", "1"), taken("default/web", "iris2", "2")
+    history = assigned_event("default/web", "iris1", "1"), assigned_event("default/web", "iris2", "2")
     assert "moved there from iris1 at 2" in node_reason(placed=placed, events=history)
     assert "its speaker is not reachable" in node_reason(placed=placed, dead=["iris2"])
     assert "drains it" in node_reason(placed=placed, drains={"iris2": "*"})
@@ -199,7 +199,7 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
         for speaker in state.speakers:
             assert speaker.document
             here = speaker.node == owner
-            status = KubeProxyStatus(proxy if here else "works", AT)  # type: ignore[arg-type]
+            status = KubeProxyStatus(proxy if here else "works", at=AT)  # type: ignore[arg-type]
             document = msgspec.structs.replace(speaker.document, kube_proxy=status)
             why = WhyDocument(speaker.node, connections=connections if here else ())
             speakers.append(replace(speaker, document=document, why=why))
@@ -213,7 +213,7 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
     assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy
-    explained = tried("no answer within 1 s", "works", policy())
+    explained = tried("no answer within 1 s", "works", network_policy())
     assert explained.conclusion.startswith("It does not work: NetworkPolicy default/closed admits no client")
     assert explained.command == "kubectl -n default edit networkpolicy closed"
     assert broken.conclusion.startswith(f"It does not work: {owner}: its kube-proxy does not answer")
@@ -240,7 +240,7 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
 def test_a_fault_of_50_services_is_named_for_each() -> None:
     state = cluster({f"s{n}": (f"10.20.30.{n + 1}",) for n in range(50)})
     services = {key: replace(each, selector={"app": "web"}) for key, each in state.services.items()}
-    state = replace(state, services=services, surroundings=Surroundings(policies=(policy(),)))
+    state = replace(state, services=services, surroundings=Surroundings(policies=(network_policy(),)))
     for each in services.values():
         assert "NetworkPolicy default/closed admits no client" in explain(state, each).conclusion
 
@@ -343,7 +343,7 @@ def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None
     services = {
         key: replace(each, annotations={**each.annotations, **wrong}) for key, each in state.services.items()
     }
-    state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", AT))
+    state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", at=AT))
     state = with_host(state, "iris1", kube_proxy="iptables")
     remedies = {step.step: step.remedy for step in explain(state, services["default/b"]).steps}
     assert remedies["annotations"].endswith("edit service b")
@@ -352,14 +352,21 @@ def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None
 
 def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
     addresses = "10.20.30.1", "10.20.30.2"
-    state = cluster({"web": addresses}, placed={"web": "iris1"}, events=(taken("default/web", "iris1", "1"),))
-    tests = {"iris2": [LanConnection("iris1", each, 80, 3, 3) for each in addresses]}
+    state = cluster(
+        {"web": addresses}, placed={"web": "iris1"}, events=(assigned_event("default/web", "iris1", "1"),)
+    )
+    tests = {"iris2": [LanConnection("iris1", each, 80, sent=3, accepted=3) for each in addresses]}
     here = ClientLocation("10.20.30.9", "eth0")
-    own = [LocalProbe(each, here, None, (LanConnection("", each, 80, 3, 3),)) for each in addresses]
-    hinted = change_documents(state, keeping=lambda node: KeepingStatus(True, f"a reason of {node}"))
+    own = [
+        LocalProbe(each, here, answer=None, connections=(LanConnection("", each, 80, sent=3, accepted=3),))
+        for each in addresses
+    ]
+    hinted = change_documents(
+        state, keeping=lambda node: KeepingStatus(enabled=True, problem=f"a reason of {node}")
+    )
     for each in (state, hinted):
         explanation = explain(each, each.services["default/web"], tests, own)
-        short, wide = show(explanation), show(explanation, render_all)
+        short, wide = printed_lines(explanation), printed_lines(explanation, render_all)
         assert short[0] == wide[0] == "It works from this machine, as far as a handshake shows."
         assert len(short) <= 10 < len(wide)
         assert short[-1].endswith("crier why default/web -o wide")
@@ -368,8 +375,8 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
 
 def test_the_short_form_has_every_step_that_fails() -> None:
     state = cluster(placed={"web": "iris1"})
-    tests = {"iris2": [LanConnection(f"n{number}", "10.20.30.1", 80, 3) for number in range(9)]}
-    lines = show(explain(state, state.services["default/web"], tests))
+    tests = {"iris2": [LanConnection(f"n{number}", "10.20.30.1", 80, sent=3) for number in range(9)]}
+    lines = printed_lines(explain(state, state.services["default/web"], tests))
     assert sum("answers no connections" in line for line in lines) == 9
 
 
@@ -377,6 +384,6 @@ def test_a_test_of_the_ports_that_got_no_answer_is_named() -> None:
     state = cluster(placed={"web": "iris1"})
     owner, *others = state.speakers
     state = replace(state, speakers=(add_result(owner, None, "no answer within 10 s"), *others))
-    lines = show(explain(state, state.services["default/web"]))
+    lines = printed_lines(explain(state, state.services["default/web"]))
     assert lines[0].startswith("Not confirmed: a node answers")
     assert any("iris1 has not tested its ports: no answer within 10 s" in line for line in lines)

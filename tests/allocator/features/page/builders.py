@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 from crier.diagnosis.overview import Overview, overview
-from tests.crier_cli.builders import cluster, taken
+from tests.crier_cli.builders import assigned_event, cluster
 
 
-def busy() -> Overview:
+def overview_with_a_move() -> Overview:
     owner = overview(cluster()).vips[0].owner
     events = (
-        taken("default/web", "iris1", "2027-01-15T07:50:00Z"),
-        taken("default/web", owner, "2027-01-15T07:55:00Z"),
+        assigned_event("default/web", "iris1", "2027-01-15T07:50:00Z"),
+        assigned_event("default/web", owner, "2027-01-15T07:55:00Z"),
     )
-    found = overview(cluster(dead=["iris2"], events=events))
-    return replace(found, at="2027-01-15T08:00:00Z")
+    summary = overview(cluster(dead=["iris2"], events=events))
+    return replace(summary, at="2027-01-15T08:00:00Z")

@@ -16,7 +16,7 @@ from allocator.features.page import html
 from crier.diagnosis.lines import FamilyLine
 from crier.diagnosis.overview import Overview, Problem
 from tests.allocator.features.page.browser import BROWSER
-from tests.allocator.features.page.builders import busy
+from tests.allocator.features.page.builders import overview_with_a_move
 from tests.tools.waiting import PATIENCE
 
 pytestmark = pytest.mark.system
@@ -40,7 +40,7 @@ document.body.textContent = JSON.stringify({ width: page.documentElement.scrollW
 
 def crowded() -> Overview:
     """Return a cluster with long names, addresses and texts in every part of the page."""
-    usual = busy()
+    usual = overview_with_a_move()
     address, service = "2001:db8:1234:5678:9abc:def0:1234:5678", f"{'n' * 40}/{'s' * 63}"
     shares = dict.fromkeys((LONG, "iris1", "iris2", "iris3"), 0.25)
     vip = replace(usual.vips[0], address=address, services=(service,), owner=LONG, shares=shares)

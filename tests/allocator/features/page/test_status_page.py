@@ -30,7 +30,7 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.service import Service
 from crier.ops.http.server import REQUEST_TIMEOUT
-from tests.allocator.features.page.builders import busy
+from tests.allocator.features.page.builders import overview_with_a_move
 from tests.crier_cli.builders import cluster
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster
@@ -72,51 +72,51 @@ class Reader(HTMLParser):
 
 
 def test_the_page_shows_the_cluster() -> None:
-    found = Reader(html.page(busy(), "0.1.0"))
-    words = " ".join(found.words)
+    parsed_page = Reader(html.page(overview_with_a_move(), "0.1.0"))
+    words = " ".join(parsed_page.words)
     for text in ("10.20.30.1", "default/web", "iris1", "iris2", "dead", "10.20.30.0/24", "problem", "leader"):
         assert text in words, text
-    assert not found.inside, "every element is closed"
+    assert not parsed_page.inside, "every element is closed"
 
 
 def test_a_hint_is_not_a_problem() -> None:
     hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
-    page = html.page(replace(busy(), problems=(hint,)), "1")
+    page = html.page(replace(overview_with_a_move(), problems=(hint,)), "1")
     assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
-    page = html.page(replace(busy(), problems=(warning, hint)), "1")
+    page = html.page(replace(overview_with_a_move(), problems=(warning, hint)), "1")
     assert re.findall(r"(Problems|Hints) <small>(\d)", page) == [("Problems", "1"), ("Hints", "1")]
 
 
 def test_the_page_shows_the_connections_of_each_node() -> None:
-    page = html.page(busy(), "1", connections={"iris1": 1234, "iris3": 0})
+    page = html.page(overview_with_a_move(), "1", connections={"iris1": 1234, "iris3": 0})
     assert re.findall(r'data-head="Connections"[^>]*>([^<]*)', page) == ["1,234", "–", "0"]
 
 
 def test_the_page_is_accessible() -> None:
-    found = Reader(html.page(busy(), "0.1.0"))
-    assert next(found.all("html"))["lang"] == "en"
-    tables = sum(1 for _ in found.all("table"))
+    parsed_page = Reader(html.page(overview_with_a_move(), "0.1.0"))
+    assert next(parsed_page.all("html"))["lang"] == "en"
+    tables = sum(1 for _ in parsed_page.all("table"))
     assert tables >= 4
-    assert next(found.all("input"))["aria-label"]
-    assert sum(1 for _ in found.all("caption")) == tables
-    assert all(cell.get("scope") == "col" for cell in found.all("th"))
-    assert all(meter["aria-label"] for meter in found.all("meter"))
-    pictures = list(found.all("svg"))
+    assert next(parsed_page.all("input"))["aria-label"]
+    assert sum(1 for _ in parsed_page.all("caption")) == tables
+    assert all(cell.get("scope") == "col" for cell in parsed_page.all("th"))
+    assert all(meter["aria-label"] for meter in parsed_page.all("meter"))
+    pictures = list(parsed_page.all("svg"))
     assert pictures
     assert all(item["role"] == "img" and item["aria-label"] for item in pictures)
-    assert sum(1 for _ in found.all("h1")) == 1
+    assert sum(1 for _ in parsed_page.all("h1")) == 1
 
 
 def test_the_policy_allows_only_the_own_style_and_script() -> None:
-    found = Reader(html.page(busy(), "0.1.0"))
+    parsed_page = Reader(html.page(overview_with_a_move(), "0.1.0"))
     policy = dict(html.headers())["content-security-policy"]
     for tag in ("style", "script"):
-        (text,) = ("".join(found.raw[tag]),)
+        (text,) = ("".join(parsed_page.raw[tag]),)
         digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
         assert f"{tag}-src 'sha256-{digest}'" in policy
     assert "default-src 'none'" in policy
     assert "unsafe" not in policy
-    for _, attributes in found.elements:
+    for _, attributes in parsed_page.elements:
         assert not [name for name in attributes if name.startswith("on") or name == "style"]
         for name in ("src", "href"):
             assert not (attributes.get(name) or "").startswith(("http", "//")), (
@@ -141,7 +141,7 @@ HOSTILE = st.text(max_size=30) | st.sampled_from(
 @settings(max_examples=60)
 @given(HOSTILE, HOSTILE, HOSTILE)
 def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> None:
-    usual = busy()
+    usual = overview_with_a_move()
     tame = [tag for tag, _ in Reader(html.page(named(usual, "a", "b", "c"), "1")).elements]
     page = html.page(named(usual, one, two, three), "1")
     assert "\u202e" not in page
@@ -193,41 +193,41 @@ def test_contrast(mode: str) -> None:
 
 
 def test_the_timeline_shows_every_announcement() -> None:
-    found = busy()
+    summary = overview_with_a_move()
     now = 1_800_000_000.0
-    (row,) = find_announcements(found, now).values()
+    (row,) = find_announcements(summary, now).values()
     assert [item.end - item.begin for item in row] == [300.0, 300.0]
     assert row[-1].end == now
-    drawn = draw(found, {})
+    drawn = draw(summary, {})
     assert drawn.count("<rect") == 2 * drawn.count("<svg") == 4, "for a wide and for a narrow screen"
-    assert draw(replace(found, moves=()), {}) == ""
+    assert draw(replace(summary, moves=()), {}) == ""
 
 
 def test_the_timeline_shows_when_no_node_served() -> None:
-    found = busy()
+    summary = overview_with_a_move()
     now = 1_800_000_000.0
 
     def row(begin: str, end: str) -> list[tuple[str, float]]:
         outage = Outage("default/web", f"2027-01-15T07:{begin}:00Z", end and f"2027-01-15T07:{end}:00Z", "")
-        (announcements,) = find_announcements(replace(found, outages=(outage,)), now).values()
+        (announcements,) = find_announcements(replace(summary, outages=(outage,)), now).values()
         return [(each.node, (each.end - each.begin) / 60) for each in announcements]
 
-    last = found.moves[0].node
+    last = summary.moves[0].node
     assert row("52", "55") == [("iris1", 2), ("", 3), (last, 5)]
     assert row("57", "58") == [("iris1", 5), (last, 2), ("", 1), (last, 2)]
     assert row("58", "") == [("iris1", 5), (last, 3), ("", 2)]
-    still = replace(found, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
+    still = replace(summary, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
     (announcements,) = find_announcements(still, now).values()
-    assert [each.node for each in announcements] == [found.vips[0].owner, ""]
+    assert [each.node for each in announcements] == [summary.vips[0].owner, ""]
     assert "no node" in draw(still, {})
 
 
 def test_many_vips_are_in_groups_and_can_be_filtered() -> None:
-    few = Reader(html.page(busy(), "1"))
+    few = Reader(html.page(overview_with_a_move(), "1"))
     assert "hidden" in next(item for item in few.all("p") if item.get("id") == "find")
     services = {f"s{number:03}": (f"10.20.30.{number}",) for number in range(100)}
-    found = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
-    many = Reader(html.page(found, "1"))
+    summary = overview(cluster(services, answering={f"10.20.30.{number}": () for number in range(3)}))
+    many = Reader(html.page(summary, "1"))
     assert "hidden" not in next(item for item in many.all("p") if item.get("id") == "find")
     groups = [item["id"] for item in many.all("details") if (item["id"] or "").startswith("vips-")]
     assert groups[0] == "vips-unanswered-default", "what is broken comes first"

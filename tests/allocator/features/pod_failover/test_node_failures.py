@@ -26,12 +26,12 @@ NAMES: Final = ("a", "b", "c", "d", "e", "f")
 
 def evidence(*reporters: str, down: tuple[str, ...] = ("f",), at: float = NOW, **changes: Any) -> Evidence:
     """Return the evidence of a cluster with six nodes, of which these report others as down."""
-    found = Evidence(
+    reported = Evidence(
         reports={name: dict.fromkeys(down, at) for name in reporters},
         speakers=len(NAMES),
         nodes=dict.fromkeys(NAMES, True),
     )
-    return replace(found, **changes)
+    return replace(reported, **changes)
 
 
 def failed(found: Evidence, max_nodes_down: int = 3, now: float = NOW) -> tuple[str, ...]:
@@ -57,11 +57,11 @@ def cut_off(count: int, side: set[str], *, are_old: bool = False) -> Evidence:
 
 
 def test_in_a_large_cluster_few_speakers_report_a_node_until_it_returns() -> None:
-    found = cut_off(200, {f"n{number}" for number in range(1, 200)})
-    assert sum(map(len, found.reports.values())) == 30
-    assert failed(found) == ("n0",)
-    assert decide(replace(found, handled={"n0"}), 3, NOW + 100) == Decision()
-    assert decide(replace(found, handled={"n0"}, reports={}), 3, NOW).make_ready == ("n0",)
+    reported = cut_off(200, {f"n{number}" for number in range(1, 200)})
+    assert sum(map(len, reported.reports.values())) == 30
+    assert failed(reported) == ("n0",)
+    assert decide(replace(reported, handled={"n0"}), 3, NOW + 100) == Decision()
+    assert decide(replace(reported, handled={"n0"}, reports={}), 3, NOW).make_ready == ("n0",)
 
 
 @pytest.mark.parametrize("are_old", [False, True])
@@ -98,9 +98,9 @@ def test_old_reports_and_reports_from_the_future_do_not_count() -> None:
 
 
 def test_reports_about_different_failures_are_not_added() -> None:
-    found = evidence("a", "b", "c", "d")
+    reported = evidence("a", "b", "c", "d")
     stale = {"f": NOW - MAX_TIME_DIFFERENCE - 1}
-    assert failed(replace(found, reports={**found.reports, "d": stale})) == ()
+    assert failed(replace(reported, reports={**reported.reports, "d": stale})) == ()
 
 
 def test_nodes_that_kubernetes_knows_to_be_down_are_left_to_kubernetes() -> None:
@@ -185,13 +185,13 @@ class Cluster:
         for name, node in self.nodes.items():
             if node.powered and node.gossips:
                 self.run_speaker(name, node)
-        found = Evidence(
+        reported = Evidence(
             reports={name: node.lease for name, node in self.nodes.items()},
             speakers=len(self.names),
             nodes=dict.fromkeys(self.names, True),
             handled=frozenset(self.handled),
         )
-        decision = decide(found, 3, self.now)
+        decision = decide(reported, 3, self.now)
         self.failed += decision.make_unready
         self.handled = self.handled.union(decision.make_unready) - set(decision.make_ready)
 

@@ -37,7 +37,7 @@ from crier.kube.transport import Stream, Transport
 from crier.kube.watch import Mirror, watch
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
-from tests.allocator.fakes import Leads, Mortal
+from tests.allocator.fakes import DyingTransport, FixedElection
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
@@ -131,11 +131,11 @@ async def open_world() -> AsyncIterator[World]:
 
 @asynccontextmanager
 async def running(
-    world: World, leads: Leads | None = None, api: Api | None = None
+    world: World, leads: FixedElection | None = None, api: Api | None = None
 ) -> AsyncIterator[PodFailover]:
     failover = PodFailover(api or Api(world.cluster.api.transport), SETTINGS)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(failover.run, leads or Leads())
+        nursery.start_soon(failover.run, leads or FixedElection())
         yield failover
         nursery.cancel_scope.cancel()
 
@@ -204,7 +204,7 @@ async def test_too_many_dead_nodes_are_only_reported() -> None:
 
 @on_virtual_clock
 async def test_a_standby_acts_if_the_leader_does_not() -> None:
-    async with open_world() as world, running(world, Leads(leading=False, leader="other")):
+    async with open_world() as world, running(world, FixedElection(leading=False, leader="other")):
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
 
@@ -218,7 +218,7 @@ async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch
         conditions = [{"type": "Ready", "status": "True"}]
         status = {"status": {"conditions": conditions}}
         await world.cluster.api.patch(PODS, "leader", status, namespace=SYSTEM, subresource="status")
-        async with running(world, Leads(leading=False, leader="leader")):
+        async with running(world, FixedElection(leading=False, leader="leader")):
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False", "False")
 
@@ -270,7 +270,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
             for name in ("web-0", "web-1"):
                 await world.set_ready(name, "True")
             await world.report(NAMES)
-            transport = Mortal(world.cluster.access, lives, applied=applied)
+            transport = DyingTransport(world.cluster.access, lives, applied=applied)
             async with running(world, api=Api(transport)) as first:
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: transport.died.is_set() or first.handled)  # noqa: B023
@@ -301,7 +301,7 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies
     async with open_world() as world:
         left_unready = 0
         for lives in itertools.count(1):
-            transport = Mortal(world.cluster.access, lives, applied=applied)
+            transport = DyingTransport(world.cluster.access, lives, applied=applied)
             async with running(world, api=Api(transport)) as first:
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: transport.died.is_set() or first.handled)  # noqa: B023
@@ -361,7 +361,7 @@ async def test_a_new_controller_respects_the_decisions_of_kubernetes_and_the_kub
 async def test_a_standby_undoes_the_work_of_a_leader_that_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node returns while the standby still leaves the work to the leader."""
     monkeypatch.setattr(pod_failover, "STANDBY_DELAY", 10.0)
-    async with open_world() as world, running(world, Leads(leading=False, leader="other")) as standby:
+    async with open_world() as world, running(world, FixedElection(leading=False, leader="other")) as standby:
         await world.cluster.rest()
         await leave_pods_unready(world)
         await until(lambda: standby._decide().make_unready)
@@ -422,7 +422,7 @@ async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone() -> No
         await world.report(("a", "b", "c"), "a", age=REPORT_LIFETIME + 1)
         before = dict(world.pods.objects)
         for lives in itertools.count(1):
-            transport = Mortal(world.cluster.access, lives, applied=True)
+            transport = DyingTransport(world.cluster.access, lives, applied=True)
             async with running(world, api=Api(transport)) as failover:
                 mirrors = (failover._nodes, failover._reports, failover._speakers)
                 await until(lambda: transport.died.is_set() or all(one.connected for one in mirrors))  # noqa: B023

@@ -95,22 +95,22 @@ def test_any_bytes_give_an_object_or_a_known_error(decode: Callable[[bytes], obj
 
 
 def test_defaults_of_a_peer() -> None:
-    found = peer()
-    assert (found.asn, found.peer_asn, found.port) == (64500, 64501, 179)
-    assert (found.hold_time, found.keepalive_time, found.connect_time) == (90, None, None)
-    assert (found.versions, found.waiting) == (frozenset({4}), ())
+    bgp_peer = peer()
+    assert (bgp_peer.asn, bgp_peer.peer_asn, bgp_peer.port) == (64500, 64501, 179)
+    assert (bgp_peer.hold_time, bgp_peer.keepalive_time, bgp_peer.connect_time) == (90, None, None)
+    assert (bgp_peer.versions, bgp_peer.waiting) == (frozenset({4}), ())
 
 
 def test_all_fields_of_a_peer() -> None:
-    found = peer(
+    bgp_peer = peer(
         peerASN=0, dynamicASN="external", localASN=65000, holdTime="30.9s", keepaliveTime="10s",
         connectTime="1m5s", routerID="10.0.0.1", bfdProfile="fast", dualStackAddressFamily=True,
     )  # fmt: skip
-    assert (found.asn, found.peer_asn) == (65000, "external")
-    assert (found.hold_time, found.keepalive_time, found.connect_time) == (30, 10, 65)
-    assert str(found.router_id) == "10.0.0.1"
-    assert found.bfd == BfdProfile(name="fast")
-    assert found.versions == {4, 6}
+    assert (bgp_peer.asn, bgp_peer.peer_asn) == (65000, "external")
+    assert (bgp_peer.hold_time, bgp_peer.keepalive_time, bgp_peer.connect_time) == (30, 10, 65)
+    assert str(bgp_peer.router_id) == "10.0.0.1"
+    assert bgp_peer.bfd == BfdProfile(name="fast")
+    assert bgp_peer.versions == {4, 6}
 
 
 @pytest.mark.parametrize(
@@ -123,8 +123,8 @@ def test_all_fields_of_a_peer() -> None:
     ],
 )
 def test_a_missing_timer_follows_from_the_other(spec: dict[str, Any], timers: tuple[int, int | None]) -> None:
-    found = peer(**spec)
-    assert (found.hold_time, found.keepalive_time) == timers
+    bgp_peer = peer(**spec)
+    assert (bgp_peer.hold_time, bgp_peer.keepalive_time) == timers
 
 
 def test_all_errors_are_reported_without_the_password() -> None:
@@ -148,8 +148,8 @@ def test_a_password_from_a_file_ends_before_the_line_break(end: str) -> None:
 
 
 def test_a_peer_waits_for_missing_objects() -> None:
-    found = peer(bfdProfile="slow", passwordSecret={"name": "s"})
-    assert found.waiting == (
+    bgp_peer = peer(bfdProfile="slow", passwordSecret={"name": "s"})
+    assert bgp_peer.waiting == (
         "peer p referencing non existing bfd profile slow: until it exists, BFD uses the default values",
         (
             'parsing peer p secret ref not found for peer config "lb"/"p"\n'
@@ -159,8 +159,8 @@ def test_a_peer_waits_for_missing_objects() -> None:
 
 
 def test_a_password_from_a_secret() -> None:
-    found = peer(secret(password=b"key"), passwordSecret={"name": "s"})
-    assert (found.password, found.waiting) == (b"key", ())
+    bgp_peer = peer(secret(password=b"key"), passwordSecret={"name": "s"})
+    assert (bgp_peer.password, bgp_peer.waiting) == (b"key", ())
 
 
 def test_a_secret_that_another_program_reads_may_be_missing_here() -> None:
@@ -171,8 +171,8 @@ def test_a_secret_that_another_program_reads_may_be_missing_here() -> None:
 
 def test_an_empty_password_is_no_password() -> None:
     assert peer(password="").password is None
-    found = peer(secret(password=b""), passwordSecret={"name": "s"})
-    assert (found.password, found.waiting) == (None, ())
+    bgp_peer = peer(secret(password=b""), passwordSecret={"name": "s"})
+    assert (bgp_peer.password, bgp_peer.waiting) == (None, ())
 
 
 @pytest.mark.parametrize(
@@ -196,8 +196,8 @@ def test_an_empty_password_is_no_password() -> None:
     ],
 )
 def test_an_unusable_secret_affects_only_its_peer(secrets: dict[str, Secret], fault: str) -> None:
-    found = peer(secrets, passwordSecret={"name": "s"})
-    assert (found.password, found.waiting) == (None, (fault,))
+    bgp_peer = peer(secrets, passwordSecret={"name": "s"})
+    assert (bgp_peer.password, bgp_peer.waiting) == (None, (fault,))
 
 
 # -- BGPAdvertisement

@@ -212,9 +212,9 @@ def test_pool_overlaps_and_pool_index(spans: list[tuple[int, int]], probe: int) 
     index = PoolIndex(strict(read_pools(objects)))
     address = ip_address(f"192.0.2.{probe}")
     expected = [name for name, pool in index.pools.items() if any(address in each for each in pool.networks)]
-    found = index.locate(address)
-    assert [found.name] if found else expected == []
-    assert (found.name if found else None) == (expected[0] if expected else None)
+    owning_pool = index.locate(address)
+    assert [owning_pool.name] if owning_pool else expected == []
+    assert (owning_pool.name if owning_pool else None) == (expected[0] if expected else None)
 
 
 @given(st.integers(0, 2**12 - 1), st.integers(20, 32))
@@ -264,8 +264,8 @@ def test_an_address_belongs_to_the_pool_that_has_it_for_the_longest_time(
             for number, (start, more, month) in enumerate(spans)
             if start <= host <= start + more
         ]
-        found = index.locate(ip_address(f"192.0.2.{host}"))
-        assert (found and found.name) == (f"p{min(holders)[1]}" if holders else None)
+        owning_pool = index.locate(ip_address(f"192.0.2.{host}"))
+        assert (owning_pool and owning_pool.name) == (f"p{min(holders)[1]}" if holders else None)
     claimed = [host for start, more, _ in spans for host in range(start, start + more + 1)]
     assert bool(problems) is (len(claimed) != len(set(claimed)))
 

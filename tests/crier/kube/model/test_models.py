@@ -142,8 +142,8 @@ WEB: Final = {
 
 
 def test_all_fields_of_a_service() -> None:
-    found = Service.decode(encode(WEB))
-    assert found == Service(
+    service = Service.decode(encode(WEB))
+    assert service == Service(
         namespace="shop",
         name="web",
         uid="u",
@@ -162,9 +162,9 @@ def test_all_fields_of_a_service() -> None:
         resource_version="7",
         created="2026-01-01T00:00:00Z",
     )
-    assert (found.key, found.is_local, found.is_load_balancer) == ("shop/web", True, True)
-    assert found.annotation("address-pool") == "old"
-    assert found.annotation("loadBalancerIPs") == ""
+    assert (service.key, service.is_local, service.is_load_balancer) == ("shop/web", True, True)
+    assert service.annotation("address-pool") == "old"
+    assert service.annotation("loadBalancerIPs") == ""
 
 
 def test_programs_keep_little_of_what_users_write() -> None:
@@ -208,20 +208,20 @@ def test_programs_keep_little_of_what_users_write() -> None:
 
 
 def test_the_current_annotation_prefix_overrides_the_old_one() -> None:
-    found = Service(
+    service = Service(
         namespace="n",
         name="s",
         annotations={"metallb.io/address-pool": "", "metallb.universe.tf/address-pool": "old"},
     )
-    assert found.annotation("address-pool") == ""
+    assert service.annotation("address-pool") == ""
 
 
 def test_a_service_without_cluster_ips() -> None:
-    found = Service.decode(
+    service = Service.decode(
         encode({"metadata": {"name": "s", "namespace": "n"}, "spec": {"clusterIP": "10.0.0.1"}})
     )
-    assert found.cluster_ips == ("10.0.0.1",)
-    assert (found.type, found.ip_family_policy, found.ingress_ips) == ("ClusterIP", "SingleStack", ())
+    assert service.cluster_ips == ("10.0.0.1",)
+    assert (service.type, service.ip_family_policy, service.ingress_ips) == ("ClusterIP", "SingleStack", ())
 
 
 def test_all_fields_of_a_node() -> None:
@@ -238,10 +238,10 @@ def test_all_fields_of_a_node() -> None:
             ],
         },
     }
-    found = Node.decode(encode(body))
-    assert (found.network_unavailable, found.excluded, found.internal_ips) == (True, True, ("10.0.0.1",))
+    node = Node.decode(encode(body))
+    assert (node.network_unavailable, node.excluded, node.internal_ips) == (True, True, ("10.0.0.1",))
     body["status"]["conditions"][0]["lastHeartbeatTime"] = "2026-01-01T00:00:00Z"  # type: ignore[index]
-    assert Node.decode(encode(body)) == found, "a heartbeat is no news"
+    assert Node.decode(encode(body)) == node, "a heartbeat is no news"
 
 
 @pytest.mark.parametrize(
@@ -260,7 +260,7 @@ def test_endpoint_conditions(conditions: dict[str, Any] | None, expected: tuple[
     endpoint = {"addresses": ["10.1.0.1"], "nodeName": "n1"} | (
         {} if conditions is None else {"conditions": conditions}
     )
-    found = EndpointSlice.decode(
+    endpoint_slice = EndpointSlice.decode(
         encode(
             {
                 "metadata": {
@@ -273,17 +273,17 @@ def test_endpoint_conditions(conditions: dict[str, Any] | None, expected: tuple[
             }
         )
     )
-    assert found.service_key == "shop/web"
-    assert found.endpoints == (Endpoint(("10.1.0.1",), "n1", *expected),)
-    assert found.ports == (EndpointPort("http", "TCP", 8080),)
+    assert endpoint_slice.service_key == "shop/web"
+    assert endpoint_slice.endpoints == (Endpoint(("10.1.0.1",), "n1", *expected),)
+    assert endpoint_slice.ports == (EndpointPort("http", "TCP", 8080),)
 
 
 def test_the_repr_of_a_secret_hides_its_data() -> None:
     body = {"metadata": {"name": "m", "namespace": "n"}, "data": {"secretkey": "aHVzaCBodXNo"}}
-    found = Secret.decode(encode(body))
-    assert found.data["secretkey"] == b"hush hush"
-    assert "hush" not in repr(found)
-    assert "aHVz" not in repr(found)
+    secret = Secret.decode(encode(body))
+    assert secret.data["secretkey"] == b"hush hush"
+    assert "hush" not in repr(secret)
+    assert "aHVz" not in repr(secret)
     with pytest.raises(DecodeError, match=r"^data\.secretkey is not base64$"):
         Secret.decode(encode(body | {"data": {"secretkey": "not base64!"}}))
 
@@ -308,11 +308,11 @@ def test_result_of_conditions(conditions: list[Condition], expected: tuple[Resul
 
 
 def test_a_pool_with_an_incomplete_status() -> None:
-    found = PoolObject.decode(
+    pool = PoolObject.decode(
         encode({"metadata": {"name": "p", "namespace": "n"}, "spec": {}, "status": {"assignedIPv4": 1}})
     )
-    assert found.counters is not None
-    assert found.counters.available_ipv6 == -1, "what is missing equals no count, so it is written"
+    assert pool.counters is not None
+    assert pool.counters.available_ipv6 == -1, "what is missing equals no count, so it is written"
     assert PoolObject.decode(encode({"metadata": {"name": "p", "namespace": "n"}})).counters is None
 
 

@@ -27,21 +27,21 @@ def decoded(annotation: str) -> Node:
     ],
 )
 def test_the_annotation_names_addresses_or_all(annotation: str, drained: set[str]) -> None:
-    found = decoded(annotation)
-    assert (set(found.drained), found.drain_fault) == (drained, "")
+    node = decoded(annotation)
+    assert (set(node.drained), node.drain_fault) == (drained, "")
 
 
 def test_an_invalid_entry_is_reported_and_the_others_count() -> None:
-    found = decoded("10.0.0.1,nonsense,10.0.0.0/8")
-    assert found.drains("10.0.0.1")
-    assert found.drain_fault == ("annotation crier.dev/drain: 'nonsense' is not an address, nor are 1 more")
+    node = decoded("10.0.0.1,nonsense,10.0.0.0/8")
+    assert node.drains("10.0.0.1")
+    assert node.drain_fault == ("annotation crier.dev/drain: 'nonsense' is not an address, nor are 1 more")
 
 
 def test_the_number_of_addresses_is_limited() -> None:
     many = ",".join(str(parse_address("10.0.0.0") + number) for number in range(MAX_DRAINED + 1))
-    found = decoded(many)
-    assert len(found.drained) == MAX_DRAINED
-    assert "more than 4096 addresses" in found.drain_fault
+    node = decoded(many)
+    assert len(node.drained) == MAX_DRAINED
+    assert "more than 4096 addresses" in node.drain_fault
 
 
 @pytest.mark.parametrize(

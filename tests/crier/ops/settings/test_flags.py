@@ -43,9 +43,9 @@ def parse(argv: list[str], **environ: str) -> Settings:
     ],
 )
 def test_accepts_gos_flag_syntax(argv: list[str]) -> None:
-    found = parse(argv)
-    assert (found.name, found.web_port, found.count) == ("x", 7, 3)
-    assert (found.mode, found.fast, found.bind) == ("on", True, None)
+    settings = parse(argv)
+    assert (settings.name, settings.web_port, settings.count) == ("x", 7, 3)
+    assert (settings.mode, settings.fast, settings.bind) == ("on", True, None)
 
 
 def test_a_flag_overrides_its_variable_and_a_variable_the_default() -> None:
@@ -94,8 +94,8 @@ def test_a_long_dash_is_two_short_ones() -> None:
 
 def test_space_around_a_value_means_nothing() -> None:
     """Kubernetes makes variables of files, with the newline at their end."""
-    found = parse(["--count= 5 "], NAME="node\n", PORT="81\n")
-    assert (found.name, found.web_port, found.count) == ("node", 81, 5)
+    settings = parse(["--count= 5 "], NAME="node\n", PORT="81\n")
+    assert (settings.name, settings.web_port, settings.count) == ("node", 81, 5)
 
 
 def test_several_equal_flags() -> None:
@@ -105,8 +105,8 @@ def test_several_equal_flags() -> None:
         count: int = flags.integer("--count", default=3, minimum=0, maximum=10, help="a number")
 
     twice = ["--names=a", "--name", "b", "--count=1", "--count=2"]
-    found = flags.parse(Several, "prog", twice, {})
-    assert (found.names, found.count) == ("a,b", 2)
+    settings = flags.parse(Several, "prog", twice, {})
+    assert (settings.names, settings.count) == ("a,b", 2)
     assert flags.parse(Several, "prog", ["--count=1", "--count=1"], {}, repeated=False).count == 1
     with pytest.raises(
         SettingsError, match=r"^--count: given 2 times, with different values; only one can count"

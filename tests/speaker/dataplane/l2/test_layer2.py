@@ -21,7 +21,7 @@ from speaker.dataplane.l2.responder import (
     OpenLink,
     pack,
 )
-from tests.crier.net.scapy_arp import oracle
+from tests.crier.net.scapy_arp import encode_with_scapy
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
@@ -113,7 +113,7 @@ def test_a_new_hardware_address_is_announced_and_used_in_replies() -> None:
 
 
 def oracle_request(target: bytes) -> bytes:
-    return oracle(
+    return encode_with_scapy(
         Arp(b"\xff" * 6, b"\2\0\0\0\0\x09", ETHERNET_IPV4, 1, b"\2\0\0\0\0\x09", b"\1" * 4, bytes(6), target)
     )
 

@@ -18,14 +18,14 @@ from crier.kube.model.node_facts import facts_document
 from crier.kube.model.taken_addresses import Taken
 from crier.policy.taken_addresses import TAKEN_TIME
 from crier_cli.common.command import Exit
-from tests.crier_cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier, document
+from tests.crier_cli.command import ARGUMENTS, CLUSTER_SUBCOMMANDS, CRIER, TIMEOUT, crier, crier_json
 from tests.crier_cli.conftest import NODES, SECRETS, Stage
 
 pytestmark = pytest.mark.system
 
 
 def test_status_if_no_speaker_answers(stage: Stage) -> None:
-    output = document(stage, "status", status=Exit.WRONG)
+    output = crier_json(stage, "status", status=Exit.WRONG)
     assert [node["name"] for node in output["nodes"]] == list(NODES)
     assert not any(node["responding"] for node in output["nodes"])
     assert [(vip["address"], vip["health"]) for vip in output["vips"]] == [("192.0.2.1", "unknown")]
@@ -40,23 +40,23 @@ def test_status_if_no_speaker_answers(stage: Stage) -> None:
 def test_a_namespace_without_crier(stage: Stage) -> None:
     done = crier(stage.kubeconfig, "status", "-n", "default")
     assert "Crier has no pods in namespace default; -n selects another namespace." in done.stdout
-    assert document(stage, "pools", "-n", "default", status=Exit.OK)["pools"] == []
+    assert crier_json(stage, "pools", "-n", "default", status=Exit.OK)["pools"] == []
 
 
 def test_why(stage: Stage) -> None:
-    output = document(stage, "why", "waits", status=Exit.WRONG)
+    output = crier_json(stage, "why", "waits", status=Exit.WRONG)
     assert {step["step"]: step["state"] for step in output["steps"]}["allocation"] == "fail"
-    output = document(stage, "why", "default/web", status=Exit.PARTIAL)
+    output = crier_json(stage, "why", "default/web", status=Exit.PARTIAL)
     assert {step["step"]: step["state"] for step in output["steps"]}["layer 2"] == "ok"
     assert sorted(node["node"] for node in output["nodes"]) == list(NODES)
 
 
 def test_pools_and_events(stage: Stage) -> None:
-    output = document(stage, "pools", "one", status=Exit.OK)
+    output = crier_json(stage, "pools", "one", status=Exit.OK)
     assert output["addresses"] == [{"address": "192.0.2.1", "pool": "one", "services": ["default/web"]}]
-    output = document(stage, "events", "web", status=Exit.OK)
+    output = crier_json(stage, "events", "web", status=Exit.OK)
     assert [event["reason"] for event in output["events"]] == ["nodeAssigned"]
-    assert document(stage, "events", "--warnings", status=Exit.OK)["events"] == []
+    assert crier_json(stage, "events", "--warnings", status=Exit.OK)["events"] == []
 
 
 def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
@@ -65,7 +65,7 @@ def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
     leases = "/apis/coordination.k8s.io/v1/namespaces/metallb-system/leases"
     stage.rest.create(leases, facts_document("prober", "uid", {}, {}, (), taken=taken))
     try:
-        (line,) = document(stage, "pools", status=Exit.OK)["taken"]
+        (line,) = crier_json(stage, "pools", status=Exit.OK)["taken"]
         assert (line["address"], line["pool"], line["mac"]) == ("192.0.2.2", "one", mac)
         assert ["192.0.2.2", "one", mac] in [
             row.split()[:3] for row in crier(stage.kubeconfig, "pools").stdout.splitlines()
@@ -75,7 +75,7 @@ def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
 
 
 def test_simulate(stage: Stage) -> None:
-    output = document(stage, "simulate", "drain", "iris1", status=Exit.OK)
+    output = crier_json(stage, "simulate", "drain", "iris1", status=Exit.OK)
     assert output["node"] == "iris1"
     assert [shift["service"] for shift in output["shifts"]] == ["default/web"]
 
@@ -131,7 +131,7 @@ def test_wrong_names(stage: Stage, arguments: list[str], message: str) -> None:
 
 
 def test_doctor(stage: Stage) -> None:
-    output = document(stage, "doctor", status=Exit.WRONG)
+    output = crier_json(stage, "doctor", status=Exit.WRONG)
     by_name = {check["name"]: check for check in output["checks"]}
     assert by_name["permissions"]["state"] == "ok"
     assert by_name["services"]["state"] == "fail"
@@ -166,7 +166,7 @@ def test_doctor_finds_configuration_in_another_namespace(stage: Stage) -> None:
 def of_name(stage: Stage, name: str) -> dict[str, Any]:
     """Run `crier doctor`, and return the only check with this name."""
     (check,) = [
-        each for each in document(stage, "doctor", status=Exit.WRONG)["checks"] if each["name"] == name
+        each for each in crier_json(stage, "doctor", status=Exit.WRONG)["checks"] if each["name"] == name
     ]
     return dict(check)
 
@@ -230,7 +230,7 @@ def test_roles(stage: Stage) -> None:
     done = crier(operator, "undrain", "iris1", "--force", "--timeout", TIMEOUT, "--move-timeout", "1")
     assert done.returncode == Exit.OK, done.stderr
 
-    for verb in CLUSTER_VERBS:
+    for verb in CLUSTER_SUBCOMMANDS:
         if verb in ("doctor", "support-bundle"):
             continue
         done = crier(stranger, verb, *ARGUMENTS.get(verb, []), "--timeout", TIMEOUT)
@@ -241,7 +241,7 @@ def test_roles(stage: Stage) -> None:
     assert "could not be read" in done.stdout
 
 
-@pytest.mark.parametrize("verb", CLUSTER_VERBS)
+@pytest.mark.parametrize("verb", CLUSTER_SUBCOMMANDS)
 def test_no_cluster(verb: str, tmp_path: Path) -> None:
     nowhere = tmp_path / "kubeconfig"
     cluster = {"server": "http://127.0.0.1:1"}
