@@ -17,7 +17,7 @@ from lab.nemesis.events import Kind
 from lab.nemesis.flows import FORWARDING_TIME, TAKE_TTL, TESTED_TTL, Flow
 from lab.nemesis.harm import Harm, HarmKind
 from lab.nemesis.health import PATH_TEST_INTERVAL, Health
-from lab.nemesis.history import Frame, History
+from lab.nemesis.history import Frame, History, Reboot
 from lab.nemesis.reboots import REBOOT_LIMITS
 
 REACTION_TIME: Final = 2.0
@@ -200,13 +200,33 @@ def _leaves_at_shutdown(flow: Flow, request: Frame, harm: Harm, history: History
 
 
 def _precedes_kube_proxy(flow: Flow, request: Frame, harm: Harm, history: History, _: Health) -> bool:
-    """Return whether a router has sent a packet to a node whose first pod of the Service is brand new."""
-    is_local = history.services.get(flow.start.vip) == "local"
-    if harm.kind is not HarmKind.LOST or not (history.network.bgp and is_local):
+    """Return whether a route or a requested move has led to a node whose first pod is brand new."""
+    if harm.kind is not HarmKind.LOST or history.services.get(flow.start.vip) != "local":
         return False
     # The pods return at the uncordon.  The speaker reacts first, and then kube-proxy.
-    uncordons = (each.uncordoned for each in history.reboots if each.node == request.receiver)
-    return any(at <= request.at <= at + 2 * REACTION_TIME for at in uncordons)
+    return any(
+        history.network.bgp or _was_requested(reboot, request, history)
+        for reboot in history.reboots
+        if reboot.node == request.receiver
+        and reboot.uncordoned <= request.at <= reboot.uncordoned + 2 * REACTION_TIME
+    )
+
+
+def _was_requested(reboot: Reboot, request: Frame, history: History) -> bool:
+    """Return whether `crier.dev/node` has asked for the Local Service on a node that did not have it yet."""
+    for run in history.event_runs:
+        is_move_there = (run.event.kind, run.event.service, run.event.node) == (
+            Kind.MOVE,
+            "local",
+            reboot.node,
+        )
+        if is_move_there and reboot.begin <= run.end and run.begin <= request.at:
+            return True
+    # The routine begins with the same request.  It stays open if the node cannot take the VIP at that time.
+    ports = {start.port for start in history.flow_starts if history.services.get(start.vip) == "local"}
+    during_placement = (frame for frame in history.frames if reboot.begin <= frame.at <= reboot.cordoned)
+    receivers = {frame.receiver for frame in during_placement if frame.is_request and frame.port in ports}
+    return bool(receivers) and reboot.node not in receivers
 
 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {

@@ -6,7 +6,7 @@ import pytest
 
 from lab.nemesis.events import Event, Kind
 from lab.nemesis.harm import HarmKind
-from lab.nemesis.history import EventRun, Reboot, SpeakerStart
+from lab.nemesis.history import EventRun, Frame, Reboot, SpeakerStart
 from lab.nemesis.network import Network
 from tests.lab.nemesis.story import VIP, A, B, C, Story
 
@@ -97,6 +97,19 @@ def test_a_route_can_be_ahead_of_kube_proxy_when_the_pod_returns(service, at, fo
     story.send(at, A, flags="S")
     story.send(at + 1, A, flags="S")
     story.answer(at + 1.001, A, "S")
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("owner_before_cordon", "found"), [(B, ["new-pod"]), (A, [HarmKind.LOST])])
+def test_in_layer_2_only_an_open_request_for_the_node_may_be_ahead_of_kube_proxy(owner_before_cordon, found):
+    story = reboot_story(38)
+    story.history.services = {VIP: "local"}
+    earlier_request = Frame(REBOOT.cordoned - 1, 1, "client", owner_before_cordon, True, 64, 60)
+    story.history.flow_starts.append(story.history.flow_starts[0]._replace(port=1))
+    story.history.frames.append(earlier_request)
+    story.send(38, A, flags="S")
+    story.send(39, A, flags="S")
+    story.answer(39.001, A, "S")
     assert story.judge() == found
 
 
