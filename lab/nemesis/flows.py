@@ -79,7 +79,7 @@ class Flow:
     def find_retransmitted(self) -> Iterator[Frame]:
         """Yield the client's segments that it had to retransmit because no node has acknowledged them."""
         unacknowledged: dict[int, Frame] = {}
-        for frame in self.frames:
+        for index, frame in enumerate(self.frames):
             if not frame.to_vip:
                 unacknowledged = {
                     number: each
@@ -87,12 +87,15 @@ class Flow:
                     if "R" not in frame.flags and not _acknowledges(frame, number)
                 }
             elif frame.flags in ("S", "D") and frame.is_request:
-                if (
-                    frame.number in unacknowledged
-                    and frame.at > unacknowledged[frame.number].at + TAIL_LOSS_PROBE_TIME
-                ):
-                    yield unacknowledged[frame.number]
+                earlier = unacknowledged.get(frame.number)
+                if earlier and frame.at > earlier.at + TAIL_LOSS_PROBE_TIME and not self._was_needless(index):
+                    yield earlier
                 unacknowledged[frame.number] = frame
+
+    def _was_needless(self, index: int) -> bool:
+        """Return whether the reply to a retransmission says that the original has arrived, too."""
+        reply = next((frame for frame in self.frames[index:] if not frame.to_vip), None)
+        return reply is not None and bool(reply.duplicate) and reply.duplicate == self.frames[index].number
 
 
 def _acknowledges(frame: Frame, sequence_number: int) -> bool:

@@ -138,6 +138,8 @@ class Frame(NamedTuple):
     number: int = 0
     """TCP's sequence number, or the number in a client's datagram."""
     acknowledged: int = 0
+    duplicate: int = 0
+    """The sequence number of a segment that the sender has received twice (D-SACK, RFC 2883); 0 for none."""
 
     @property
     def is_request(self) -> bool:

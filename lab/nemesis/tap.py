@@ -27,6 +27,9 @@ INTERVAL: Final = 0.1
 _SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 263, 6, 23  # packet(7)
 _ETH_P_ALL: Final = 3
 _TCP_FLAGS: Final = (("S", 2), ("F", 1), ("R", 4))
+_TCP_HEADER, _NO_OPERATION, _SACK_OPTION = 20, 1, 5
+_SACK: Final = struct.Struct("!BBII")
+"""The kind and the length of a TCP option, and the edges of the first block if it is a SACK."""
 _SHORTEST: Final = 42
 """Bytes of the Ethernet, IPv4 and UDP headers."""
 
@@ -65,7 +68,20 @@ class Decoder:
         number, acknowledged, offset, bits = struct.unpack_from("!IIBB", data, start + 4)
         flags = "".join(letter for letter, bit in _TCP_FLAGS if bits & bit)
         has_data = size + 14 > start + (offset >> 4) * 4
-        return frame._replace(flags=flags + "D" * has_data, number=number, acknowledged=acknowledged)
+        duplicate = _find_duplicate(data[start + _TCP_HEADER : start + (offset >> 4) * 4], acknowledged)
+        return frame._replace(
+            flags=flags + "D" * has_data, number=number, acknowledged=acknowledged, duplicate=duplicate
+        )
+
+
+def _find_duplicate(options: bytes, acknowledged: int) -> int:
+    """Return the start of the first SACK block if that is acknowledged already, as a D-SACK is; else 0."""
+    while len(options) >= _SACK.size:
+        kind, length, first, end = _SACK.unpack_from(options)
+        if kind == _SACK_OPTION:
+            return int(first) if (acknowledged - end) % (1 << 32) < 1 << 31 else 0
+        options = options[1 if kind == _NO_OPERATION else max(length, 1) :]
+    return 0
 
 
 @contextmanager

@@ -7,11 +7,13 @@ from scapy.layers.inet import IP, TCP, UDP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
-from lab.nemesis.history import Frame
+from lab.nemesis.flows import Flow
+from lab.nemesis.history import FlowStart, Frame
 from lab.nemesis.tap import Decoder
 
 MACS = {"client": "02:00:00:00:00:01", "node-1": "02:00:00:00:00:02"}
 DECODER = Decoder(["192.0.2.1", "2001:db8::1"], MACS)
+TIMESTAMP = ("NOP", None), ("NOP", None), ("Timestamp", (1, 2)), ("NOP", None), ("NOP", None)
 ETHERNET = Ether(src=MACS["client"], dst=MACS["node-1"])
 
 
@@ -23,6 +25,14 @@ ETHERNET = Ether(src=MACS["client"], dst=MACS["node-1"])
     [
         (TCP(sport=2000, flags="S", seq=5, options=[("MSS", 1460)]), ("S", 5, 0)),
         (TCP(sport=2000, flags="PA", seq=6, ack=7) / b"x", ("D", 6, 7)),
+        (
+            TCP(sport=2000, flags="A", seq=6, ack=900, options=[*TIMESTAMP, ("SAck", (700, 900))]),
+            ("", 6, 900, 700),
+        ),
+        (
+            TCP(sport=2000, flags="A", seq=6, ack=500, options=[*TIMESTAMP, ("SAck", (700, 900))]),
+            ("", 6, 500, 0),
+        ),
         (UDP(sport=2000) / b"00000042", ("", 42, 0)),
     ],
 )
@@ -39,3 +49,13 @@ def test_an_answer_has_the_port_of_the_client():
 
 def test_other_traffic_is_left_out():
     assert DECODER.decode(bytes(ETHERNET / IP(src="192.0.2.9", dst="192.0.2.2") / TCP(sport=2000)), 1) is None
+
+
+@pytest.mark.parametrize(("duplicate", "is_lost"), [(0, True), (700, False)])
+def test_a_retransmitted_segment_was_not_lost_if_the_reply_has_a_dsack_for_it(duplicate, is_lost):
+    segment = Frame(1.0, 2000, "client", "node-1", True, 64, 252, "D", number=700)
+    reply = Frame(1.2, 2000, "node-1", "client", False, 64, 64, acknowledged=900, duplicate=duplicate)
+    flow = Flow(
+        FlowStart(0.0, 2000, "TCP", "192.0.2.1"), False, [segment, segment._replace(at=1.1), reply], []
+    )
+    assert list(flow.find_retransmitted()) == ([segment] if is_lost else [])
