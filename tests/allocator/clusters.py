@@ -182,13 +182,13 @@ class Cluster:
         found: list[dict[str, Any]] = self.configuration_state().get("conditions", [])
         return next((item for item in found if item["type"] == kind), {})
 
-    def pool_counters(self, pool: str) -> tuple[int, ...]:
+    def pool_counters(self, pool: str) -> dict[str, tuple[int, int]]:
+        """Return the numbers of `assigned` and `available` addresses in the status, each as (IPv4, IPv6)."""
         status = self.pools.objects.get(f"{SYSTEM}/{pool}", {}).get("status") or {}
-        return tuple(
-            status.get(f"{what}{family}", -1)
-            for what in ("assigned", "available")
-            for family in ("IPv4", "IPv6")
-        )
+        return {
+            kind: (status.get(f"{kind}IPv4", -1), status.get(f"{kind}IPv6", -1))
+            for kind in ("assigned", "available")
+        }
 
     @asynccontextmanager
     async def watched(self) -> AsyncIterator[None]:

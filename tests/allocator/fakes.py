@@ -27,13 +27,13 @@ class FixedElection:
 
 
 class DyingTransport(Transport):
-    """Fails from the N-th request on."""
+    """Fails from request number `fatal_request` on.  If `applied`, that request still takes effect."""
 
-    def __init__(self, access: Access, lives: int, *, applied: bool) -> None:
+    def __init__(self, access: Access, fatal_request: int, *, applied: bool) -> None:
         super().__init__(access)
         self.died = trio.Event()
         self.last = ""
-        self._lives = lives
+        self._requests_left = fatal_request
         self._applied = applied
         self._token = trio.lowlevel.current_trio_token()
 
@@ -53,9 +53,9 @@ class DyingTransport(Transport):
 
     def _spend(self, what: str) -> bool:
         """Count a request.  Return True for the N-th and all later ones."""
-        self._lives -= 1
-        if self._lives == 0:
+        self._requests_left -= 1
+        if self._requests_left == 0:
             self.last = what
-        elif self._lives < 0:
+        elif self._requests_left < 0:
             self._applied = False
-        return self._lives <= 0
+        return self._requests_left <= 0

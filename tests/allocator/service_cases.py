@@ -1,4 +1,9 @@
-"""Lists cases for the allocation: a Service, and the addresses and Events that it gets from MetalLB."""
+"""Lists cases for the allocation: a Service, and the addresses and Events that it gets from MetalLB.
+
+Each case begins with its name and the Service.  `gets` then has the expected addresses, and Events as
+`Reason="part of the message"`.  `refused` has a part of the Event AllocationFailed, and the pools if they are
+not `POOLS`.  `silent` expects no Event, and `untouched` no write either.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +59,7 @@ class Case:
     ips: tuple[str, ...]
     pool: str = ""
     """Expected pool in the annotation; "" for the pool that has the address."""
-    says: dict[str, str] = field(default_factory=dict)
+    events: dict[str, str] = field(default_factory=dict)
     """For the reasons of expected Events, a text that the message must contain."""
     pools: tuple[PoolObject, ...] = POOLS
     silent: bool = False
@@ -64,9 +69,9 @@ class Case:
 
 
 def gets(
-    name: str, asked: Service, *ips: str, pool: str = "", pools: tuple[PoolObject, ...] = POOLS, **says: str
+    name: str, asked: Service, *ips: str, pool: str = "", pools: tuple[PoolObject, ...] = POOLS, **events: str
 ) -> Case:
-    return Case(name, asked, ips, pool, says, pools)
+    return Case(name, asked, ips, pool, events, pools)
 
 
 def silent(name: str, asked: Service, *ips: str) -> Case:
@@ -78,10 +83,10 @@ def untouched(name: str, asked: Service, *ips: str) -> Case:
 
 
 def refused(name: str, asked: Service, why: str, *pools: PoolObject) -> Case:
-    return Case(name, asked, (), says={"AllocationFailed": why}, pools=pools or POOLS)
+    return Case(name, asked, (), events={"AllocationFailed": why}, pools=pools or POOLS)
 
 
-def second(**allocation: Any) -> tuple[PoolObject, ...]:
+def restricted(**allocation: Any) -> tuple[PoolObject, ...]:
     """Return two pools.  The second one by name has this `serviceAllocation`."""
     return pool("a", "198.51.100.0/24"), pool("z", "192.0.2.0/24", serviceAllocation=allocation)
 
@@ -157,7 +162,7 @@ CASES = [
         "(one: has what is requested)",
     ),
     gets(
-        "spaces and an order of one's own",
+        "spaces and the user's order",
         lb("dual", ips=" 2001:db8:1::1 , 203.0.113.1"),
         *("2001:db8:1::1", "203.0.113.1"),
         pool="dual",
@@ -170,7 +175,7 @@ CASES = [
         *(ONE, SIX),
     ),
     refused("one address for a dual-stack service", lb("dual", ip="203.0.113.1"), OTHER_FAMILY),
-    refused("one address, and content with one", prefer(lb("dual", ip="203.0.113.1")), OTHER_FAMILY),
+    refused("one address for PreferDualStack", prefer(lb("dual", ip="203.0.113.1")), OTHER_FAMILY),
     refused("two addresses for a single-stack service", lb(ips="203.0.113.1,2001:db8:1::1"), OTHER_FAMILY),
     # ------------------------------------------- asking for an address in spec.externalIPs
     gets("by external address", external(lb(), "203.0.113.7", "192.0.2.1"), "192.0.2.1"),
@@ -253,7 +258,7 @@ CASES = [
         nolbIPsIPFamily='["192.0.2.0" "192.0.2.1" "2001:db8::"]',
     ),
     silent(
-        "an order of one's own is kept",
+        "the user's order is kept",
         lb("dual", "2001:db8:1::1", "203.0.113.1", ips="203.0.113.1,2001:db8:1::1"),
         *("2001:db8:1::1", "203.0.113.1"),
     ),
@@ -267,16 +272,16 @@ CASES = [
     ),
     gets("IPv4 first, whatever is primary", six_first(lb("dual")), *FIRST_TWO, pools=(BOTH,)),
     refused(
-        "both needed, no pool has both",
+        "RequireDualStack, no pool has both",
         lb("dual"),
         "no available IPs (one: is not dual-stack; six: is not dual-stack)",
         *(ONE, SIX),
     ),
     Case(
-        "both needed, one cluster address",
+        "RequireDualStack, one cluster address",
         replace(lb("v4"), ip_family_policy="RequireDualStack"),
         (),
-        says={"not enough clusterips": "Service requires dual stack but not enough clusterips [10.96.0.1]"},
+        events={"not enough clusterips": "Service requires dual stack but not enough clusterips [10.96.0.1]"},
     ),
     gets(
         "both there, one family by now",
@@ -291,41 +296,41 @@ CASES = [
         "203.0.113.1",
         pools=(BOTH,),
     ),
-    gets("both needed, one there", lb("dual", "203.0.113.1"), *FIRST_TWO, pools=(BOTH,)),
-    gets("both liked, a pool has both", prefer(lb("dual")), *FIRST_TWO, pools=(ONE, SIX, BOTH)),
-    gets("both liked, none has both", prefer(lb("dual")), "192.0.2.0", pools=(ONE, SIX)),
-    gets("both liked, IPv6 more", prefer(six_first(lb("dual"))), "2001:db8::", pools=(ONE, SIX)),
-    gets("both liked, only the other there", prefer(lb("dual")), "2001:db8::", pools=(SIX,)),
+    gets("RequireDualStack, one there", lb("dual", "203.0.113.1"), *FIRST_TWO, pools=(BOTH,)),
+    gets("PreferDualStack, a pool has both", prefer(lb("dual")), *FIRST_TWO, pools=(ONE, SIX, BOTH)),
+    gets("PreferDualStack, none has both", prefer(lb("dual")), "192.0.2.0", pools=(ONE, SIX)),
+    gets("PreferDualStack, IPv6 is primary", prefer(six_first(lb("dual"))), "2001:db8::", pools=(ONE, SIX)),
+    gets("PreferDualStack, only the other there", prefer(lb("dual")), "2001:db8::", pools=(SIX,)),
     gets(
-        "both liked, one there, its pool has both",
+        "PreferDualStack, one there, its pool has both",
         prefer(lb("dual", "203.0.113.1")),
         *("203.0.113.1", "2001:db8:1::"),
         pools=(BOTH,),
         IPAllocated='Assigned additional IP "2001:db8:1::"',
     ),
     gets(
-        "both liked, IPv6 there",
+        "PreferDualStack, IPv6 there",
         prefer(lb("dual", "2001:db8:1::1")),
         *("2001:db8:1::1", "203.0.113.0"),
         pools=(BOTH,),
     ),
     gets(
-        "both liked, one there, another pool has both",
+        "PreferDualStack, one there, another pool has both",
         prefer(lb("dual", "192.0.2.1")),
         "192.0.2.1",
         pools=(ONE, BOTH),
         AdditionalAssignFailed="cannot assign additional IP in PreferDualStack: no available IPs in pool one "
         "for ipv6 IPFamily (one: has no ipv6 addresses)",
     ),
-    gets("both liked, one cluster address", prefer(lb("v4")), "203.0.113.0", pools=(BOTH,)),
+    gets("PreferDualStack, one cluster address", prefer(lb("v4")), "203.0.113.0", pools=(BOTH,)),
     # ------------------------------------------------------------- pools with a purpose
-    gets("by namespace", lb(), "192.0.2.0", pools=second(namespaces=["default"])),
-    gets("by label", replace(lb(), labels={"app": "web"}), "192.0.2.0", pools=second(**WEB)),
+    gets("by namespace", lb(), "192.0.2.0", pools=restricted(namespaces=["default"])),
+    gets("by label", replace(lb(), labels={"app": "web"}), "192.0.2.0", pools=restricted(**WEB)),
     gets(
         "by namespace and label, one is wrong",
         lb(),
         "198.51.100.0",
-        pools=second(namespaces=["default"], **WEB),
+        pools=restricted(namespaces=["default"], **WEB),
     ),
     gets(
         "by priority alone",

@@ -1,4 +1,9 @@
-"""Tests that a long pass of the controller lets other tasks run, and that they cannot disturb it."""
+"""Tests that a long pass of the controller lets other tasks run, and that they cannot disturb it.
+
+A *pass* reconciles all changed Services, and pauses after each batch.  `open_cluster` starts an in-process
+API server, and `open_controller` a controller.  `open_terms` adds the leader election; `terms.current` is
+replaced when the Lease is lost.  `pool_counters` returns a pool's status, each count as (IPv4, IPv6).
+"""
 
 from __future__ import annotations
 
@@ -82,7 +87,7 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
     async with open_cluster() as cluster:
         await add_services(cluster)
         async with open_controller(cluster) as controller:
-            await until(lambda: cluster.pool_counters("one")[0] == len(NAMES))
+            await until(lambda: cluster.pool_counters("one")["assigned"][0] == len(NAMES))
             await trio.sleep(30)
             before, counted, count = {name: cluster.ips(name) for name in NAMES}, [], document.counters
             monkeypatch.setattr(
@@ -91,7 +96,7 @@ async def test_nothing_is_written_from_an_incomplete_table(pauses, monkeypatch) 
             await start_long_pass(cluster, controller)
             controller.reconciled.set()  # wakes the writer of the pools' counters
             await cluster.add_service("late")
-            await until(lambda: cluster.pool_counters("one")[0] == len(NAMES) + 1)
+            await until(lambda: cluster.pool_counters("one")["assigned"][0] == len(NAMES) + 1)
             assert min(each.assigned_ipv4 for each in counted) >= len(NAMES)
             assert {name: cluster.ips(name) for name in NAMES} == before
             assert cluster.ips("late") not in before.values()

@@ -1,4 +1,11 @@
-"""Tests a running controller: its writes to Services, pools and the ConfigurationState, and its Events."""
+"""Tests a running controller: its writes to Services, pools and the ConfigurationState, and its Events.
+
+`open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
+kube-apiserver.  `open_controller` runs a controller.  `open_cluster` has only the embedded server, whose
+`faults` fail requests; with `applied`, after they have taken effect.  `cluster.rest()` waits until the
+controller has nothing left to write.  `events_with(reason)` lists (object, message, count).  `pool_counters`
+returns a pool's status, each count as (IPv4, IPv6).  `requests` counts the controller's requests.
+"""
 
 from __future__ import annotations
 
@@ -60,10 +67,10 @@ async def test_both_families_are_allocated_and_reported(open_any_cluster: OpenCl
         event = next(iter(cluster.events.objects.values()))
         assert event["source"]["component"] == "metallb-controller"
         assert event["involvedObject"]["uid"]
-        await until(lambda: cluster.pool_counters("one") == (2, 2, 2, 2))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (2, 2), "available": (2, 2)})
 
 
-async def test_one_write_for_a_change_and_none_for_nothing(open_any_cluster: OpenCluster) -> None:
+async def test_an_allocation_costs_one_write_and_a_new_label_none(open_any_cluster: OpenCluster) -> None:
     """The API server adds `ipMode` to the status.  The controller must not write again because of it."""
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
@@ -211,7 +218,8 @@ async def test_a_vip_goes_to_its_pod_unless_a_user_has_named_its_node(open_any_c
                 await cluster.add_service_and_wait(name)
             assert (cluster.node_of("early"), cluster.node_of("late")) == nodes
             assert cluster.requests["PUT services status"] == 3, "the address and the node are one write"
-            chosen, avoided = sorted(nodes, key=cluster.node_of("pinned").__eq__)
+            avoided = cluster.node_of("pinned")
+            (chosen,) = set(nodes) - {avoided}
             pin = {"metadata": {"annotations": {"crier.dev/node": chosen}}}
             await cluster.api.patch(SERVICES, "pinned", pin, namespace="default", field_manager="kubectl")
             await cluster.rest()
@@ -327,7 +335,7 @@ async def test_refused_writes_are_tried_again() -> None:
 
 
 @on_virtual_clock
-async def test_watches_that_break_and_history_that_is_lost() -> None:
+async def test_all_services_get_addresses_although_watches_break() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/24")
         for number in range(8):
@@ -341,7 +349,9 @@ async def test_watches_that_break_and_history_that_is_lost() -> None:
         ]
 
 
-async def test_many_at_once(open_any_cluster: OpenCluster) -> None:
+async def test_a_hundred_services_get_addresses_with_few_writes_of_the_pool(
+    open_any_cluster: OpenCluster,
+) -> None:
     async with open_any_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/25")
         for number in range(100):
@@ -350,13 +360,13 @@ async def test_many_at_once(open_any_cluster: OpenCluster) -> None:
             await until(lambda: all(cluster.ips(f"s{number:03}") for number in range(100)))
             given = [cluster.ips(f"s{number:03}")[0] for number in range(100)]
             assert sorted(given) == sorted(f"192.0.2.{n}" for n in range(100))
-            await until(lambda: cluster.pool_counters("one") == (100, 0, 28, 0))
+            await until(lambda: cluster.pool_counters("one") == {"assigned": (100, 0), "available": (28, 0)})
             # Gathered, not one write of the counters for each address.
             assert cluster.requests["PUT ipaddresspools status"] <= 25
 
 
 @on_virtual_clock
-async def test_many_at_once_while_some_writes_are_refused() -> None:
+async def test_many_services_get_addresses_although_some_writes_are_refused() -> None:
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/25")
         for number in range(60):
@@ -420,7 +430,7 @@ async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
 async def test_edited_counters_are_corrected(open_any_cluster: OpenCluster) -> None:
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
-        await until(lambda: cluster.pool_counters("one") == (0, 0, 4, 4))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (0, 0), "available": (4, 4)})
         wrong = {"assignedIPv4": 9, "assignedIPv6": 9, "availableIPv4": 9, "availableIPv6": 9}
         answer = await cluster.api.patch(
             IP_ADDRESS_POOLS, "one", {"status": wrong}, namespace=SYSTEM, subresource="status"
@@ -429,7 +439,10 @@ async def test_edited_counters_are_corrected(open_any_cluster: OpenCluster) -> N
 
         def put_right() -> bool:
             version = int(cluster.pools.objects[f"{SYSTEM}/one"]["metadata"]["resourceVersion"])
-            return version > edited and cluster.pool_counters("one") == (0, 0, 4, 4)
+            return version > edited and cluster.pool_counters("one") == {
+                "assigned": (0, 0),
+                "available": (4, 4),
+            }
 
         await until(put_right)
 
@@ -448,11 +461,9 @@ async def test_bad_pools_are_reported_and_the_last_good_ones_stay(open_any_clust
             'CIDR "192.0.2.2/32" in pool "worse" overlaps with already defined CIDR "192.0.2.0/30"' in summary
         )
         condition = cluster.condition("poolReconcilerValid")
-        assert (condition["type"], condition["status"], condition["reason"]) == (
-            "poolReconcilerValid",
-            "False",
-            "ConfigurationError",
-        )
+        assert condition["type"] == "poolReconcilerValid"
+        assert condition["status"] == "False"
+        assert condition["reason"] == "ConfigurationError"
         await until(lambda: len(cluster.events_with("ConfigurationError")) == 3)
         reported = [
             (name, text.partition(": ")[2]) for name, text, _ in cluster.events_with("ConfigurationError")
@@ -481,7 +492,7 @@ async def test_a_deleted_configuration_state_is_created_again(open_any_cluster: 
         assert labels == {"metallb.io/component-type": "controller"}
 
 
-async def test_load_balancer_class(open_any_cluster: OpenCluster) -> None:
+async def test_a_controller_with_a_class_serves_only_that_class(open_any_cluster: OpenCluster) -> None:
     async with open_any_cluster() as cluster, open_controller(cluster, lb_class="crier"):
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service("theirs")
@@ -539,7 +550,7 @@ async def test_the_controller_stops_during_an_outage() -> None:
         cluster.faults.set_outage(True)
         with trio.move_on_after(0.2) as scope:
             async with open_controller(cluster):
-                raise AssertionError("there is nothing to start with")
+                raise AssertionError("the controller must not start without the API")
         assert scope.cancelled_caught
         cluster.faults.set_outage(False)
 

@@ -1,6 +1,8 @@
 """Tests the controller with an API that fails at random, while objects change and the controller restarts.
 
-Each seed gives one history.  Afterwards all addresses must be consistent.
+Each seed gives one history.  Afterwards the statuses must equal the controller's table, and only compatible
+Services may share an address.  `open_cluster` starts an in-process API server, and `open_controller` a
+controller.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ POOL_SPECS: list[list[str]] = [
 ]
 
 
-class Stuttering(Transport):
+class RepeatingTransport(Transport):
     """Delivers some watch events several times."""
 
     def __init__(self, access: Access, rng: random.Random) -> None:
@@ -40,10 +42,10 @@ class Stuttering(Transport):
         self._rng = rng
 
     def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
-        return _Stutter(super().stream(path, query=query, timeout=timeout), self._rng)
+        return _RepeatingStream(super().stream(path, query=query, timeout=timeout), self._rng)
 
 
-class _Stutter(Stream):
+class _RepeatingStream(Stream):
     def __init__(self, inner: Stream, rng: random.Random) -> None:
         self._inner = inner
         self._rng = rng
@@ -62,7 +64,7 @@ class _Stutter(Stream):
         self._inner.abort()
 
 
-class Storm:
+class RandomChanges:
     def __init__(self, cluster: EmbeddedCluster, rng: random.Random) -> None:
         self.cluster = cluster
         self.rng = rng
@@ -72,7 +74,7 @@ class Storm:
         act = self.rng.choice(
             [
                 *[self.create] * 4, self.delete, self.share, self.request, self.edit_status, self.edit_pool,
-                self.retype, self.trouble, self.trouble, self.calm,
+                self.retype, self.inject_fault, self.inject_fault, self.pause,
             ]
         )  # fmt: skip
         try:
@@ -112,7 +114,7 @@ class Storm:
         kind = self.rng.choice(["ClusterIP", "LoadBalancer"])
         await self.cluster.patch_service(self.rng.choice(NAMES), {"spec": {"type": kind}})
 
-    async def trouble(self) -> None:
+    async def inject_fault(self) -> None:
         rng, faults = self.rng, self.cluster.faults
         match rng.randrange(4):
             case 0:
@@ -132,20 +134,22 @@ class Storm:
                 )
                 faults.set(rule)
 
-    async def calm(self) -> None:
+    async def pause(self) -> None:
         await trio.sleep(self.rng.random() * self.rng.choice([0.05, 1.0]))
 
 
-def check(cluster: Cluster, claims: Mapping[str, tuple[str, ...]]) -> None:
+def check_statuses(cluster: Cluster, assigned: Mapping[str, tuple[str, ...]]) -> None:
     holders: dict[str, list[str]] = {}
-    for key, found in cluster.services.objects.items():
+    for key, stored in cluster.services.objects.items():
         name = key.partition("/")[2]
         held = cluster.ips(name)
-        assert tuple(held) == claims.get(key, ()), f"{key}: the status is not what the ledger says"
+        assert tuple(held) == assigned.get(key, ()), (
+            f"{key}: the status is not what the allocation table says"
+        )
         for address in held:
             assert address.startswith(("192.0.2.", "198.51.100.", "2001:db8::")), f"{key}: {address}"
             holders.setdefault(address, []).append(key)
-        assert found["spec"]["type"] == "LoadBalancer" or not held
+        assert stored["spec"]["type"] == "LoadBalancer" or not held
     for address, keys in holders.items():
         objects = [cluster.services.objects[key] for key in keys]
         if len(keys) > 1:
@@ -163,8 +167,8 @@ async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str,
     await cluster.server.rest(pacing.MAX + 1)  # a watch that has failed often pauses for so long
     assert not controller._queue.busy
     return {
-        key: tuple(str(address) for address in claim.addresses)
-        for key, claim in controller.allocator.table.assignments.items()
+        key: tuple(str(address) for address in assignment.addresses)
+        for key, assignment in controller.allocator.table.assignments.items()
     }
 
 
@@ -174,20 +178,20 @@ async def test_addresses_are_consistent_after_faults(monkeypatch: pytest.MonkeyP
     rng = random.Random()  # the virtual clock gives it a seed
     async with open_cluster() as cluster:
         await cluster.add_pool("one", *POOL_SPECS[0])
-        storm = Storm(cluster, rng)
-        api = Api(Stuttering(cluster.access, rng))
+        changes = RandomChanges(cluster, rng)
+        api = Api(RepeatingTransport(cluster.access, rng))
         for _ in range(3):  # lives of a controller, each ended in the middle of whatever it does
             async with open_controller(cluster, api=api):
                 for _ in range(STEPS // 3):
-                    await storm.step()
+                    await changes.step()
         cluster.faults.clear()
         async with open_controller(cluster, api=api) as controller:
-            claims = await at_rest(cluster, controller)
-            check(cluster, claims)
+            assigned = await at_rest(cluster, controller)
+            check_statuses(cluster, assigned)
             before = {key: cluster.ips(key.partition("/")[2]) for key in cluster.services.objects}
         async with open_controller(cluster, api=api) as controller:
-            claims = await at_rest(cluster, controller)
-            check(cluster, claims)
+            assigned = await at_rest(cluster, controller)
+            check_statuses(cluster, assigned)
             after = {key: cluster.ips(key.partition("/")[2]) for key in cluster.services.objects}
         assert after == before, "a restart changes no address"
         api.close()

@@ -1,6 +1,8 @@
 """Tests that a controller can be killed at any of its requests, and that the next one continues its work.
 
-The transport simulates the kill: it drops the N-th request or its answer, and all later requests.
+`DyingTransport` simulates the kill: its N-th request and all later ones fail.  If `applied`, the N-th still
+takes effect, so only its response is lost.  `open_cluster` starts an in-process API server, and
+`open_controller` a controller.  `cluster.rest()` waits until the controller has nothing left to write.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from tests.tools.waiting import PATIENCE, until
 SHARED = {"metallb.io/allow-shared-ip": "k"}
 
 
-async def furnish(cluster: Cluster) -> None:
+async def create_services(cluster: Cluster) -> None:
     """Create more Services than there are addresses, and one that must change its address.
 
     Services of the same second are served in the order of their names.
@@ -43,20 +45,20 @@ async def furnish(cluster: Cluster) -> None:
 WANTED = ("held", "leaves", "both", "share-1", "share-2")
 
 
-def served(cluster: Cluster) -> bool:
+def is_all_served(cluster: Cluster) -> bool:
     return (
         all(cluster.ips(name) for name in WANTED)
         and cluster.ips("leaves") == ["192.0.2.3"]
-        and len([name for name in ("spare", "too-many") if cluster.ips(name)]) == spare(cluster)
+        and len([name for name in ("spare", "too-many") if cluster.ips(name)]) == count_free(cluster)
     )
 
 
-def spare(cluster: Cluster) -> int:
+def count_free(cluster: Cluster) -> int:
     """Return the number of free IPv4 addresses.  Two Services can share one address, or have two."""
     return 4 - len({cluster.ips(name)[0] for name in WANTED})
 
 
-def check(cluster: Cluster) -> None:
+def check_invariants(cluster: Cluster) -> None:
     """Check the rules that must hold at any time."""
     holders: dict[str, list[str]] = {}
     for key, service in cluster.services.objects.items():
@@ -69,44 +71,46 @@ def check(cluster: Cluster) -> None:
     assert cluster.ips("held") == ["192.0.2.0"], "a Service keeps its address"
 
 
-async def die_and_recover(lives: int, *, applied: bool) -> str:
+async def die_and_recover(fatal_request: int, *, applied: bool) -> str:
     """Kill a controller and start the next one.  Return the last request; "" if none was interrupted."""
     async with open_cluster() as cluster:
-        await furnish(cluster)
-        transport = DyingTransport(cluster.access, lives, applied=applied)
+        await create_services(cluster)
+        transport = DyingTransport(cluster.access, fatal_request, applied=applied)
         with trio.fail_after(PATIENCE):
             async with trio.open_nursery() as nursery:
 
                 async def live() -> None:
                     async with open_controller(cluster, api=Api(transport)):
-                        await until(lambda: served(cluster))
+                        await until(lambda: is_all_served(cluster))
                         await cluster.rest()
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(live)
                 await transport.died.wait()
                 nursery.cancel_scope.cancel()
-        check(cluster)
+        check_invariants(cluster)
         had = {
             name: cluster.ips(name)
             for name in (*WANTED, "spare", "too-many")
             if cluster.ips(name) and name != "leaves"
         }
         async with open_controller(cluster) as controller:
-            await until(lambda: served(cluster))
+            await until(lambda: is_all_served(cluster))
             await cluster.rest()
-            check(cluster)
+            check_invariants(cluster)
             assert {name: cluster.ips(name) for name in had} == had, "no address changes without a reason"
-            ledger = {
-                key: [str(address) for address in claim.addresses]
-                for key, claim in controller.allocator.table.assignments.items()
+            table = {
+                key: [str(address) for address in assignment.addresses]
+                for key, assignment in controller.allocator.table.assignments.items()
             }
             statuses = {
                 key: ips for key in cluster.services.objects if (ips := cluster.ips(key.partition("/")[2]))
             }
-            assert ledger == statuses
+            assert table == statuses
             used = len({ip for ips in statuses.values() for ip in ips if ":" not in ip})
-            await until(lambda: cluster.pool_counters("one") == (used, 1, 4 - used, 3))
+            await until(
+                lambda: cluster.pool_counters("one") == {"assigned": (used, 1), "available": (4 - used, 3)}
+            )
             await until(lambda: cluster.configuration_state().get("result") == "Valid")
             await cluster.api.delete(SERVICES, "held", namespace="default")
             await until(lambda: "default/held" not in controller.allocator.table.assignments)
@@ -120,10 +124,10 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
 )
 @pytest.mark.variants
 @with_seeds(1)  # each of the many runs has other delays
-async def test_killed_at_every_call(applied: bool, step: int) -> None:
+async def test_the_next_controller_continues_after_a_kill_at_any_request(applied: bool, step: int) -> None:
     died_at: set[str] = set()
-    for lives in itertools.count(1, step):
-        last = await die_and_recover(lives, applied=applied)
+    for fatal_request in itertools.count(1, step):
+        last = await die_and_recover(fatal_request, applied=applied)
         if not last:
             break
         died_at.add(last)

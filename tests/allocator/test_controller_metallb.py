@@ -1,8 +1,13 @@
-"""Repeats MetalLB's end-to-end tests of address allocation with a running controller."""
+"""Repeats MetalLB's end-to-end tests of address allocation with a running controller.
+
+`open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
+kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()` waits until the controller has nothing
+left to write.  `events_with(reason)` lists (object, message, count).  `pool_counters` returns a pool's
+status, each count as (IPv4, IPv6).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
@@ -27,12 +32,12 @@ async def set_pool(cluster: Cluster, name: str, *addresses: str) -> None:
     await cluster.api.patch(IP_ADDRESS_POOLS, name, body, namespace=SYSTEM)
 
 
-async def has(cluster: Cluster, name: str, *addresses: str) -> None:
+async def until_addresses(cluster: Cluster, name: str, *addresses: str) -> None:
     """Wait until the Service has exactly these addresses."""
     await until(lambda: cluster.ips(name) == list(addresses))
 
 
-async def waits(cluster: Cluster, name: str, why: str) -> None:
+async def until_refused(cluster: Cluster, name: str, why: str) -> None:
     """Wait until the Service has no address and an Event says why."""
 
     def reported() -> bool:
@@ -53,10 +58,10 @@ async def test_pools_come_shrink_and_go(open_any_cluster: OpenCluster) -> None:
         assert (cluster.ips("a"), cluster.ips("b")) == (["192.0.2.0"], ["192.0.2.1"])
         # The pool loses an address that is in use: only its holder moves.
         await set_pool(cluster, "one", "192.0.2.0/32")
-        await has(cluster, "b", "198.51.100.0")
+        await until_addresses(cluster, "b", "198.51.100.0")
         assert cluster.ips("a") == ["192.0.2.0"]
         await until(lambda: [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"])
-        await until(lambda: cluster.pool_counters("one") == (1, 0, 0, 0))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (1, 0), "available": (0, 0)})
         # A pool with another name takes over the address: only the annotation changes.
         await cluster.add_pool("renamed", "198.51.100.0/24")
         await until(lambda: cluster.configuration_state().get("result") == "Invalid")
@@ -69,7 +74,7 @@ async def test_pools_come_shrink_and_go(open_any_cluster: OpenCluster) -> None:
         await until(lambda: cluster.ips("a") and cluster.ips("a")[0].startswith("198.51.100."))
         await cluster.api.delete(IP_ADDRESS_POOLS, "renamed", namespace=SYSTEM)
         for name in ("a", "b"):
-            await waits(cluster, name, "no available IPs (no pool is configured)")
+            await until_refused(cluster, name, "no available IPs (no pool is configured)")
             assert cluster.pool_of(name) == ""
 
 
@@ -78,7 +83,7 @@ async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
     four, six = "192.0.2.0/31", "2001:db8::/127"
     async with open_any_cluster() as cluster, open_controller(cluster):
 
-        async def policy(name: str, wanted: str, *families: str) -> None:
+        async def set_policy(name: str, wanted: str, *families: str) -> None:
             spec: dict[str, Any] = {"ipFamilyPolicy": wanted}
             if families:  # a change to one family needs fewer clusterIPs, too
                 found = cluster.services.objects["default/s"]["spec"]
@@ -87,7 +92,7 @@ async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
 
         await cluster.add_pool("p", four)
         await cluster.add_service("s", ipFamilyPolicy="PreferDualStack")
-        await has(cluster, "s", "192.0.2.0")
+        await until_addresses(cluster, "s", "192.0.2.0")
         why = "no available IPs in pool p for ipv6 IPFamily (p: has no ipv6 addresses)"
         failed = f"cannot assign additional IP in PreferDualStack: {why}"
         await until(lambda: cluster.events_with("AdditionalAssignFailed") == [("s", failed, 1)])
@@ -95,26 +100,28 @@ async def test_dual_stack_comes_and_goes(open_any_cluster: OpenCluster) -> None:
         await cluster.add_pool("dual", "198.51.100.0/31", "2001:db8:9::/127", autoAssign=False)
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
-        await policy("s", "RequireDualStack")
-        await waits(cluster, "s", "no available IPs (dual: autoAssign is false; p: is not dual-stack)")
-        await policy("s", "PreferDualStack")
-        await has(cluster, "s", "192.0.2.0")
+        await set_policy("s", "RequireDualStack")
+        await until_refused(
+            cluster, "s", "no available IPs (dual: autoAssign is false; p: is not dual-stack)"
+        )
+        await set_policy("s", "PreferDualStack")
+        await until_addresses(cluster, "s", "192.0.2.0")
         # its pool gets the other family
         await set_pool(cluster, "p", four, six)
-        await has(cluster, "s", "192.0.2.0", "2001:db8::")
-        await policy("s", "RequireDualStack")
+        await until_addresses(cluster, "s", "192.0.2.0", "2001:db8::")
+        await set_policy("s", "RequireDualStack")
         await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0", "2001:db8::"]
         # down to one family and up again
-        await policy("s", "SingleStack", "IPv4")
-        await has(cluster, "s", "192.0.2.0")
-        await policy("s", "PreferDualStack")
-        await has(cluster, "s", "192.0.2.0", "2001:db8::")
+        await set_policy("s", "SingleStack", "IPv4")
+        await until_addresses(cluster, "s", "192.0.2.0")
+        await set_policy("s", "PreferDualStack")
+        await until_addresses(cluster, "s", "192.0.2.0", "2001:db8::")
         # its pool loses a family
         await set_pool(cluster, "p", six)
-        await has(cluster, "s", "2001:db8::")
+        await until_addresses(cluster, "s", "2001:db8::")
         await cluster.patch_service("s", {"metadata": {"annotations": {"metallb.io/address-pool": "dual"}}})
-        await has(cluster, "s", "198.51.100.0", "2001:db8:9::")
+        await until_addresses(cluster, "s", "198.51.100.0", "2001:db8:9::")
 
 
 async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenCluster) -> None:
@@ -122,7 +129,7 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/24")
         await cluster.add_service("a", load_balancer_ip="192.0.2.200")
-        await has(cluster, "a", "192.0.2.200")
+        await until_addresses(cluster, "a", "192.0.2.200")
         await cluster.add_pool("two", "192.0.2.128/25")
         await until(lambda: cluster.configuration_state().get("result") == "Invalid")
         text = (
@@ -136,18 +143,14 @@ async def test_overlapping_pools_one_after_the_other(open_any_cluster: OpenClust
         }
         await cluster.add_service("b", annotations={"metallb.io/address-pool": "two"})
         why = "not all pools are in use, because of faults in two (one: not requested)"
-        await waits(cluster, "b", f'unknown pool "two"; {why}')
+        await until_refused(cluster, "b", f'unknown pool "two"; {why}')
         assert cluster.ips("a") == ["192.0.2.200"], "it keeps what it has"
         await set_pool(cluster, "one", "192.0.2.0/25")
-        await has(cluster, "b", "192.0.2.128")
+        await until_addresses(cluster, "b", "192.0.2.128")
         await until(lambda: cluster.configuration_state().get("result") == "Valid")
         await cluster.rest()
         assert cluster.ips("a") == ["192.0.2.200"]
         await until(lambda: cluster.pool_of("a") == "two")
-
-
-def counted(cluster: Cluster, *numbers: int) -> Callable[[], bool]:
-    return lambda: cluster.pool_counters("one") == numbers
 
 
 async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -155,13 +158,13 @@ async def test_the_status_of_a_pool(open_any_cluster: OpenCluster, monkeypatch: 
     monkeypatch.setattr(config_status_writer, "COUNTERS_INTERVAL", 0.0)
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
-        await until(counted(cluster, 0, 0, 4, 4))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (0, 0), "available": (4, 4)})
         await cluster.add_service("s", ipFamilyPolicy="RequireDualStack")
-        await until(counted(cluster, 1, 1, 3, 3))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (1, 1), "available": (3, 3)})
         await set_pool(cluster, "one", "192.0.2.0/29", "2001:db8::/125")
-        await until(counted(cluster, 1, 1, 7, 7))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (1, 1), "available": (7, 7)})
         await cluster.api.delete(SERVICES, "s", namespace="default")
-        await until(counted(cluster, 0, 0, 8, 8))
+        await until(lambda: cluster.pool_counters("one") == {"assigned": (0, 0), "available": (8, 8)})
 
 
 async def test_configuration_findings_appear_and_disappear(open_any_cluster: OpenCluster) -> None:

@@ -1,6 +1,10 @@
 """Tests every field of every kind, and every annotation, with invalid values.
 
 Each invalid value must give one message that names the field, the value and what is valid.
+
+Another test compares the table `ROWS` with the CRDs, so that no field is forgotten.  For annotations,
+`lb(family, *ips_in_status)` builds the Service default/s; its keywords `ips`, `pool` and `share` stand for
+MetalLB's annotations.  `simulate(pools, service).settle()` runs the allocator until nothing changes.
 """
 
 from __future__ import annotations
@@ -130,10 +134,10 @@ SELECTORS: Final[list[tuple[Any, str, str, str]]] = [
 def selectors(parse: Parse, base: dict[str, Any], path: str) -> list[Any]:
     """Return the rows for a field with selectors.  `path` may lead into an object."""
     rows = []
-    for value, where, shown, right in SELECTORS:
+    for value, where, shown, remedy in SELECTORS:
         outer, _, inner = path.rpartition(".")
         spec = {**base, **({outer: {inner: value}} if outer else {path: value})}
-        rows.append((parse, spec, f"spec.{path}{where}", shown, right))
+        rows.append((parse, spec, f"spec.{path}{where}", shown, remedy))
     return rows
 
 
@@ -142,9 +146,9 @@ def preferences() -> list[Any]:
     return [
         (
             _l2, {"preferredNodeSelectors": [{"weight": 1, "preference": value[0]}]},
-            f"spec.preferredNodeSelectors[0].preference{where.removeprefix('[0]')}", shown, right,
+            f"spec.preferredNodeSelectors[0].preference{where.removeprefix('[0]')}", shown, remedy,
         )
-        for value, where, shown, right in SELECTORS
+        for value, where, shown, remedy in SELECTORS
         if where.startswith("[0]") and len(value) == 1
     ]  # fmt: skip
 
@@ -286,13 +290,13 @@ ROWS: Final[list[tuple[Parse, Any, str, str, str]]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("parse", "spec", "field", "value", "right"), ROWS)
+@pytest.mark.parametrize(("parse", "spec", "field", "value", "remedy"), ROWS)
 def test_messages_name_field_value_and_remedy(
-    parse: Parse, spec: Any, field: str, value: str, right: str
+    parse: Parse, spec: Any, field: str, value: str, remedy: str
 ) -> None:
     (problem,) = problems_of(parse, document(spec))
     assert problem.startswith("x: ")
-    assert all(text in problem for text in (field, value, right)), problem
+    assert all(text in problem for text in (field, value, remedy)), problem
     assert "\n" not in problem
 
 
@@ -317,21 +321,21 @@ def test_a_long_value_is_cut() -> None:
 # ------------------------------------------------------------------- that no field was forgotten
 
 ANY_VALUE: Final[Mapping[str, str]] = {
-    "IPAddressPool spec.autoAssign": "yes or no",
-    "IPAddressPool spec.avoidBuggyIPs": "yes or no",
+    "IPAddressPool spec.autoAssign": "a boolean",
+    "IPAddressPool spec.avoidBuggyIPs": "a boolean",
     "IPAddressPool spec.serviceAllocation.priority": "any number",
     "IPAddressPool spec.serviceAllocation.namespaces[]": "a namespace may be made later",
-    "L2Advertisement spec.ipAddressPools[]": "reported as a missing object: test_config_validation",
-    "BGPAdvertisement spec.ipAddressPools[]": "reported as a missing object: test_config_validation",
-    "BGPAdvertisement spec.peers[]": "reported as a missing object: test_config_validation",
+    "L2Advertisement spec.ipAddressPools[]": "config/ tests the finding about a missing object",
+    "BGPAdvertisement spec.ipAddressPools[]": "config/ tests the finding about a missing object",
+    "BGPAdvertisement spec.peers[]": "config/ tests the finding about a missing object",
     "BGPPeer spec.interface": "each speaker looks for it on its own node",
     "BGPPeer spec.vrf": "each speaker looks for it on its own node",
-    "BGPPeer spec.bfdProfile": "reported as a missing object: test_config_validation",
-    "BGPPeer spec.passwordSecret.name": "the speakers' to read, and to tell",
-    "BGPPeer spec.enableGracefulRestart": "yes or no",
-    "BGPPeer spec.dualStackAddressFamily": "yes or no",
-    "BFDProfile spec.echoMode": "yes or no",
-    "BFDProfile spec.passiveMode": "yes or no",
+    "BGPPeer spec.bfdProfile": "config/ tests the finding about a missing object",
+    "BGPPeer spec.passwordSecret.name": "only the speakers read the Secret, and report its faults",
+    "BGPPeer spec.enableGracefulRestart": "a boolean",
+    "BGPPeer spec.dualStackAddressFamily": "a boolean",
+    "BFDProfile spec.echoMode": "a boolean",
+    "BFDProfile spec.passiveMode": "a boolean",
 }
 """Fields for which every value of the right type is valid, and the reason."""
 
@@ -392,7 +396,9 @@ def all_fields() -> list[tuple[str, str, str, bool]]:
 
 
 FIELDS: Final = all_fields()
-READ: Final = [(kind, path, of) for kind, path, of, _ in FIELDS if f"{kind} {path}" not in NOT_READ]
+READ: Final = [
+    (kind, path, json_type) for kind, path, json_type, _ in FIELDS if f"{kind} {path}" not in NOT_READ
+]
 
 
 def test_the_lists_of_exceptions_are_of_fields_that_exist() -> None:
@@ -415,14 +421,14 @@ def test_every_field_has_a_row() -> None:
     assert rows & ANY_VALUE.keys() == set(), "these are no exceptions"
 
 
-@pytest.mark.parametrize(("kind", "path", "of"), READ)
-def test_every_field_with_a_value_of_another_type(kind: str, path: str, of: str) -> None:
+@pytest.mark.parametrize(("kind", "path", "json_type"), READ)
+def test_every_field_with_a_value_of_another_type(kind: str, path: str, json_type: str) -> None:
     """The API server accepts such values if the cluster has older CRDs with other schemas."""
-    wrong: Any = 7 if of == "string" else "seven"
+    wrong: Any = 7 if json_type == "string" else "seven"
     for step in reversed(re.findall(r"\w+|\[\]|\{\}", path)):
         wrong = [wrong] if step == "[]" else {"a": wrong} if step == "{}" else {step: wrong}
     (problem,) = problems_of(READERS[kind], document(**{"spec": {}, **wrong}))
-    value = "" if "password" in path else " 7:" if of == "string" else ' "seven":'
+    value = "" if "password" in path else " 7:" if json_type == "string" else ' "seven":'
     where = path.replace("[]", "[0]").replace("{}", '["a"]')
     assert problem.startswith(f"x: {where}:{value} expected `")
 
@@ -467,31 +473,29 @@ def test_every_annotation_has_a_row() -> None:
 @pytest.mark.parametrize(("annotations", "text"), ANNOTATIONS)
 @pytest.mark.parametrize("prefix", [PREFIX, OLD_PREFIX])
 def test_invalid_annotations(prefix: str, annotations: dict[str, str], text: str) -> None:
-    asks = lb(**annotations)
-    notes = {name.replace(PREFIX, prefix): value for name, value in asks.annotations.items()}
+    requesting = lb(**annotations)
+    notes = {name.replace(PREFIX, prefix): value for name, value in requesting.annotations.items()}
     cluster = simulate(
-        [pool("one", "192.0.2.0/24"), pool("two", "198.51.100.0/24")], replace(asks, annotations=notes)
+        [pool("one", "192.0.2.0/24"), pool("two", "198.51.100.0/24")], replace(requesting, annotations=notes)
     )
     cluster.settle()
-    (said,) = cluster.event_messages("AllocationFailed")
-    assert '"default/s"' in said
-    assert text in said
+    (message,) = cluster.event_messages("AllocationFailed")
+    assert '"default/s"' in message
+    assert text in message
     assert cluster.ips("s") == ()
 
 
 def test_an_edited_pool_annotation_is_corrected() -> None:
     for value in ("two", "", "nonsense"):
-        asks = replace(lb("v4", "192.0.2.7"), annotations={ALLOCATED_FROM: value})
-        cluster = simulate([pool("one", "192.0.2.0/24")], asks)
-        cluster.settle()
+        requesting = replace(lb("v4", "192.0.2.7"), annotations={ALLOCATED_FROM: value})
+        cluster = simulate([pool("one", "192.0.2.0/24")], requesting).settle()
         assert cluster.services["default/s"].annotations[ALLOCATED_FROM] == "one"
         assert (cluster.ips("s"), cluster.events) == (("192.0.2.7",), [])
 
 
 @pytest.mark.parametrize("annotations", [{"ips": "nonsense"}, {"ips": "192.0.2.1,192.0.2.2"}, {"ips": ","}])
 def test_an_invalid_request_keeps_the_address(annotations: dict[str, str]) -> None:
-    cluster = simulate([pool("one", "192.0.2.0/24")], lb("v4", "192.0.2.7", **annotations))
-    cluster.settle()
+    cluster = simulate([pool("one", "192.0.2.0/24")], lb("v4", "192.0.2.7", **annotations)).settle()
     assert cluster.ips("s") == ("192.0.2.7",)
     assert cluster.event_messages("LoadBalancerFailed")
 
@@ -500,6 +504,5 @@ def test_any_text_is_a_sharing_key() -> None:
     """The two keys only have to be equal."""
     for key in ("\u00e4 b", "x" * 5000, "[]", "null"):
         one = lb("v4", ip="192.0.2.1", share=key)
-        cluster = simulate([pool("one", "192.0.2.0/24")], one)
-        cluster.settle()
+        cluster = simulate([pool("one", "192.0.2.0/24")], one).settle()
         assert cluster.ips("s") == ("192.0.2.1",)

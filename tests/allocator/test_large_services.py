@@ -1,4 +1,8 @@
-"""Tests that one Service, however large, costs the others no time and fills no log."""
+"""Tests that one Service, however large, costs the others no time and fills no log.
+
+`simulate(pools, *services)` gives the allocator a simulated API server, on which `settle` reconciles and
+writes until nothing changes.  `service(name, family, *ips)` has these addresses in its status.
+"""
 
 from __future__ import annotations
 

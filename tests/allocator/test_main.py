@@ -1,4 +1,9 @@
-"""Tests of allocator/main.py: runs the controller as a process."""
+"""Runs the controller as a process, with the embedded API server and a real one.
+
+`program(kubeconfig, *flags)` starts it.  `until(event)` reads its log up to this event, `ask(path)` gets a
+page from its health port, and `end(signal)` returns its exit status.  `POOL` has 192.0.2.0/30, and `SERVICE`
+is the LoadBalancer default/web.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +66,7 @@ def api(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 
 @pytest.mark.system
-def test_from_start_to_end(api: Server) -> None:
+def test_the_process_allocates_serves_its_pages_and_stops_cleanly(api: Server) -> None:
     with program(api.account, METALLB_ML_SECRET_NAME="memberlist") as running:
         running.until("started")
         assert running.ask("/healthz") == running.ask("/readyz") == b"ok"
@@ -166,7 +171,7 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
 
 
 @pytest.mark.system
-def test_bad_settings_and_no_cluster() -> None:
+def test_a_bad_flag_or_kubeconfig_gives_one_line_and_an_exit_status() -> None:
     with program(None, "--log-level=loud") as running:
         _, errors = running.process.communicate(timeout=PATIENCE)
         assert (running.process.returncode, errors.count("\n")) == (2, 1)

@@ -1,4 +1,7 @@
-"""Tests that the manifests match the controller's flags, names and requests, and MetalLB's names."""
+"""Tests that the manifests match the controller's flags, names and requests, and MetalLB's names.
+
+`kustomize(*components)` renders the manifests, and `find(objects, kind, name)` returns one object.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ COLUMNS = {
 }
 
 
-def test_the_nine_kinds(base: tuple[Document, ...]) -> None:
+def test_the_crds_have_metallbs_kinds_versions_and_columns(base: tuple[Document, ...]) -> None:
     crds = {
         item["spec"]["names"]["kind"]: item for item in base if item["kind"] == "CustomResourceDefinition"
     }
@@ -102,7 +105,7 @@ def test_the_controller_understands_its_own_manifest(base: tuple[Document, ...])
     assert settings.leader_elect
 
 
-def test_two_controllers(base: tuple[Document, ...]) -> None:
+def test_the_component_ha_runs_two_controllers(base: tuple[Document, ...]) -> None:
     """The component changes only the controller's Deployment, and adds a PodDisruptionBudget."""
     built = kustomize("ha")
     budget = find(built, "PodDisruptionBudget", "controller")
@@ -115,7 +118,7 @@ def test_two_controllers(base: tuple[Document, ...]) -> None:
     assert len(built) == len(base) + 1
 
 
-def test_webhooks(base: tuple[Document, ...]) -> None:
+def test_the_component_webhooks_matches_the_server(base: tuple[Document, ...]) -> None:
     """The component registers exactly the paths that the webhook serves, with MetalLB's names."""
     built = kustomize("webhooks")
     configured = find(built, "ValidatingWebhookConfiguration", "metallb-webhook-configuration")["webhooks"]

@@ -1,4 +1,8 @@
-"""Tests a controller that goes on running while the API's database is restored from a backup."""
+"""Tests a controller that goes on running while the API's database is restored from a backup.
+
+`open_cluster` starts an in-process API server, and `open_controller` a controller.  `cluster.rest()` waits
+until the controller has nothing left to write.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,7 @@ async def test_a_write_that_the_backup_lacks_is_made_again() -> None:
         await cluster.add_service("web")
         await cluster.rest()
         backup = cluster.server.back_up()
-        cluster.server.store.revision += 1000
+        cluster.server.store.revision += 1000  # so that the restore sets the resource versions far back
         await cluster.add_service("later")
         await cluster.rest()
         cluster.faults.set(FaultRule(verb="watch", resource="services", status=503))

@@ -1,4 +1,4 @@
-"""Tests of allocator/settings.py."""
+"""Tests that the controller accepts MetalLB's flags and variables, and names a wrong one."""
 
 from __future__ import annotations
 
@@ -39,13 +39,11 @@ def test_every_flag_of_metallb_is_accepted() -> None:
     parse(METALLB_FLAGS.split(), {})
 
 
-def test_the_webhook() -> None:
+def test_the_webhook_has_metallbs_defaults() -> None:
     settings = parse([], ENVIRON)
     assert (settings.webhook_mode, settings.webhook_port, settings.webhook_cert_dir) == ("enabled", 9443, "")
-    assert (settings.webhook_secret, settings.webhook_service) == (
-        "metallb-webhook-cert",
-        "metallb-webhook-service",
-    )
+    assert settings.webhook_secret == "metallb-webhook-cert"
+    assert settings.webhook_service == "metallb-webhook-service"
     assert parse(["--cert-dir", "/c"], ENVIRON).webhook_cert_dir == ""
     assert parse(["--cert-dir", "/c", "--disable-cert-rotation"], ENVIRON).webhook_cert_dir == "/c"
     assert parse(["--webhook-mode=onlywebhook"], ENVIRON).webhook_mode == "onlywebhook"
@@ -62,7 +60,7 @@ def test_the_webhook() -> None:
         (["--nonsense"], ENVIRON, "--nonsense: unknown flag"),
     ],
 )
-def test_bad_settings(argv: list[str], environ: dict[str, str], problem: str) -> None:
+def test_a_bad_setting_is_named_in_one_line(argv: list[str], environ: dict[str, str], problem: str) -> None:
     with pytest.raises(SettingsError) as found:
         parse(argv, environ)
     assert str(found.value).startswith(problem)

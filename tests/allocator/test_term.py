@@ -1,4 +1,8 @@
-"""Tests of allocator/term.py: the process continues when it loses its Lease, or pauses for a rival."""
+"""Tests that the controller's process continues when it loses its Lease, or pauses for MetalLB's controller.
+
+A *term* lasts from the candidacy in the leader election to such an event.  `open_terms` runs the controller
+with the election; `terms.current` is the present term.  `open_cluster` starts an in-process API server.
+"""
 
 from __future__ import annotations
 
@@ -143,7 +147,8 @@ async def test_a_controller_that_a_drain_evicts_still_moves_the_vips_of_the_cord
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster) as terms, trio.open_nursery() as nursery:
             await cluster.add_service_and_wait("web")
-            drained, other = sorted("ab", key=cluster.node_of("web").__ne__)
+            drained = cluster.node_of("web")
+            (other,) = {"a", "b"} - {drained}
             await cluster.api.patch(NODES, drained, {"spec": {"unschedulable": True}})
             await until(lambda: terms.current.controller.nodes.objects[drained].cordoned)
             await trio.sleep(0.5)

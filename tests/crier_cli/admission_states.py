@@ -14,7 +14,7 @@ from tests.crier_cli.builders import NODES, cluster
 VIP, NODE_NETWORK, CLIENTS = "10.20.30.1", "10.20.31.96/27", "198.51.100.0/24"
 
 
-def cluster_with_policies(*policies: NetworkPolicy, **service: Any) -> ClusterState:
+def restricted_cluster(*policies: NetworkPolicy, **service: Any) -> ClusterState:
     state = cluster(placed={"web": "iris1"}, surroundings=Surroundings(policies=policies))
     web = replace(state.services["default/web"], selector={"app": "web"}, **service)
     nodes = {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -20,11 +20,12 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     SpeakerMember,
     SpeakerVip,
+    WhyDocument,
 )
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.annotations import AVOIDED_NODES_ANNOTATION
 from crier.kube.model.avoided_nodes import AvoidedNode, format_avoided
-from crier.kube.model.states import ServiceL2Status
+from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from crier_cli.common.election import elect
 from crier_cli.doctor import Check
 from speaker.ipc.messages import Vip
@@ -75,6 +76,7 @@ def event(
 
 
 def assigned_event(about: str, by: str, at: str, **more: Any) -> Event:
+    """Return the Event that a speaker writes when the node `by` starts to announce a Service."""
     return event(about, "nodeAssigned", f'announcing from node "{by}" with protocol "layer2"', at, **more)
 
 
@@ -188,6 +190,28 @@ def change_documents(state: ClusterState, **fields: Any) -> ClusterState:
     return replace(state, speakers=tuple(speakers))
 
 
+def change_vips(state: ClusterState, change: Callable[[str, SpeakerVip], dict[str, Any]]) -> ClusterState:
+    """Change each speaker's report about each VIP.  `change` gets the node and the report."""
+
+    def report(node: str) -> tuple[SpeakerVip, ...]:
+        return tuple(msgspec.structs.replace(vip, **change(node, vip)) for vip in state.documents[node].vips)
+
+    return change_documents(state, vips=report)
+
+
+def bgp_statuses(*nodes: str) -> tuple[ServiceBgpStatus, ...]:
+    """Return the statuses in which these nodes say that they announce default/web to the peer `tor`."""
+    fields: dict[str, Any] = {"namespace": SPACE, "status_service_key": "default/web", "peers": ("tor",)}
+    return tuple(ServiceBgpStatus(name=name, node=name, **fields) for name in nodes)
+
+
+def with_why(state: ClusterState, node: str, **fields: Any) -> ClusterState:
+    """Return the cluster with a `/why` document of this node's speaker, which has these fields."""
+    why = WhyDocument(node, **fields)
+    speakers = (replace(each, why=why) if each.node == node else each for each in state.speakers)
+    return replace(state, speakers=tuple(speakers))
+
+
 def cordon(state: ClusterState, *names: str) -> ClusterState:
     changed = {name: replace(state.nodes[name], cordoned=True, leaving=True) for name in names}
     return replace(state, nodes={**state.nodes, **changed})
@@ -204,7 +228,7 @@ def with_avoided_node(state: ClusterState, name: str, seconds: float = 600) -> C
     return replace(state, services=services)
 
 
-def with_failed_test_connections(state: ClusterState, *targets: str) -> ClusterState:
+def with_failed_tests(state: ClusterState, *targets: str) -> ClusterState:
     """Let the owners of all VIPs report that test connections through these nodes fail."""
     statuses = tuple(
         ServiceL2Status(

@@ -41,7 +41,7 @@ class Finished:
 
 
 def crier(kubeconfig: Path | str, *arguments: str) -> Finished:
-    """Run a verb in this process, because starting Python takes longer than the verb."""
+    """Run a subcommand in this process, because starting Python takes longer than the subcommand."""
     out, err = io.StringIO(), io.StringIO()
     before = os.environ.get("KUBECONFIG")
     os.environ["KUBECONFIG"] = str(kubeconfig)

@@ -1,8 +1,13 @@
-"""Tests that a test from a host which the configuration does not admit proves nothing."""
+"""Tests that `crier why` does not blame a Service for refusing hosts that it is configured to refuse.
+
+`restricted_cluster(*network_policies, **service_fields)` has the nodes iris1 to iris3 in `NODE_NETWORK`, and
+the Service `web` (pods: app=web, port 8080) with `VIP` on iris1.  `CLIENTS` is another network.  A
+`Connection` is a test by iris1 itself, and a `LanConnection` one by another node over the LAN.  `with_host`
+changes what a speaker reports about its node.  `problems` returns the errors and warnings.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -10,12 +15,13 @@ import pytest
 from crier.diagnosis.admission import Admissions
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.speaker_documents import Connection, WhyDocument
+from crier.inspect.speaker_documents import Connection
 from crier.kube.model.network_policy import NetworkPolicy
 from crier_cli.why.command import Explanation, explain
 from tests.crier.diagnosis.builders import network_policy, with_host
 from tests.crier.diagnosis.findings import problems
-from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, cluster_with_policies
+from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, restricted_cluster
+from tests.crier_cli.builders import with_why
 
 POD_RANGE = "10.1.0.0/16"
 REMOTE_POD = Connection("10.1.2.1", 8080, node="iris2", error="no answer")
@@ -28,24 +34,24 @@ def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -
 
 def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
     """Explain `web`, after its node and another one have got no answer."""
-    owner, *others = state.speakers
-    tried = WhyDocument("iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods))
-    state = replace(state, speakers=(replace(owner, why=tried), *others))
+    state = with_why(
+        state, "iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods)
+    )
     return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, sent=3)]})
 
 
-def test_source_ranges_without_the_nodes() -> None:
-    explanation = fail_from_nodes(cluster_with_policies(has_source_ranges=True, source_ranges=(CLIENTS,)))
-    assert explanation.healthy
-    assert explanation.verdict == "unconfirmed"
-    skipped = [step.text for step in explanation.steps if step.state == "skipped"]
+def test_failed_tests_of_nodes_outside_the_source_ranges_are_skipped() -> None:
+    result = fail_from_nodes(restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS,)))
+    assert result.healthy
+    assert result.verdict == "unconfirmed"
+    skipped = [step.text for step in result.steps if step.state == "skipped"]
     assert len(skipped) == 2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
 
 
 def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
     def find(*networks):
-        state = cluster_with_policies(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
+        state = restricted_cluster(*map(admitting, networks), ingress_ips=(VIP, "fd00::1"))
         admission = Admissions(state).of(state.services["default/web"])
         blocking = [admission.find_blocking_policy([each], each) for each in (VIP, "fd00::1")]
         return admission.blocks_some_clients, blocking
@@ -54,14 +60,14 @@ def test_a_policy_that_admits_all_of_ipv4_does_not_open_an_ipv6_vip() -> None:
     assert find("0.0.0.0/0", "::/0") == (False, ["", ""])
 
 
-def test_source_ranges_with_the_nodes() -> None:
-    state = cluster_with_policies(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
-    explanation = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
-    assert [step.step for step in explanation.steps if step.state == "fail"] == ["port", "client"]
-    assert explanation.grade == "possible"
-    explanation = fail_from_nodes(state)
-    assert [step.step for step in explanation.steps if step.state == "fail"] == ["client"]
-    assert "kube-proxy" not in explanation.conclusion + explanation.remedy, "nothing shows that there is one"
+def test_failed_tests_of_nodes_inside_the_source_ranges_count() -> None:
+    state = restricted_cluster(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
+    result = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
+    assert [step.step for step in result.steps if step.state == "fail"] == ["port", "client"]
+    assert result.grade == "possible"
+    result = fail_from_nodes(state)
+    assert [step.step for step in result.steps if step.state == "fail"] == ["client"]
+    assert "kube-proxy" not in result.conclusion + result.remedy, "nothing shows that there is one"
 
 
 @pytest.mark.parametrize(
@@ -73,10 +79,8 @@ def test_source_ranges_with_the_nodes() -> None:
 )
 def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed: Connection) -> None:
     """A plugin with eBPF serves the packets where they arrive from the LAN."""
-    state = cluster_with_policies(*policies)
-    owner, *others = state.speakers
-    tried = WhyDocument("iris1", connections=(Connection(VIP, 443), failed))
-    state = replace(state, speakers=(replace(owner, why=tried), *others))
+    state = restricted_cluster(*policies)
+    state = with_why(state, "iris1", connections=(Connection(VIP, 443), failed))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3)]}
     assert explain(state, state.services["default/web"], tests).healthy
     state = with_host(state, "iris2", kube_proxy="iptables")
@@ -99,10 +103,8 @@ def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed:
 def test_a_client_that_connects_outweighs_the_node_itself(
     failed: Connection, over_lan: LanConnection, is_healthy: bool
 ) -> None:
-    state = with_host(cluster_with_policies(), "iris1", kube_proxy="iptables")
-    owner, *others = state.speakers
-    owner = replace(owner, why=WhyDocument("iris1", connections=(failed,)))
-    state = replace(state, speakers=(owner, *others))
+    state = with_host(restricted_cluster(), "iris1", kube_proxy="iptables")
+    state = with_why(state, "iris1", connections=(failed,))
     assert explain(state, state.services["default/web"], {"iris2": [over_lan]}).healthy == is_healthy
 
 
@@ -116,27 +118,26 @@ def test_a_client_that_connects_outweighs_the_node_itself(
         (admitting("0.0.0.0/0"), False),
     ],
 )
-def test_the_policy_local_with_a_network_policy(admitted: NetworkPolicy, is_healthy: bool) -> None:
-    state = cluster_with_policies(admitted, external_traffic_policy="Local")
+def test_with_the_policy_local_a_network_policy_may_block_only_the_nodes(
+    admitted: NetworkPolicy, is_healthy: bool
+) -> None:
+    state = restricted_cluster(admitted, external_traffic_policy="Local")
     assert fail_from_nodes(state).healthy == is_healthy
     assert not problems(state)
 
 
 def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
-    state = cluster_with_policies(admitting(CLIENTS))
+    state = restricted_cluster(admitting(CLIENTS))
     assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
     state = with_host(state, "iris1", kube_proxy="iptables")
     assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
-    explanation = fail_from_nodes(state, REMOTE_POD)
-    assert "the nodes' networks and the pod range" in explanation.remedy
-    assert explanation.conclusion.startswith(
+    result = fail_from_nodes(state, REMOTE_POD)
+    assert "the nodes' networks and the pod range" in result.remedy
+    assert result.conclusion.startswith(
         f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
     )
-    assert (explanation.grade, explanation.command) == (
-        "follows",
-        "kubectl -n default edit networkpolicy closed",
-    )
-    assert not problems(cluster_with_policies(admitting(CLIENTS), admitting(NODE_NETWORK)))
+    assert (result.grade, result.command) == ("follows", "kubectl -n default edit networkpolicy closed")
+    assert not problems(restricted_cluster(admitting(CLIENTS), admitting(NODE_NETWORK)))
 
 
 @pytest.mark.parametrize(
@@ -145,22 +146,22 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
      ([{"port": 8000, "endPort": 9000}], False)],
 )  # fmt: skip
 def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_all_clients: bool) -> None:
-    assert bool(problems(cluster_with_policies(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
+    assert bool(problems(restricted_cluster(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
 
 
 def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
     state = with_host(
-        cluster_with_policies(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables"
+        restricted_cluster(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables"
     )
-    explanation = fail_from_nodes(state, REMOTE_POD)
-    assert "perhaps related: NetworkPolicy default/closed admits only" in explanation.conclusion
-    assert "with an overlay" in explanation.conclusion
+    result = fail_from_nodes(state, REMOTE_POD)
+    assert "perhaps related: NetworkPolicy default/closed admits only" in result.conclusion
+    assert "with an overlay" in result.conclusion
 
 
 def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
     """Calico filters the packets for a node's own pod before SNAT, so only those for other pods pass."""
     state = with_host(
-        cluster_with_policies(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables"
+        restricted_cluster(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables"
     )
     assert fail_from_nodes(state).healthy
     some_syns = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=2)]}
@@ -169,6 +170,6 @@ def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
 
 def test_the_exceptions_of_a_policy_are_shown() -> None:
     rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
-    state = cluster_with_policies(network_policy(ingress=rules))
+    state = restricted_cluster(network_policy(ingress=rules))
     texts = [step.text for step in explain(state, state.services["default/web"]).steps]
     assert any("admits only 0.0.0.0/0 (except 192.0.2.0/24)" in text for text in texts)

@@ -1,17 +1,18 @@
-"""Tests that each verb says which nodes take no part in layer 2 balancing, and why."""
+"""Tests that each subcommand says which nodes take no part in layer 2 balancing (`--balance`), and why.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
-
-import msgspec
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BalancingStatus
 from crier_cli.verify.findings import check_speakers
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import cluster, doctor_checks
+from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, doctor_checks
 
 WORKS = BalancingStatus(enabled=True)
 BROKEN = BalancingStatus(enabled=True, problem="nftables: Operation not supported")
@@ -19,13 +20,8 @@ OFF = BalancingStatus()
 
 
 def balancing(*statuses: BalancingStatus) -> ClusterState:
-    state = cluster()
-    speakers = (
-        replace(speaker, document=msgspec.structs.replace(speaker.document, balancing=status))
-        for speaker, status in zip(state.speakers, statuses, strict=True)
-        if speaker.document
-    )
-    return replace(state, speakers=tuple(speakers))
+    """Return a cluster whose three speakers report these states."""
+    return change_documents(cluster(), balancing=dict(zip(NODES, statuses, strict=True)).get)
 
 
 def find_warnings(state: ClusterState) -> dict[str, list[str]]:
@@ -38,12 +34,12 @@ def find_warnings(state: ClusterState) -> dict[str, list[str]]:
     }
 
 
-def test_each_verb_names_the_node_and_the_reason() -> None:
+def test_each_subcommand_names_the_node_and_the_reason() -> None:
     state = balancing(WORKS, BROKEN, OFF)
-    for verb, texts in find_warnings(state).items():
-        assert [text[:5] for text in texts] == ["iris2", "iris3"], verb
-        assert texts[0].endswith(BROKEN.problem), verb
-        assert texts[1].endswith("runs without --balance"), verb
+    for subcommand, texts in find_warnings(state).items():
+        assert [text[:5] for text in texts] == ["iris2", "iris3"], subcommand
+        assert texts[0].endswith(BROKEN.problem), subcommand
+        assert texts[1].endswith("runs without --balance"), subcommand
     assert overview(state).healthy, "the node with the address serves its connections itself"
     assert explain(state, state.services["default/web"]).healthy
 
@@ -60,14 +56,7 @@ def test_nothing_is_said_if_all_nodes_balance_or_none() -> None:
 
 def test_the_shares_are_those_of_the_node_with_the_vip() -> None:
     """Its tests of the others can fail while theirs succeed."""
-    state = cluster()
-
-    def keeps_all(speaker):
-        vips = tuple(
-            msgspec.structs.replace(vip, shares={speaker.node: 1.0}) for vip in speaker.document.vips
-        )
-        return replace(speaker, document=msgspec.structs.replace(speaker.document, vips=vips))
-
+    state = change_vips(cluster(), lambda node, _: {"shares": {node: 1.0}})
     for order in (state.speakers, state.speakers[::-1]):
-        vip = overview(replace(state, speakers=tuple(map(keeps_all, order)))).vips[0]
+        vip = overview(replace(state, speakers=order)).vips[0]
         assert vip.shares == {vip.owner: 1.0}

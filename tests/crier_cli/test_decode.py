@@ -1,4 +1,4 @@
-"""Tests `crier decode`."""
+"""Tests `crier decode`, which prints a gossip packet that is given in hexadecimal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from memberlist.wire import codec
 from memberlist.wire.messages import Ping
 
 
-def test_decode(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_packet_is_printed_and_other_input_fails(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(codec.encode(Ping(7, "iris1")).hex() + "\n"))
     assert main(["decode"]) == 0
     assert "iris1" in capsys.readouterr().out

@@ -1,4 +1,9 @@
-"""Runs every command in the guide to `crier`, and checks its reference for completeness."""
+"""Runs every command in the guide to `crier`, and checks its reference for completeness.
+
+The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
+nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
+runs the command in this process.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ COMMANDS = [
     for line in block.splitlines()
     if line
 ]
-HERE = {"node-1": "iris1", "lan": "one"}
+TEST_NAMES = {"node-1": "iris1", "lan": "one"}
 """Names in the document, and the names that replace them on the test's API server."""
 
 
@@ -36,7 +41,7 @@ def test_the_document_has_commands() -> None:
 @pytest.mark.parametrize("command", [line for line in COMMANDS if line.startswith("crier")])
 def test_a_crier_command(stage: Stage, command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    arguments = [HERE.get(word, word) for word in shlex.split(command)[1:]]
+    arguments = [TEST_NAMES.get(word, word) for word in shlex.split(command)[1:]]
     if arguments[0] in ("drain", "undrain"):
         # no speaker runs in this test, so no move can be verified
         arguments += ["--force", "--move-timeout", "0.5"]

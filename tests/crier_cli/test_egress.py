@@ -1,12 +1,15 @@
-"""Tests what the verbs say about pods that send from the address of their Service."""
+"""Tests what the subcommands say about egress: a Service's pods send from its address, by SNAT.
+
+The nodes iris1 to iris3 each have a pod of `web`, and each speaker reports an `EgressStatus`.  `why`,
+`doctor_checks` and `overview` are the results of `crier why`, `doctor` and `status`.  `change_documents`
+changes the `/status` of all speakers; a function gets the node's name.  `change` edits a report.
+"""
 
 from __future__ import annotations
 
-import io
 import re
 from collections.abc import Callable
 from dataclasses import asdict, replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,15 +25,15 @@ from crier.inspect.speaker_documents import (
     GatewayStatus,
 )
 from crier_cli.common.election import elect, elect_after_failure
-from crier_cli.common.output import Output
 from crier_cli.drain.command import count_outgoing
 from crier_cli.why.command import Explanation, Step, explain, render, render_all
 from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
 from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks, pod
+from tests.crier_cli.why.rendering import printed_lines
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
-ASKS = {"crier.dev/egress": "true"}
+EGRESS = {"crier.dev/egress": "true"}
 KINDS = (
     "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
     "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
@@ -40,13 +43,14 @@ REPLIED = EgressAddress(
 )
 
 
-def sends(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
+def sending(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
+    """Return the report of a node whose pod sends from the VIP, and gets replies."""
     usual = EgressService("default/web", (f"web-{node}",), (), (REPLIED,), problems)
     return EgressStatus(enabled=True, services=(change(usual, **fields),))
 
 
 def with_egress(
-    report: Callable[[str], EgressStatus] = sends, annotations: dict[str, str] = ASKS
+    report: Callable[[str], EgressStatus] = sending, annotations: dict[str, str] = EGRESS
 ) -> ClusterState:
     state = cluster({"web": (VIP,), "other": ("10.20.30.2",)})
     web = replace(state.services["default/web"], annotations=annotations, selector={"app": "web"})
@@ -66,14 +70,11 @@ def egress_steps(state: ClusterState, name: str = "web") -> list[Step]:
 
 
 def show(explanation: Explanation, how: Any = render) -> str:
-    stream = io.StringIO()
-    out = Output(stream)
-    how(SimpleNamespace(out=out, say=out.say, table=out.table), explanation)
-    return re.sub(r"[ \n]+", " ", stream.getvalue())
+    return re.sub(" +", " ", " ".join(printed_lines(explanation, how)))
 
 
 def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
-    """Return the problem that all verbs name.  It concerns no other Service."""
+    """Return the problem that all subcommands name.  It concerns no other Service."""
     (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
     (check,) = [check for check in doctor_checks(state) if check.name == "egress"]
     (problem,) = overview(state).problems
@@ -94,7 +95,7 @@ def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
 
 def test_why_shows_the_pods_and_ports_of_each_node() -> None:
     alone = (change(REPLIED, ports=60000, used_ports=1, keeps_source_ports=True),)
-    reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
+    reports = {"iris1": sending("iris1", waiting=("new",)), "iris2": sending("iris2", addresses=alone)}
     state = with_egress(lambda node: reports.get(node, EgressStatus(enabled=True)))
     state = with_pods(state, *map(endpoint, reports))
     for how in (render, render_all):
@@ -124,20 +125,20 @@ def test_why_shows_the_pods_and_ports_of_each_node() -> None:
     assert [check.state for check in doctor_checks(state) if check.name == "egress"] == ["ok"]
 
 
-def test_without_the_annotation_no_verb_speaks_of_egress() -> None:
+def test_without_the_annotation_no_subcommand_speaks_of_egress() -> None:
     assert "egress" not in show(why(cluster()), render_all).lower()
     assert "egress" not in {check.name for check in doctor_checks(cluster())}
 
 
 def test_why_names_the_destinations() -> None:
-    (step,) = egress_steps(with_egress(annotations=ASKS | {"crier.dev/egress-to": "198.51.100.0/24"}))
+    (step,) = egress_steps(with_egress(annotations=EGRESS | {"crier.dev/egress-to": "198.51.100.0/24"}))
     assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24; 192.0.2.0/24 replied 3 s ago")
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     problem = EgressProblem(kind, ("x",), "it fails, so the pods send from the node's address")
-    state = with_egress(lambda node: sends(node) if node == "iris1" else sends(node, problem))
+    state = with_egress(lambda node: sending(node) if node == "iris1" else sending(node, problem))
     step = find_only_problem(
         state, is_broken=kind not in ("host_network", "two_services", "of_a_newer_speaker")
     )
@@ -163,7 +164,7 @@ def test_a_missing_component_is_a_finding() -> None:
 
 def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
     step = find_only_problem(
-        with_egress(lambda node: EgressStatus(enabled=True) if node == "iris2" else sends(node)),
+        with_egress(lambda node: EgressStatus(enabled=True) if node == "iris2" else sending(node)),
         is_broken=False,
     )
     assert "the speaker sees none of them; possible causes: it lacks the permission" in step.text
@@ -171,7 +172,7 @@ def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
 
 
 def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
-    state = with_egress(lambda node: EgressStatus() if node == "iris3" else sends(node))
+    state = with_egress(lambda node: EgressStatus() if node == "iris3" else sending(node))
     assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
     slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)
     assert [step.state for step in egress_steps(replace(state, slices=slices))] == ["ok"]
@@ -182,7 +183,8 @@ def test_nothing_is_claimed_about_a_node_whose_speaker_is_silent() -> None:
     silent = Speaker(pod("iris3"), error="no answer")
     works, unknown = egress_steps(replace(state, speakers=(*state.speakers[:2], silent)))
     assert works.text.startswith("2 pods on iris1, iris2 send")
-    assert (unknown.state, "pods on iris3" in unknown.text) == ("skipped", True)
+    assert unknown.state == "skipped"
+    assert "pods on iris3" in unknown.text
 
 
 def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> None:
@@ -197,7 +199,7 @@ def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> 
 
 def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> None:
     state = with_pods(with_egress(), endpoint("iris1"))
-    for report, stays in ((sends, True), (lambda _: EgressStatus(), False)):
+    for report, stays in ((sending, True), (lambda _: EgressStatus(), False)):
         after = elect_after_failure(elect(change_documents(state, egress=report)), "iris1")
         assert bool(after.owner(after.plan.decisions["default/web"])) == stays
 
@@ -208,7 +210,7 @@ def test_many_nodes_give_one_finding_and_a_short_table() -> None:
     speakers = []
     for node in (f"node-{number}" for number in range(100, 300)):
         problems = [EgressProblem("host_network", (), f"pod of {node}")] if node >= "node-250" else []
-        report = sends(node, *problems, pods=tuple(f"{node}-{number}" for number in range(50)))
+        report = sending(node, *problems, pods=tuple(f"{node}-{number}" for number in range(50)))
         speakers.append(Speaker(pod(node), change(document, node=node, vips=(), egress=report, view="own")))
     state = replace(state, speakers=(*state.speakers, *speakers))
     (step,) = [step for step in egress_steps(state) if step.state == "warn"]
@@ -222,7 +224,7 @@ def test_many_nodes_give_one_finding_and_a_short_table() -> None:
 
 def test_the_words_of_a_speaker_stay_text() -> None:
     problem = EgressProblem("pool\x1b[2J", (), "[bold]a\x1b[2J")
-    explanation = why(with_egress(lambda node: sends(node, problem, pods=("[red]b\x1b[H",))))
+    explanation = why(with_egress(lambda node: sending(node, problem, pods=("[red]b\x1b[H",))))
     for how in (render, render_all):
         text = show(explanation, how)
         assert "\x1b" not in text
@@ -239,20 +241,22 @@ def test_the_words_of_a_speaker_stay_text() -> None:
     ],
 )
 def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
-    state = with_egress(lambda node: sends(node, addresses=(address,)) if node == "iris3" else sends(node))
+    state = with_egress(
+        lambda node: sending(node, addresses=(address,)) if node == "iris3" else sending(node)
+    )
     works, unknown = egress_steps(state)
     assert (works.state, unknown.state, why(state).healthy) == ("ok", "skipped", True)
     assert unknown.text.startswith("not tested: 1 pod on iris3")
     assert unknown.text.endswith(words)
     assert "egress" in why(state).untested
-    nowhere = with_egress(lambda node: sends(node, addresses=(address,)))
+    nowhere = with_egress(lambda node: sending(node, addresses=(address,)))
     assert [check.state for check in doctor_checks(nowhere) if check.name == "egress"] == ["skipped"]
 
 
 def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
     def find_command(annotation: str) -> str:
         doubt = EgressProblem("doubtful_network", ("10.50.0.0/24",), "replies may not arrive", annotation)
-        return find_only_problem(with_egress(lambda node: sends(node, doubt)), is_broken=False).command
+        return find_only_problem(with_egress(lambda node: sending(node, doubt)), is_broken=False).command
 
     annotation = "crier.dev/egress-except=10.50.0.0/24"
     assert find_command(annotation) == f"kubectl -n default annotate --overwrite service web {annotation}"
@@ -268,7 +272,7 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
 
 def test_a_drain_counts_outgoing_connections() -> None:
     assert count_outgoing(with_egress(), "iris1") == 33
-    older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
+    older = with_egress(lambda node: sending(node, addresses=(EgressAddress(VIP, ports=4096, used_ports=7),)))
     assert count_outgoing(older, "iris1") == 7
 
 
@@ -281,11 +285,12 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
     also_silent: tuple[str, ...], gateway: str, words: str
 ) -> None:
     silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
-    state = with_egress(lambda node: sends(node, addresses=(silent if node == "iris3" else others,)))
+    state = with_egress(lambda node: sending(node, addresses=(silent if node == "iris3" else others,)))
     gateways = (GatewayStatus("default", "10.20.30.254/24", "eth2", gateway),) if gateway else ()
     explanation = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
     assert explanation.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
-    assert (explanation.healthy, words in explanation.conclusion) == (not words, True)
+    assert explanation.healthy == (not words)
+    assert words in explanation.conclusion
 
 
 @pytest.mark.parametrize(("silent_on", "is_healthy"), [(NODES, True), (NODES[:1], False)])
@@ -294,7 +299,7 @@ def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
 ) -> None:
     def report(node: str) -> EgressStatus:
         address = change(REPLIED, unreplied=("192.0.2.9",) if node in silent_on else ())
-        return sends(
+        return sending(
             node, EgressProblem("no_path", ("iris2",), "no test frame returns"), addresses=(address,)
         )
 

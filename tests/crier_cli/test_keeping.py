@@ -1,8 +1,11 @@
-"""Tests what the verbs say about connections that the nodes keep when an address moves."""
+"""Tests what the subcommands say about connection persistence, which keeps connections when a VIP moves.
+
+Speakers report it as `keeping`.  `cluster()` is a healthy cluster with the nodes iris1 to iris3, in which
+iris3 has the VIP of default/web.  `local` gives a Service the policy Local and a pod on only that node.
+"""
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,7 +23,7 @@ from crier_cli.common.command import Exit
 from crier_cli.drain import command as drain
 from crier_cli.drain.command import report_connections
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import cluster, doctor_checks
+from tests.crier_cli.builders import NODES, change_documents, cluster, doctor_checks
 
 WORKS = KeepingStatus(enabled=True)
 BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
@@ -28,13 +31,8 @@ OFF = KeepingStatus()
 
 
 def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
-    state = cluster(**fields)
-    speakers = (
-        replace(speaker, document=msgspec.structs.replace(speaker.document, keeping=status))
-        for speaker, status in zip(state.speakers, statuses, strict=True)
-        if speaker.document
-    )
-    return replace(state, speakers=tuple(speakers))
+    """Return a cluster whose three speakers report these states."""
+    return change_documents(cluster(**fields), keeping=dict(zip(NODES, statuses, strict=True)).get)
 
 
 def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
@@ -47,15 +45,16 @@ def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
     }
 
 
-def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
+def test_each_subcommand_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
     state = keeping(BROKEN, OFF, BROKEN)
     hints = find_hints(state)
     assert [text[:6] for text, _ in hints.pop("why")] == ["iris3:"], "only the node that has the address"
-    for verb, ((broken, remedy), (off, _)) in hints.items():
-        assert (broken[:13], off[:6]) == ("iris1, iris3:", "iris2:"), verb
+    for subcommand, ((broken, remedy), (off, _)) in hints.items():
+        assert broken.startswith("iris1, iris3:"), subcommand
+        assert off.startswith("iris2:"), subcommand
         assert "NET_ADMIN" in remedy
-        assert broken.endswith(BROKEN.problem), verb
-        assert off.endswith("--keep-connections=false"), verb
+        assert broken.endswith(BROKEN.problem), subcommand
+        assert off.endswith("--keep-connections=false"), subcommand
     assert overview(state).healthy
     assert "fail" not in {check.state for check in doctor_checks(state)}
     assert explain(state, state.services["default/web"]).healthy
@@ -65,7 +64,9 @@ def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -
     why = "Linux 8.0.0 refuses the BPF program: Permission denied (verifier: R2 !read_ok)"
     state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
     (problem,) = overview(state).problems
-    assert (problem.severity, str(problem)[:6], str(problem)[-len(why) :]) == ("warning", "iris2:", why)
+    assert problem.severity == "warning"
+    assert str(problem).startswith("iris2:")
+    assert str(problem).endswith(why)
     assert not [check for check in doctor_checks(state) if "have connection persistence" in check.text]
 
 

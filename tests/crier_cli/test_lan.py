@@ -1,4 +1,8 @@
-"""Runs `crier` and the status page on a LAN with real speakers, and a client that counts lost probes."""
+"""Runs `crier` and the status page on a LAN with real speakers, and a client that counts lost probes.
+
+`open_lab` starts three nodes and a client in network namespaces.  `lab.prober` is the client, and
+`lab.runner.steady()` waits until the VIPs are stable and returns their owners, as the client sees them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Tests what users of kubectl expect: -n, -o, flags before the verb, --watch and completion."""
+"""Tests what users of kubectl expect: -n, -o, flags before the subcommand, --watch and completion.
+
+The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
+nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
+runs the command in this process.  `crier_json` returns its JSON output.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,7 @@ from tests.tools.waiting import PATIENCE
 embedded = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
 
 
-def test_flags_may_stand_before_the_verb() -> None:
+def test_flags_may_stand_before_the_subcommand() -> None:
     assert split_subcommand(["-n", "status", "--json", "why", "web"]) == (
         "why",
         ["-n", "status", "--json", "web"],
@@ -125,14 +130,14 @@ def choices(line: str, kubeconfig: Path | str = "/dev/null") -> list[str]:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("verb", verbs())
-def test_tab_never_runs_a_verb(verb: str) -> None:
-    assert choices(f"crier {verb} --hel") == ["--help"]
+@pytest.mark.parametrize("subcommand", verbs())
+def test_tab_never_runs_a_subcommand(subcommand: str) -> None:
+    assert choices(f"crier {subcommand} --hel") == ["--help"]
 
 
 @pytest.mark.system
 @embedded
-def test_tab_completes_verbs_flags_and_names(stage: Stage) -> None:
+def test_tab_completes_subcommands_flags_and_names(stage: Stage) -> None:
     assert choices("crier -n x d") == ["decode", "demo", "doctor", "drain"]
     assert choices("crier status -o ") == ["json", "wide", "yaml"]
     assert choices("crier why ") == [], "there is no cluster"

@@ -1,4 +1,4 @@
-"""`crier manifest`: the static pod and the systemd unit."""
+"""Tests `crier manifest`, which prints a static pod or a systemd unit for a speaker without Kubernetes."""
 
 from __future__ import annotations
 

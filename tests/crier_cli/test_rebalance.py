@@ -1,4 +1,9 @@
-"""Tests `crier rebalance` while the cluster changes.  test_lan.py tests it with real speakers."""
+"""Tests `crier rebalance` while the cluster changes. test_lan.py tests it with real speakers.
+
+`cluster()` is the snapshot from which the command plans: the nodes iris1 to iris3, with each Service's
+annotated node (`placed`) and, if it differs, the real one (`owners`).  `open_cluster` is the API server to
+which it writes.  Before a move, it lets speakers send SYNs through the new node.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +35,9 @@ async def test_a_service_that_was_deleted_meanwhile_does_not_stop_the_others() -
     """A cluster in which a pipeline creates and deletes Services changes during each run."""
     options: Any = Namespace(move_timeout=0.0, lan=None)
     text = io.StringIO()
-    async with open_cluster() as world:
-        pods = PodClient(world.api, SYSTEM, Via.PROXY, 1.0)
-        command = Command(options, world.api, pods, Output(text))
+    async with open_cluster() as api_server:
+        pods = PodClient(api_server.api, SYSTEM, Via.PROXY, 1.0)
+        command = Command(options, api_server.api, pods, Output(text))
         moves = tuple(
             Relocation(AddressGroup((address,), (f"default/{name}",)), "iris1", "iris2")
             for name, address in (("first", "10.20.30.1"), ("second", "10.20.30.2"))
@@ -74,11 +79,14 @@ MOVE = Relocation(AddressGroup((VIP,), ("default/web",)), "iris1", "iris2")
 class Speakers:
     """Plays the speakers' pages.  `accepted`: for each node that can be tested, the SYNs that it accepts."""
 
-    def __init__(self, world: Cluster, accepted: Mapping[str, int], *, undoes: bool) -> None:
-        self._world, self._accepted, self._undoes = world, accepted, undoes
+    def __init__(self, api_server: Cluster, accepted: Mapping[str, int], *, undoes: bool) -> None:
+        self._api_server, self._accepted, self._undoes = api_server, accepted, undoes
 
     async def read_annotations(self) -> Mapping[str, str]:
-        return decode_meta(await self._world.api.get(SERVICES, "web", namespace="default")).annotations or {}
+        return (
+            decode_meta(await self._api_server.api.get(SERVICES, "web", namespace="default")).annotations
+            or {}
+        )
 
     async def fetch(self, pod: Any, path: str, *_: object) -> LanDocument | SpeakerDocument:
         if path.startswith("/why"):
@@ -89,7 +97,7 @@ class Speakers:
             )
         if self._undoes:
             undone = {NODE_ANNOTATION: "iris1", AVOIDED_NODES_ANNOTATION: "iris2=2099-01-01T00:00:00Z/1"}
-            await self._world.patch_service("web", {"metadata": {"annotations": undone}})
+            await self._api_server.patch_service("web", {"metadata": {"annotations": undone}})
         owner = (await self.read_annotations())[NODE_ANNOTATION]
         return SpeakerDocument(pod.node, vips=(SpeakerVip(VIP, owner=owner, answering=owner == pod.node),))
 
@@ -99,10 +107,10 @@ async def open_command(
     accepted: Mapping[str, int], *, undoes: bool = False
 ) -> AsyncIterator[tuple[Command, Speakers]]:
     options: Any = Namespace(move_timeout=0.0, lan=None)
-    async with open_cluster() as world:
-        await world.add_service("web")
-        speakers: Any = Speakers(world, accepted, undoes=undoes)
-        yield Command(options, world.api, speakers, Output(io.StringIO())), speakers
+    async with open_cluster() as api_server:
+        await api_server.add_service("web")
+        speakers: Any = Speakers(api_server, accepted, undoes=undoes)
+        yield Command(options, api_server.api, speakers, Output(io.StringIO())), speakers
 
 
 @pytest.mark.parametrize(

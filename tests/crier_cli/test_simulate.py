@@ -1,4 +1,10 @@
-"""Tests `crier simulate`."""
+"""Tests `crier simulate`, which predicts where the VIPs go if a node fails, is drained or is cordoned.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node.  A `Shift` has
+a Service's node `before` and `after`, and the node to which it moves `later`.  In a member's faults, 0 is the
+ID of the VIP's network.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +14,13 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from crier.inspect.cluster import ClusterState, Speaker
-from crier.kube.model.states import ServiceBgpStatus
+from crier.inspect.cluster import ClusterState
 from crier_cli.common.cluster import check_node
 from crier_cli.common.command import CliError, Exit
 from crier_cli.common.election import elect
 from crier_cli.simulate import Shift, simulate
 from crier_cli.why.command import explain
-from tests.crier_cli.builders import NODES, change_documents, cluster, cordon, with_avoided_node
+from tests.crier_cli.builders import NODES, bgp_statuses, change_documents, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import ad_object, endpoint, slice_of
 
 SERVICES = {f"s{number}": (f"10.20.30.{number}",) for number in range(20)}
@@ -62,16 +67,7 @@ def test_a_node_without_a_working_interface_gets_nothing() -> None:
     state = cluster({"web": ("10.20.30.2",)}, l2_advertisements=(ad_object(interfaces=["eth1"]),))
     (decision,) = elect(state).plan.decisions.values()
     first, second, third = decision.candidates
-
-    def report(speaker: Speaker) -> Speaker:
-        assert speaker.document
-        members = tuple(
-            structs.replace(member, unable=(decision.network_id,) if member.name == second else ())
-            for member in speaker.document.members
-        )
-        return replace(speaker, document=structs.replace(speaker.document, members=members))
-
-    state = replace(state, speakers=tuple(map(report, state.speakers)))
+    state = with_faults(state, **{second: {"unable": (decision.network_id,)}})
     (shift,) = simulate(state, "fail", first).shifts
     assert (shift.before, shift.after) == (first, third)
     role = next(node for node in explain(state, state.services["default/web"]).nodes if node.node == second)
@@ -98,13 +94,7 @@ def test_the_assumption_is_named_if_no_speaker_answers() -> None:
 
 
 def test_the_other_nodes_keep_announcing_bgp_routes() -> None:
-    statuses = tuple(
-        ServiceBgpStatus(
-            namespace="metallb-system", name=f"bgp-{name}", node=name, status_service_key="default/web",
-            peers=("tor",),
-        )
-        for name in NODES
-    )  # fmt: skip
+    statuses = bgp_statuses(*NODES)
     (shift,) = shifts(cluster(bgp_statuses=statuses), "fail", "iris1").values()
     assert shift.bgp_before == NODES
     assert shift.bgp_after == ("iris2", "iris3")
@@ -167,12 +157,7 @@ def test_a_drain_cannot_break_what_is_broken() -> None:
 
 
 def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
-    statuses = tuple(
-        ServiceBgpStatus(
-            namespace="x", name=name, node=name, status_service_key="default/web", peers=("tor",)
-        )
-        for name in ("iris1", "iris3")
-    )
+    statuses = bgp_statuses("iris1", "iris3")
     state = with_faults(cluster(bgp_statuses=statuses, l2_advertisements=()), iris3=NO_KUBE_PROXY)
     assert shifts(state, "drain", "iris1")["default/web"].outcome == "lost"
 
@@ -212,12 +197,7 @@ def test_a_cordon_spreads_the_addresses_that_do_not_need_the_node() -> None:
 
 
 def test_routers_avoid_a_cordoned_node_unless_it_is_the_last() -> None:
-    statuses = tuple(
-        ServiceBgpStatus(
-            namespace="x", name=name, node=name, status_service_key="default/web", peers=("tor",)
-        )
-        for name in ("iris1", "iris3")
-    )
+    statuses = bgp_statuses("iris1", "iris3")
     state = cluster(bgp_statuses=statuses, l2_advertisements=())
     assert shifts(state, "cordon", "iris1")["default/web"].bgp_after == ("iris3",)
     assert shifts(cordon(state, "iris3"), "cordon", "iris1")["default/web"].outcome == "stays"

@@ -1,4 +1,9 @@
-"""Tests what `crier status` shows: causes before effects, and no more than fits on a screen."""
+"""Tests what `crier status` shows: causes before effects, and no more than fits on a screen.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
+speakers; a function gets the node's name.  `overview` computes the summary, and `render` prints it.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +36,7 @@ from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import ESTABLISHED, with_gossip_ports, with_host, with_sessions
 from tests.crier_cli.builders import AT, NODES, change_documents, cluster
 
-SIX = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
+LONG_IPV6 = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
 
 
 class Terminal(io.StringIO):
@@ -96,7 +101,7 @@ def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> Non
 def test_a_broken_kube_proxy_is_one_problem() -> None:
     state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)})
     here = [vip.address for vip in overview(state).vips if vip.owner == "iris1"]
-    states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", at=AT) for name in NODES}
+    states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", AT) for name in NODES}
     state = with_host(state, "iris2", kube_proxy="iptables")
     (problem,) = overview(change_documents(state, kube_proxy=states.get)).problems
     assert (problem.severity, problem.about, list(problem.addresses)) == ("error", "iris1", here)
@@ -104,7 +109,7 @@ def test_a_broken_kube_proxy_is_one_problem() -> None:
     assert "spec.nodeName=iris1" in problem.remedy
 
 
-def without(node: str) -> Any:
+def members_without(node: str) -> Any:
     """Return the members that each speaker sees if the gossip port of `node` is closed."""
     return lambda here: tuple(
         SpeakerMember(name, "192.0.2.1", 7946, "alive", name == here or node not in (name, here))
@@ -114,7 +119,7 @@ def without(node: str) -> Any:
 
 def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     state = cluster(answering={"10.20.30.1": ("iris1", "iris2")})
-    state = change_documents(state, members=without("iris1"))
+    state = change_documents(state, members=members_without("iris1"))
     (problem,) = overview(state).problems
     assert (problem.severity, problem.about) == ("error", "iris1")
     assert "do not reach each other; ruled out: closed ports" in problem.text
@@ -142,7 +147,7 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
     state = change_documents(
         with_host(cluster(), "iris2", kube_proxy="iptables"),
         time=AT,
-        kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", at=AT),
+        kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
     )
     summary = overview(replace(state, at=AT + skew))
     assert [vip.health for vip in summary.vips] != ["unknown"] or summary.vips[0].owner == "iris1"
@@ -150,7 +155,7 @@ def test_other_clocks_make_no_answer_old(skew: float) -> None:
 
 
 def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:
-    state = change_documents(cluster(), members=without("iris1"))
+    state = change_documents(cluster(), members=members_without("iris1"))
 
     def uptime(seconds: float) -> Any:
         return lambda node: DataPlaneStatus(uptime=seconds if node == "iris1" else 9999.0)
@@ -227,8 +232,10 @@ def test_no_address_is_broken(width: int, monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setenv("COLUMNS", str(width))
     stream = Terminal()
     table = Table("VIP", "SERVICE", "OWNER", "NOTE", title="VIPs")
-    table.add_row(SIX, "default/web", "iris1", Styled(f"{SIX} is also an address of iris2", "red"))
+    table.add_row(
+        LONG_IPV6, "default/web", "iris1", Styled(f"{LONG_IPV6} is also an address of iris2", "red")
+    )
     Output(stream).table(table)
     text = re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue())
-    assert text.count(SIX) == 2
+    assert text.count(LONG_IPV6) == 2
     assert max(map(len, text.splitlines())) <= width

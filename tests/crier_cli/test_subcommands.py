@@ -1,4 +1,10 @@
-"""Runs every verb of `crier` with the embedded and a real API server, without controller and speakers."""
+"""Runs every subcommand of `crier`, and checks its output and exit status.
+
+The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
+nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
+runs the command in this process.  `crier_json` also checks the exit status, and returns the JSON output.
+`SECRETS` are planted in the objects.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +49,7 @@ def test_a_namespace_without_crier(stage: Stage) -> None:
     assert crier_json(stage, "pools", "-n", "default", status=Exit.OK)["pools"] == []
 
 
-def test_why(stage: Stage) -> None:
+def test_why_names_the_step_that_fails(stage: Stage) -> None:
     output = crier_json(stage, "why", "waits", status=Exit.WRONG)
     assert {step["step"]: step["state"] for step in output["steps"]}["allocation"] == "fail"
     output = crier_json(stage, "why", "default/web", status=Exit.PARTIAL)
@@ -51,7 +57,7 @@ def test_why(stage: Stage) -> None:
     assert sorted(node["node"] for node in output["nodes"]) == list(NODES)
 
 
-def test_pools_and_events(stage: Stage) -> None:
+def test_pools_and_events_list_their_objects(stage: Stage) -> None:
     output = crier_json(stage, "pools", "one", status=Exit.OK)
     assert output["addresses"] == [{"address": "192.0.2.1", "pool": "one", "services": ["default/web"]}]
     output = crier_json(stage, "events", "web", status=Exit.OK)
@@ -74,7 +80,7 @@ def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
         stage.rest.delete(f"{leases}/speaker-prober")
 
 
-def test_simulate(stage: Stage) -> None:
+def test_simulate_lists_the_services(stage: Stage) -> None:
     output = crier_json(stage, "simulate", "drain", "iris1", status=Exit.OK)
     assert output["node"] == "iris1"
     assert [shift["service"] for shift in output["shifts"]] == ["default/web"]
@@ -103,12 +109,12 @@ def test_undrain_changes_nothing_if_no_speaker_answers(stage: Stage) -> None:
     assert "node.kubernetes.io/exclude-from-external-load-balancers" not in after.get("labels", {})
 
 
-@pytest.mark.parametrize("verb", ["drain", "undrain"])
-def test_a_wrong_interface_is_found_before_anything_changes(stage: Stage, verb: str) -> None:
+@pytest.mark.parametrize("subcommand", ["drain", "undrain"])
+def test_a_wrong_interface_is_found_before_anything_changes(stage: Stage, subcommand: str) -> None:
     before = (stage.rest.get("/api/v1/nodes/iris1") or {})["metadata"]
-    done = crier(stage.kubeconfig, verb, "iris1", "--force", "--lan", "nope", "--timeout", TIMEOUT)
+    done = crier(stage.kubeconfig, subcommand, "iris1", "--force", "--lan", "nope", "--timeout", TIMEOUT)
     assert done.returncode == Exit.NOT_FOUND
-    assert done.stderr == f"crier {verb}: --lan: this machine has no interface nope\n"
+    assert done.stderr == f"crier {subcommand}: --lan: this machine has no interface nope\n"
     assert (stage.rest.get("/api/v1/nodes/iris1") or {})["metadata"] == before
 
 
@@ -122,7 +128,7 @@ def test_a_wrong_interface_is_found_before_anything_changes(stage: Stage, verb: 
         (["pools", "nope"], "there is no IPAddressPool nope; existing pools: one"),
     ],
 )
-def test_wrong_names(stage: Stage, arguments: list[str], message: str) -> None:
+def test_a_wrong_name_is_not_found(stage: Stage, arguments: list[str], message: str) -> None:
     done = crier(stage.kubeconfig, *arguments, "--timeout", TIMEOUT)
     assert done.returncode == Exit.NOT_FOUND
     assert done.stdout == ""
@@ -130,7 +136,7 @@ def test_wrong_names(stage: Stage, arguments: list[str], message: str) -> None:
     assert done.stderr.count("\n") == 1
 
 
-def test_doctor(stage: Stage) -> None:
+def test_doctor_names_the_missing_controller(stage: Stage) -> None:
     output = crier_json(stage, "doctor", status=Exit.WRONG)
     by_name = {check["name"]: check for check in output["checks"]}
     assert by_name["permissions"]["state"] == "ok"
@@ -199,7 +205,7 @@ def test_a_support_bundle_has_no_secrets(stage: Stage, tmp_path: Path) -> None:
     assert b"speaker iris1: " in contents["README.txt"]
 
 
-def test_roles(stage: Stage) -> None:
+def test_the_roles_allow_only_what_they_promise(stage: Stage) -> None:
     """The roles of access.yaml allow what docs/cli.md promises, and no more."""
     if not stage.real:
         assert crier(stage.kubeconfig, "doctor", "--timeout", TIMEOUT).returncode == Exit.WRONG
@@ -208,8 +214,8 @@ def test_roles(stage: Stage) -> None:
     operator = stage.as_account("operator", cluster_role="crier-operator", role="crier-viewer")
     stranger = stage.as_account("stranger")
     half = stage.as_account("half", role="crier-viewer")
-    for verb in ("status", "why", "simulate", "pools", "events"):
-        done = crier(viewer, verb, *ARGUMENTS.get(verb, []), "--timeout", TIMEOUT)
+    for subcommand in ("status", "why", "simulate", "pools", "events"):
+        done = crier(viewer, subcommand, *ARGUMENTS.get(subcommand, []), "--timeout", TIMEOUT)
         assert done.returncode in (Exit.OK, Exit.WRONG, Exit.PARTIAL), done.stderr
         assert "forbidden" not in done.stdout + done.stderr
     done = crier(viewer, "drain", "iris1", "--force", "--timeout", TIMEOUT, "--move-timeout", "1")
@@ -230,19 +236,19 @@ def test_roles(stage: Stage) -> None:
     done = crier(operator, "undrain", "iris1", "--force", "--timeout", TIMEOUT, "--move-timeout", "1")
     assert done.returncode == Exit.OK, done.stderr
 
-    for verb in CLUSTER_SUBCOMMANDS:
-        if verb in ("doctor", "support-bundle"):
+    for subcommand in CLUSTER_SUBCOMMANDS:
+        if subcommand in ("doctor", "support-bundle"):
             continue
-        done = crier(stranger, verb, *ARGUMENTS.get(verb, []), "--timeout", TIMEOUT)
-        assert done.returncode == Exit.FORBIDDEN, (verb, done.stdout, done.stderr)
+        done = crier(stranger, subcommand, *ARGUMENTS.get(subcommand, []), "--timeout", TIMEOUT)
+        assert done.returncode == Exit.FORBIDDEN, (subcommand, done.stdout, done.stderr)
         assert "forbidden" in done.stderr
     done = crier(half, "status", "--timeout", TIMEOUT)
     assert done.returncode in (Exit.PARTIAL, Exit.WRONG)
     assert "could not be read" in done.stdout
 
 
-@pytest.mark.parametrize("verb", CLUSTER_SUBCOMMANDS)
-def test_no_cluster(verb: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("subcommand", CLUSTER_SUBCOMMANDS)
+def test_an_api_server_that_is_down_is_reported(subcommand: str, tmp_path: Path) -> None:
     nowhere = tmp_path / "kubeconfig"
     cluster = {"server": "http://127.0.0.1:1"}
     nowhere.write_text(
@@ -254,13 +260,13 @@ def test_no_cluster(verb: str, tmp_path: Path) -> None:
             }
         )
     )  # fmt: skip
-    done = crier(nowhere, verb, *ARGUMENTS.get(verb, []))
+    done = crier(nowhere, subcommand, *ARGUMENTS.get(subcommand, []))
     assert done.returncode == Exit.NO_CLUSTER, done.stderr
     assert "does not answer" in done.stderr
     assert done.stdout == ""
 
 
-def test_no_configuration(tmp_path: Path) -> None:
+def test_a_missing_kubeconfig_prints_one_line(tmp_path: Path) -> None:
     for arguments in (["status"], ["status", "--context", "x"], ["status", "--kubeconfig", "/nonexistent"]):
         done = crier(tmp_path / "nothing", *arguments)
         assert done.returncode == Exit.NO_CLUSTER

@@ -1,4 +1,12 @@
-"""Tests the rare cases of the allocation, as the owner of a Service sees them."""
+"""Tests the rare cases of address allocation: removed pools, reservations, conflicts and remedies.
+
+`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
+family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.  An
+address that a Service has lost stays *reserved* for it: exclusively if its pool was removed (stored in an
+annotation), and otherwise only while other addresses are free (stored in a Lease).
+"""
 
 from __future__ import annotations
 
@@ -29,10 +37,10 @@ from crier.kube.model.service import Service, ServicePort
 from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 
-FIRST, SECOND, SPARE, SIX = "192.0.2.0", "192.0.2.1", "198.51.100.0", "2001:db8::"
+MAIN_0, MAIN_1, OTHER_0, IPV6_0 = "192.0.2.0", "192.0.2.1", "198.51.100.0", "2001:db8::"
 MAIN, OTHER = pool("main", "192.0.2.0/30"), pool("other", "198.51.100.0/30")
 DUAL = pool("main", "192.0.2.0/30", "2001:db8::/126")
-SHARES = {"metallb.io/allow-shared-ip": "key"}
+SHARING_KEY = {"metallb.io/allow-shared-ip": "key"}
 ELSEWHERE = {"namespaces": ["elsewhere"]}
 
 
@@ -41,17 +49,21 @@ def ports(*numbers: int) -> tuple[ServicePort, ...]:
 
 
 def sharer(name: str, port: int, *ingress: str, **fields: Any) -> Service:
-    return service(name, "v4", *ingress, annotations=SHARES, ports=ports(port), **fields)
+    return service(name, "v4", *ingress, annotations=SHARING_KEY, ports=ports(port), **fields)
 
 
 def prefers_dual(name: str, *ingress: str, **fields: Any) -> Service:
     return service(name, "dual", *ingress, ip_family_policy="PreferDualStack", **fields)
 
 
-def moved() -> SimulatedCluster:
+def remove_load_balancer(cluster: SimulatedCluster, name: str, how: str) -> None:
+    (cluster.delete(name) if how == "deleted" else cluster.change(name, type="ClusterIP")).settle()
+
+
+def after_pool_removal() -> SimulatedCluster:
     """Return a cluster in which Service a has just lost its address, because the pool was removed."""
     cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD)
-    assert cluster.ips("a") == (SPARE,)
+    assert cluster.ips("a") == (OTHER_0,)
     return cluster
 
 
@@ -61,87 +73,87 @@ def moved() -> SimulatedCluster:
 @pytest.mark.parametrize("how", ["deleted", "no load balancer"])
 def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
-    cluster.wait(POOL_REMOVAL_GRACE_PERIOD).put(service("b", load_balancer_ip=FIRST)).set_pools(
+    cluster.wait(POOL_REMOVAL_GRACE_PERIOD).put(service("b", load_balancer_ip=MAIN_0)).set_pools(
         MAIN, OTHER
     ).settle()
     assert cluster.ips("a") == cluster.ips("b") == ()
-    (cluster.delete("a") if how == "deleted" else cluster.change("a", type="ClusterIP")).settle()
-    assert cluster.ips("b") == (FIRST,)
+    remove_load_balancer(cluster, "a", how)
+    assert cluster.ips("b") == (MAIN_0,)
 
 
 def test_an_address_that_the_pool_now_avoids_is_replaced_at_once() -> None:
     cluster = simulate([MAIN], service("a")).settle()
-    assert cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).settle().ips("a") == (SECOND,)
+    assert cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).settle().ips("a") == (MAIN_1,)
 
 
-def test_the_time_without_a_pool_begins_anew_with_each_removal() -> None:
+def test_the_grace_period_begins_anew_with_each_removal_of_the_pool() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle()
     for _ in range(2):
         cluster.now += 1000
-        assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD - 1).ips("a") == (FIRST,)
+        assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD - 1).ips("a") == (MAIN_0,)
         cluster.set_pools(MAIN, OTHER).settle()
-    assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD).ips("a") == (SPARE,)
+    assert cluster.set_pools(OTHER).wait(POOL_REMOVAL_GRACE_PERIOD).ips("a") == (OTHER_0,)
 
 
 def test_a_service_keeps_both_addresses_for_a_moment_if_one_loses_its_pool() -> None:
     cluster = simulate([DUAL], service("a", "dual")).settle().set_pools(MAIN).settle()
-    assert cluster.ips("a") == (FIRST, SIX)
+    assert cluster.ips("a") == (MAIN_0, IPV6_0)
 
 
-def test_a_pool_that_was_split_gives_no_time() -> None:
+def test_a_dual_stack_pool_that_was_split_gives_no_grace_period() -> None:
     cluster = simulate([DUAL], service("a", "dual")).settle()
     cluster.set_pools(MAIN, pool("six", "2001:db8::/126")).settle()
     assert (cluster.ips("a"), cluster.allocator.table.reservation("default/a")) == ((), None)
 
 
 def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once() -> None:
-    stale = service("a", "v4", SPARE, annotations={ALLOCATED_FROM: "main"})
-    assert simulate([MAIN], stale).settle().ips("a") == (FIRST,)
+    stale = service("a", "v4", OTHER_0, annotations={ALLOCATED_FROM: "main"})
+    assert simulate([MAIN], stale).settle().ips("a") == (MAIN_0,)
 
 
-@pytest.mark.parametrize(("wanted", "address"), [("", FIRST), ("main", FIRST), ("other", SPARE)])
+@pytest.mark.parametrize(("wanted", "address"), [("", MAIN_0), ("main", MAIN_0), ("other", OTHER_0)])
 def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, address: str) -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
     cluster.allocator.reject(["main"])
     assert cluster.wait(2 * POOL_REMOVAL_GRACE_PERIOD).ips("a") == (address,)
-    assert FIRST not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
+    assert MAIN_0 not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
 
 
 def test_an_invalid_service_allocation_takes_no_address_away_and_gives_none() -> None:
     selector = {"matchExpressions": [{"key": "a", "operator": "Wrong"}]}
     broken = pool("main", "192.0.2.0/30", serviceAllocation={"serviceSelectors": [selector]})
-    cluster = SimulatedCluster().put(service("a", "v4", FIRST), service("b", load_balancer_ip=SECOND))
+    cluster = SimulatedCluster().put(service("a", "v4", MAIN_0), service("b", load_balancer_ip=MAIN_1))
     cluster.allocator.configure(read_pools([broken])[0], cluster.now)
-    assert (cluster.settle().ips("a"), cluster.ips("b")) == ((FIRST,), ())
+    assert (cluster.settle().ips("a"), cluster.ips("b")) == ((MAIN_0,), ())
 
 
 @pytest.mark.parametrize(
     ("annotations", "address"),
-    [({}, FIRST), ({"pool": "other"}, SPARE), ({"ips": SPARE}, SPARE), ({"ips": "nonsense"}, SPARE)],
+    [({}, MAIN_0), ({"pool": "other"}, OTHER_0), ({"ips": OTHER_0}, OTHER_0), ({"ips": "nonsense"}, OTHER_0)],
 )
 def test_the_former_address_returns_unless_the_service_asks_for_something_else(
     annotations: dict[str, str], address: str
 ) -> None:
-    cluster = moved().annotate("a", **annotations).settle()
+    cluster = after_pool_removal().annotate("a", **annotations).settle()
     cluster.set_pools(MAIN, OTHER).settle()
-    assert {write.addresses[0] for write in cluster.writes[1:]} == {SPARE, address}
+    assert {write.addresses[0] for write in cluster.writes[1:]} == {OTHER_0, address}
     assert cluster.ips("a") == (address,)
 
 
 def test_a_former_address_of_another_family_does_not_return() -> None:
-    cluster = moved().change("a", cluster_ips=("fd00::1",))
-    assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(SIX,)]
+    cluster = after_pool_removal().change("a", cluster_ips=("fd00::1",))
+    assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(IPV6_0,)]
 
 
 def test_a_waiting_service_gets_an_address_when_its_reservation_for_another_one_ends() -> None:
-    cluster = moved().annotate("a", pool="other").put(service("b", load_balancer_ip=FIRST))
+    cluster = after_pool_removal().annotate("a", pool="other").put(service("b", load_balancer_ip=MAIN_0))
     assert cluster.set_pools(MAIN, OTHER).wait(RESERVATION_DURATION - 1).ips("b") == ()
-    assert cluster.wait(1).ips("b") == (FIRST,)
+    assert cluster.wait(1).ips("b") == (MAIN_0,)
 
 
-def test_a_new_service_of_the_same_name_gets_no_time_without_a_pool() -> None:
+def test_a_new_service_of_the_same_name_gets_no_grace_period() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).settle()
-    assert cluster.delete("a").settle().put(service("a", "v4", FIRST)).settle().ips("a") == (SPARE,)
+    assert cluster.delete("a").settle().put(service("a", "v4", MAIN_0)).settle().ips("a") == (OTHER_0,)
 
 
 # ------------------------------------------------------------------------------------------- reservations
@@ -149,8 +161,8 @@ def test_a_new_service_of_the_same_name_gets_no_time_without_a_pool() -> None:
 
 def test_an_address_is_reserved_for_ten_minutes() -> None:
     cluster = simulate([MAIN], service("a")).settle().delete("a").wait(599)
-    assert cluster.put(service("b")).settle().ips("b") == (SECOND,)
-    assert cluster.wait(1).put(service("c")).settle().ips("c") == (FIRST,)
+    assert cluster.put(service("b")).settle().ips("b") == (MAIN_1,)
+    assert cluster.wait(1).put(service("c")).settle().ips("c") == (MAIN_0,)
 
 
 def test_a_service_that_is_no_load_balancer_for_a_moment_gets_its_address_again() -> None:
@@ -158,54 +170,59 @@ def test_a_service_that_is_no_load_balancer_for_a_moment_gets_its_address_again(
     assert not cluster.allocator.table.reservations, "it has lost nothing"
     cluster.change("a", type="ClusterIP").settle().put(service("b")).settle()
     cluster.change("a", type="LoadBalancer").settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((FIRST,), (SECOND,))
+    assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_0,), (MAIN_1,))
 
 
 def test_a_service_that_has_moved_on_request_does_not_move_back() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool="other").settle()
     assert ANNOTATION not in cluster.services["default/a"].annotations
-    assert cluster.put(service("b")).settle().ips("b") == (SECOND,), "clients may still use the first one"
-    assert cluster.annotate("a", pool="").settle().ips("a") == (SPARE,)
+    assert cluster.put(service("b")).settle().ips("b") == (MAIN_1,), "clients may still use the first one"
+    assert cluster.annotate("a", pool="").settle().ips("a") == (OTHER_0,)
 
 
 @pytest.mark.parametrize(
-    ("left", "lasts"), [(-1, 0), (0, 0), (100, 100), (RESERVATION_DURATION + 30, RESERVATION_DURATION)]
+    ("seconds_left", "expected_seconds"),
+    [(-1, 0), (0, 0), (100, 100), (RESERVATION_DURATION + 30, RESERVATION_DURATION)],
 )
 @pytest.mark.parametrize("source", ["lease", "annotation"])
-def test_a_restart_does_not_prolong_a_reservation(source: str, left: float, lasts: float) -> None:
-    cluster, addresses = SimulatedCluster(), (ip_address(FIRST),)
-    until = cluster.now + left
+def test_a_restart_does_not_prolong_a_reservation(
+    source: str, seconds_left: float, expected_seconds: float
+) -> None:
+    cluster, addresses = SimulatedCluster(), (ip_address(MAIN_0),)
+    until = cluster.now + seconds_left
     if source == "lease":
         cluster.allocator.restore([Reservation("default/a", addresses, until, exclusive=False)], cluster.now)
     else:
-        cluster.put(service("a", "v4", SPARE, annotations={ANNOTATION: format_former(addresses, until)}))
-    found = cluster.set_pools(OTHER).settle().allocator.table.reservation("default/a")
-    expected = Reservation("default/a", addresses, cluster.now + lasts, source == "annotation")
-    assert found == (expected if lasts else None)
+        cluster.put(service("a", "v4", OTHER_0, annotations={ANNOTATION: format_former(addresses, until)}))
+    restored = cluster.set_pools(OTHER).settle().allocator.table.reservation("default/a")
+    expected = Reservation(
+        "default/a", addresses, cluster.now + expected_seconds, exclusive=source == "annotation"
+    )
+    assert restored == (expected if expected_seconds else None)
 
 
 def test_the_annotation_counts_more_than_the_lease() -> None:
-    cluster = moved().restart()
-    stored = Reservation("default/a", (ip_address(SECOND),), cluster.now + 9, exclusive=False)
+    cluster = after_pool_removal().restart()
+    stored = Reservation("default/a", (ip_address(MAIN_1),), cluster.now + 9, exclusive=False)
     cluster.allocator.restore([stored], cluster.now)
-    assert cluster.settle().set_pools(MAIN, OTHER).settle().ips("a") == (FIRST,)
+    assert cluster.settle().set_pools(MAIN, OTHER).settle().ips("a") == (MAIN_0,)
 
 
-@pytest.mark.parametrize(("addresses", "is_running"), [((FIRST,), True), ((FIRST, SECOND), False)])
+@pytest.mark.parametrize(("addresses", "is_running"), [((MAIN_0,), True), ((MAIN_0, MAIN_1), False)])
 def test_a_user_cannot_reserve_addresses(addresses: tuple[str, ...], is_running: bool) -> None:
     cluster = simulate([MAIN, OTHER])
     if is_running:
         cluster.settle()
     text = format_former(map(ip_address, addresses), cluster.now + 100)
-    cluster.put(service("a", "v4", SPARE, annotations={ANNOTATION: text}), service("b")).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((SPARE,), (FIRST,))
+    cluster.put(service("a", "v4", OTHER_0, annotations={ANNOTATION: text}), service("b")).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((OTHER_0,), (MAIN_0,))
 
 
 def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("allocator.addresses.table.MAX_RESERVATIONS", 1)
     table = AllocationTable()
     for name in "abc":
-        table.reserve(Reservation(name, (ip_address(FIRST),), 1.0, exclusive=name == "c"))
+        table.reserve(Reservation(name, (ip_address(MAIN_0),), 1.0, exclusive=name == "c"))
     assert list(table.reservations) == ["a", "c"]
     changes = table.reservation_changes
     table.cancel_reservation("b")
@@ -217,19 +234,19 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
 
 
 def test_a_lost_address_gives_no_right_to_a_new_one() -> None:
-    lost = service("b", "v4", SPARE, created="1")
-    cluster = simulate([pool("main", f"{FIRST}/32")], service("a", created="1"), lost).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((FIRST,), ())
+    lost = service("b", "v4", OTHER_0, created="1")
+    cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a", created="1"), lost).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_0,), ())
 
 
 def test_a_service_stops_waiting_when_another_client_empties_the_old_status() -> None:
-    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a"), service("b")).settle()
     cluster.change("a", type="ClusterIP").reconcile()
     cluster.change("a", ingress_ips=(), annotations={}).finish_write("a")
-    assert cluster.settle().ips("b") == (FIRST,)
+    assert cluster.settle().ips("b") == (MAIN_0,)
 
 
-@pytest.mark.parametrize("status", [(), (FIRST,)])
+@pytest.mark.parametrize("status", [(), (MAIN_0,)])
 def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: tuple[str, ...]) -> None:
     created = {"a": "3", "d": "1", "c": "1", "b": "2"}
     cluster = simulate([MAIN], *(service(name, "v4", *status, created=at) for name, at in created.items()))
@@ -238,22 +255,22 @@ def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: t
 
 
 def test_services_that_had_an_address_are_written_first() -> None:
-    cluster = simulate([MAIN], service("a"), service("b", "v4", FIRST, document=b"{}"))
+    cluster = simulate([MAIN], service("a"), service("b", "v4", MAIN_0, document=b"{}"))
     writes = [(write.service, write.document) for write in cluster.reconcile().writes]
     assert writes == [("default/b", b"{}"), ("default/a", b"")]
 
 
-def test_a_write_of_another_address_pool_or_node_is_no_repetition() -> None:
+def test_the_content_of_a_write_is_its_address_pool_and_node_but_not_its_version() -> None:
     (write,) = simulate([MAIN], service("a")).reconcile().writes
-    others = replace(write, addresses=(SECOND,)), replace(write, pool="other"), replace(write, node="b")
+    others = replace(write, addresses=(MAIN_1,)), replace(write, pool="other"), replace(write, node="b")
     assert all(other.content != write.content for other in others)
     assert replace(write, resource_version="9").content == write.content
 
 
 def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
-    table, address = AllocationTable(), ip_address(FIRST)
+    table, address = AllocationTable(), ip_address(MAIN_0)
     table.set_pending_release("a", [address])
-    table.set_node_addresses({ip_address(SECOND): NodeAddress("node")})
+    table.set_node_addresses({ip_address(MAIN_1): NodeAddress("node")})
     table.configure(pools(MAIN))
     assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
     table.configure(pools(pool("main", "192.0.2.0/31")))
@@ -262,17 +279,17 @@ def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
 
 
 def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
-    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a"), service("b")).settle()
     cluster.change("a", type="ClusterIP").reconcile()
     cluster.finish_write("a")
-    cluster.allocator.set_node_addresses({ip_address(SPARE): NodeAddress("node")})
-    assert cluster.settle().ips("b") == (FIRST,)
+    cluster.allocator.set_node_addresses({ip_address(OTHER_0): NodeAddress("node")})
+    assert cluster.settle().ips("b") == (MAIN_0,)
 
 
 def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
-    older = service("a", "v4", FIRST, "", created="1")
-    cluster = simulate([DUAL], older, service("b", "dual", FIRST, SIX, created="2")).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST, SIX))
+    older = service("a", "v4", MAIN_0, "", created="1")
+    cluster = simulate([DUAL], older, service("b", "dual", MAIN_0, IPV6_0, created="2")).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0, IPV6_0))
 
 
 @pytest.mark.parametrize("before", ["nothing", "deleted", "no load balancer"])
@@ -280,11 +297,11 @@ def test_if_both_sharers_change_the_one_that_has_had_the_address_longer_keeps_it
     cluster = simulate([MAIN])
     if before != "nothing":
         cluster.put(sharer("a", 1)).settle()
-        (cluster.delete("a") if before == "deleted" else cluster.change("a", type="ClusterIP")).settle()
-    cluster.put(sharer("b", 2, load_balancer_ip=FIRST)).settle().put(sharer("a", 1)).settle()
-    assert cluster.ips("a") == cluster.change("b", load_balancer_ip="").settle().ips("b") == (FIRST,)
+        remove_load_balancer(cluster, "a", before)
+    cluster.put(sharer("b", 2, load_balancer_ip=MAIN_0)).settle().put(sharer("a", 1)).settle()
+    assert cluster.ips("a") == cluster.change("b", load_balancer_ip="").settle().ips("b") == (MAIN_0,)
     cluster.change("a", ports=ports(3)).change("b", ports=ports(3)).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST,))
+    assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0,))
 
 
 def test_the_sharer_that_changes_loses_also_in_a_pool_that_separates_namespaces() -> None:
@@ -292,27 +309,27 @@ def test_the_sharer_that_changes_loses_also_in_a_pool_that_separates_namespaces(
     cluster = SimulatedCluster().put(sharer("a", 1), sharer("b", 2))
     cluster.allocator.configure([replace(separating, shares_across_namespaces=False)], cluster.now)
     cluster.settle().change("a", ports=ports(2)).change("b", labels={"new": "label"}).settle()
-    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST,))
+    assert (cluster.ips("a"), cluster.ips("b")) == ((MAIN_1,), (MAIN_0,))
 
 
 def test_two_addresses_wait_until_both_have_left_their_statuses() -> None:
     cluster = simulate([DUAL], service("a")).settle().change("a", type="ClusterIP")
-    cluster.put(service("b", "dual")).annotate("b", ips=f"{FIRST},{SIX}")
+    cluster.put(service("b", "dual")).annotate("b", ips=f"{MAIN_0},{IPV6_0}")
     assert [write.service for write in cluster.reconcile().writes] == ["default/a"]
-    assert cluster.settle().ips("b") == (FIRST, SIX)
+    assert cluster.settle().ips("b") == (MAIN_0, IPV6_0)
 
 
 def test_a_service_that_keeps_one_of_its_addresses_can_share_it_at_once() -> None:
-    cluster = simulate([DUAL], service("a", "dual", annotations=SHARES)).settle()
+    cluster = simulate([DUAL], service("a", "dual", annotations=SHARING_KEY)).settle()
     cluster.change("a", cluster_ips=("10.96.0.1",), ip_family_policy="SingleStack").put(sharer("b", 2))
-    assert [write.addresses for write in cluster.reconcile().writes] == [(FIRST,), (FIRST,)]
+    assert [write.addresses for write in cluster.reconcile().writes] == [(MAIN_0,), (MAIN_0,)]
 
 
 def test_a_status_that_another_client_has_emptied_gets_the_same_address() -> None:
-    cluster = simulate([MAIN], service("a", "v4", SECOND)).settle().change("a", ingress_ips=())
-    assert cluster.settle().ips("a") == (SECOND,)
-    cluster.change("a", ingress_ips=(SPARE,)).set_pools(pool("renamed", "192.0.2.0/30"))
-    assert cluster.settle().ips("a") == (SECOND,)
+    cluster = simulate([MAIN], service("a", "v4", MAIN_1)).settle().change("a", ingress_ips=())
+    assert cluster.settle().ips("a") == (MAIN_1,)
+    cluster.change("a", ingress_ips=(OTHER_0,)).set_pools(pool("renamed", "192.0.2.0/30"))
+    assert cluster.settle().ips("a") == (MAIN_1,)
 
 
 # ----------------------------------------------------------------------------------------------- requests
@@ -321,34 +338,34 @@ def test_a_status_that_another_client_has_emptied_gets_the_same_address() -> Non
 @pytest.mark.parametrize("spec", [{}, {"serviceAllocation": {"priority": 1}}])
 def test_equal_pools_are_used_in_the_order_of_their_names(spec: dict[str, Any]) -> None:
     objects = [pool("b", "192.0.2.0/30", **spec), pool("a", "198.51.100.0/30", **spec)]
-    assert simulate(objects, service("a")).settle().ips("a") == (SPARE,)
+    assert simulate(objects, service("a")).settle().ips("a") == (OTHER_0,)
 
 
 def test_a_former_address_that_the_pool_now_avoids_does_not_return() -> None:
     cluster = simulate([MAIN], service("a")).settle().delete("a").settle()
     cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).put(service("a"))
-    assert cluster.settle().ips("a") == (SECOND,)
+    assert cluster.settle().ips("a") == (MAIN_1,)
 
 
-@pytest.mark.parametrize("wanted", [FIRST, "nonsense"])
+@pytest.mark.parametrize("wanted", [MAIN_0, "nonsense"])
 def test_a_service_that_names_an_address_gets_no_second_one(wanted: str) -> None:
-    cluster = simulate([DUAL], prefers_dual("a", FIRST, load_balancer_ip=wanted)).settle()
-    assert cluster.ips("a") == (FIRST,)
+    cluster = simulate([DUAL], prefers_dual("a", MAIN_0, load_balancer_ip=wanted)).settle()
+    assert cluster.ips("a") == (MAIN_0,)
 
 
-@pytest.mark.parametrize(("families", "address"), [(("IPv4", "IPv6"), FIRST), (("IPv6", "IPv4"), SIX)])
+@pytest.mark.parametrize(("families", "address"), [(("IPv4", "IPv6"), MAIN_0), (("IPv6", "IPv4"), IPV6_0)])
 def test_one_address_of_either_family_is_enough_for_prefer_dual_stack(
     families: tuple[str, ...], address: str
 ) -> None:
     six, wants = pool("six", "2001:db8::/126"), prefers_dual("a", ip_families=families)
     assert simulate([MAIN, six], wants).settle().ips("a") == (address,)
-    assert simulate([MAIN], wants).settle().ips("a") == (FIRST,)
-    assert simulate([six], wants).settle().ips("a") == (SIX,)
+    assert simulate([MAIN], wants).settle().ips("a") == (MAIN_0,)
+    assert simulate([six], wants).settle().ips("a") == (IPV6_0,)
 
 
 def test_a_service_can_name_an_address_and_its_pool_without_a_warning() -> None:
-    cluster = simulate([MAIN], service("a")).annotate("a", ips=SECOND, pool="main").settle()
-    assert (cluster.ips("a"), [event.reason for event in cluster.events]) == ((SECOND,), ["IPAllocated"])
+    cluster = simulate([MAIN], service("a")).annotate("a", ips=MAIN_1, pool="main").settle()
+    assert (cluster.ips("a"), [event.reason for event in cluster.events]) == ((MAIN_1,), ["IPAllocated"])
 
 
 def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -> None:
@@ -357,20 +374,20 @@ def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -
         [pool("main", "192.0.2.0/30", serviceAllocation=selective)], service("a"), service("b")
     )
     assert cluster.settle().delete("b").settle().allocator.pending == {"default/a"}
-    assert cluster.set_namespaces({"default": {"team": "a"}}).settle().ips("a") == (FIRST,)
+    assert cluster.set_namespaces({"default": {"team": "a"}}).settle().ips("a") == (MAIN_0,)
     assert not cluster.allocator.pending
 
 
 def test_external_ips_count_for_a_new_service_of_the_same_name() -> None:
-    cluster = simulate([MAIN], service("a", "v4", FIRST, external_ips=(SECOND,))).settle()
-    assert cluster.ips("a") == (FIRST,)
-    cluster.delete("a").settle().put(service("a", external_ips=(SECOND,)))
-    assert cluster.settle().ips("a") == (SECOND,)
+    cluster = simulate([MAIN], service("a", "v4", MAIN_0, external_ips=(MAIN_1,))).settle()
+    assert cluster.ips("a") == (MAIN_0,)
+    cluster.delete("a").settle().put(service("a", external_ips=(MAIN_1,)))
+    assert cluster.settle().ips("a") == (MAIN_1,)
 
 
 def test_a_controller_with_a_class_empties_the_status_of_a_former_load_balancer() -> None:
     cluster = SimulatedCluster(allocator=Allocator(lb_class="ours")).set_pools(MAIN)
-    assert cluster.put(service("a", load_balancer_class="ours")).settle().ips("a") == (FIRST,)
+    assert cluster.put(service("a", load_balancer_class="ours")).settle().ips("a") == (MAIN_0,)
     assert cluster.change("a", type="ClusterIP", load_balancer_class=None).settle().ips("a") == ()
 
 
@@ -409,7 +426,7 @@ def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() 
 
 
 def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
-    cluster = simulate([MAIN], service("a", "v4", FIRST), service("b", load_balancer_ip=FIRST))
+    cluster = simulate([MAIN], service("a", "v4", MAIN_0), service("b", load_balancer_ip=MAIN_0))
     cluster.allocator.reject(["other"])
     (message,) = cluster.settle().event_messages("AllocationFailed")
     assert message.endswith("address also in use by default/a")
@@ -418,8 +435,8 @@ def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
 @pytest.mark.parametrize(
     ("objects", "family", "change", "name"),
     [
-        ([pool("a", "2001:db8::/126"), pool("b", f"{FIRST}/32", "fd01::/126")], "v4", "add addresses", "b"),
-        ([pool("a", f"{FIRST}/32", serviceAllocation={"priority": 1})], "v4", "add addresses", "a"),
+        ([pool("a", "2001:db8::/126"), pool("b", f"{MAIN_0}/32", "fd01::/126")], "v4", "add addresses", "b"),
+        ([pool("a", f"{MAIN_0}/32", serviceAllocation={"priority": 1})], "v4", "add addresses", "a"),
         ([MAIN], "v6", "add ipv6 addresses", "main"),
         ([MAIN], "dual", "add IPv4 and IPv6 addresses", "main"),
         (
@@ -437,7 +454,7 @@ def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
 def test_the_remedy_names_the_change_and_the_pool(
     objects: list[PoolObject], family: str, change: str, name: str
 ) -> None:
-    cluster = simulate(objects, service("first", "v4", FIRST), service("a", family)).settle()
+    cluster = simulate(objects, service("first", "v4", MAIN_0), service("a", family)).settle()
     (remedy,) = {
         str(event.remedy) for event in cluster.events if str(event.remedy) and event.service == "default/a"
     }
@@ -447,16 +464,16 @@ def test_the_remedy_names_the_change_and_the_pool(
 
 @pytest.mark.parametrize("named", [{}, {"metallb.io/address-pool": "main"}])
 def test_a_service_with_a_sharing_key_learns_what_sharing_needs(named: dict[str, str]) -> None:
-    second = service("b", annotations=SHARES | named, ports=ports(80))
-    cluster = simulate([pool("main", f"{FIRST}/32")], sharer("a", 80, FIRST), second).settle()
+    second = service("b", annotations=SHARING_KEY | named, ports=ports(80))
+    cluster = simulate([pool("main", f"{MAIN_0}/32")], sharer("a", 80, MAIN_0), second).settle()
     (remedy,) = {str(event.remedy) for event in cluster.events if event.service == "default/b"}
     assert remedy.startswith("to share an address, Services need the same key, different ports")
 
 
 @pytest.mark.parametrize("named", [{}, {"metallb.io/address-pool": "main"}])
 def test_a_pool_of_only_a_nodes_address_says_so(named: dict[str, str]) -> None:
-    table = AllocationTable(pools(pool("main", f"{FIRST}/32")))
-    table.set_node_addresses({ip_address(FIRST): NodeAddress("n1")})
+    table = AllocationTable(pools(pool("main", f"{MAIN_0}/32")))
+    table.set_node_addresses({ip_address(MAIN_0): NodeAddress("n1")})
     assert "is an address of node n1" in str(choose(read_request(service("a", annotations=named), {}), table))
 
 
@@ -467,14 +484,14 @@ def test_without_pools_the_remedy_is_to_create_one() -> None:
 
 
 def test_a_full_pool_is_named_once() -> None:
-    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).annotate("b", pool="main")
+    cluster = simulate([pool("main", f"{MAIN_0}/32")], service("a"), service("b")).annotate("b", pool="main")
     (message,) = cluster.settle().event_messages("AllocationFailed")
     assert message.endswith(": no available IPs in pool main for ipv4 IPFamily")
 
 
 @pytest.mark.parametrize(("others", "end"), [(MAX_NAMED, "s9"), (MAX_NAMED + 1, "s9,...")])
 def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> None:
-    table, address = AllocationTable(pools(MAIN)), ip_address(FIRST)
+    table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
     for name in ("me", *(f"s{number}" for number in range(others))):
         table.assign(Assignment(name, "main", (address,), key=SharingKey("key")))
     assert table.find_conflict(address, "me", frozenset(), NO_KEY).endswith(
@@ -487,11 +504,11 @@ def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> N
 
 def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
     with pytest.raises(AssignmentError, match="not allowed"):
-        AllocationTable(pools(MAIN, OTHER)).assign(Assignment("a", "other", (ip_address(FIRST),)))
+        AllocationTable(pools(MAIN, OTHER)).assign(Assignment("a", "other", (ip_address(MAIN_0),)))
 
 
 def test_only_an_address_that_becomes_free_causes_new_attempts() -> None:
-    table, address = AllocationTable(pools(MAIN)), ip_address(FIRST)
+    table, address = AllocationTable(pools(MAIN)), ip_address(MAIN_0)
     assert table.take_new_capacity(), "the pools are new"
     for _ in range(2):
         table.set_node_addresses({address: NodeAddress("node-1")})

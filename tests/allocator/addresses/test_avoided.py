@@ -1,4 +1,7 @@
-"""The evidence against addresses, without a controller."""
+"""Tests when a node that replies to the ARP probes for new addresses is taken to reply for any address.
+
+`taken` maps each probed address to the host that has replied.  The result is a node's name, or "".
+"""
 
 from ipaddress import ip_address
 from types import SimpleNamespace

@@ -1,4 +1,8 @@
-"""Tests that the address of a deleted Service is reserved for it, also after a restart of the controller."""
+"""Tests that the address of a deleted Service is reserved for it, also after a restart of the controller.
+
+The controller stores such reservations in an annotation of a Lease.  `open_any_cluster` runs a test with the
+embedded API server on a virtual clock, and with a real kube-apiserver.  `open_controller` runs a controller.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +50,10 @@ def find_stored(leases: Mirror[MetaWire]) -> str:
 
 
 def test_the_newest_reservations_are_stored() -> None:
-    found = [
+    oldest_first = [
         Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, exclusive=False) for n in range(2000)
     ]
-    assert list(decode(encode(found))) == found[: -MAX_STORED - 1 : -1]
+    assert list(decode(encode(oldest_first))) == oldest_first[::-1][:MAX_STORED]
 
 
 @given(

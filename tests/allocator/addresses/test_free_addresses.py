@@ -1,4 +1,10 @@
-"""A Service that asks for no particular address gets one that no other host has."""
+"""Tests that a Service which requests no particular address gets one that no other host has.
+
+A new address is *untried*, and listed in an annotation, until a node has announced it.  During this *trial* a
+speaker sends an ARP probe.  If a host replies, the address is *taken*, and the Service gets another one.  No
+speaker runs here: the tests write its Lease and ServiceL2Status.  `open_cluster` starts an in-process API
+server, and `open_controller` a controller.  `cluster.rest()` waits until the controller is idle.
+"""
 
 from __future__ import annotations
 
@@ -28,19 +34,19 @@ FIRST, SECOND, THIRD = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 DUAL = {"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]}
 
 
-async def make(cluster: Cluster, resource: resources.Resource, name: str, **fields: Any) -> None:
+async def create(cluster: Cluster, resource: resources.Resource, name: str, **fields: Any) -> None:
     metadata = {"name": name, **fields.pop("metadata", {})}
     body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, **fields}
     await cluster.api.create(resource, body, namespace=SYSTEM if resource.namespaced else "")
 
 
-async def add_lan(cluster: Cluster, *addresses: str) -> None:
-    await make(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={})
+async def add_layer2_pool(cluster: Cluster, *addresses: str) -> None:
+    await create(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={})
     await cluster.add_pool("lan", *addresses)
 
 
-async def report(cluster: Cluster, *addresses: str, age: float = 0.0, node: str = "") -> None:
-    """Do what a speaker does if the printer answers its probes."""
+async def report_taken(cluster: Cluster, *addresses: str, age: float = 0.0, node: str = "") -> None:
+    """Write the speaker's Lease: a printer, or else `node`, has replied to the probes for these addresses."""
     taken = {ip_address(address): Taken(PRINTER, unix_time() - age) for address in addresses}
     body = facts_document("a", "uid", {}, {}, (), taken=taken, node_macs={PRINTER: node})
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
@@ -51,12 +57,12 @@ async def report(cluster: Cluster, *addresses: str, age: float = 0.0, node: str 
 
 async def announce(cluster: Cluster, name: str) -> None:
     labels = {"metallb.io/service-name": name, "metallb.io/service-namespace": "default"}
-    await make(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
+    await create(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
     await trio.sleep(ANNOUNCED_GRACE_PERIOD)
-    await until(lambda: not untried(cluster, name))
+    await until(lambda: not untried_address(cluster, name))
 
 
-def untried(cluster: Cluster, name: str) -> str:
+def untried_address(cluster: Cluster, name: str) -> str:
     annotations = cluster.services.objects[f"default/{name}"]["metadata"].get("annotations", {})
     return str(annotations.get(UNTRIED_ANNOTATION, ""))
 
@@ -65,13 +71,13 @@ def untried(cluster: Cluster, name: str) -> str:
 async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> None:
     async with open_cluster() as cluster:
         async with open_controller(cluster):
-            await add_lan(cluster, "192.0.2.1-192.0.2.9")
+            await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
             await cluster.add_service_and_wait("web")
-            assert (cluster.ips("web"), untried(cluster, "web")) == ([FIRST], FIRST)
+            assert (cluster.ips("web"), untried_address(cluster, "web")) == ([FIRST], FIRST)
             await trio.sleep(10 * BGP_TRIAL_TIMEOUT)  # it waits for its first pod
         async with open_controller(cluster):
-            await report(cluster, FIRST)
-            await until(lambda: (cluster.ips("web"), untried(cluster, "web")) == ([SECOND], SECOND))
+            await report_taken(cluster, FIRST)
+            await until(lambda: (cluster.ips("web"), untried_address(cluster, "web")) == ([SECOND], SECOND))
             await until(lambda: cluster.events_with("AddressTaken"))
             ((_, message, _),) = cluster.events_with("AddressTaken")
             assert f'MAC address {PRINTER} has "{FIRST}"' in message
@@ -82,8 +88,8 @@ async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> N
 @on_virtual_clock
 async def test_a_taken_address_is_free_again_later() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
-        await report(cluster, FIRST, age=TAKEN_TIME - 20)
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
+        await report_taken(cluster, FIRST, age=TAKEN_TIME - 20)
         await cluster.add_service_and_wait("early")
         await trio.sleep(30)
         await cluster.add_service_and_wait("late")
@@ -93,97 +99,99 @@ async def test_a_taken_address_is_free_again_later() -> None:
 @on_virtual_clock
 async def test_only_the_taken_one_of_two_addresses_is_replaced() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9", "2001:db8::1-2001:db8::9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9", "2001:db8::1-2001:db8::9")
         await cluster.add_service_and_wait("web", **DUAL)
-        await report(cluster, "2001:db8::1")
+        await report_taken(cluster, "2001:db8::1")
         await until(lambda: cluster.ips("web") == [FIRST, "2001:db8::2"])
 
 
 @on_virtual_clock
 async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         for name, port in (("web", 80), ("dns", 53)):
             await cluster.add_service_and_wait(
                 name, annotations={"metallb.io/allow-shared-ip": "x"}, ports=[{"port": port}]
             )
-        await report(cluster, FIRST)
+        await report_taken(cluster, FIRST)
         await until(lambda: cluster.ips("web") == cluster.ips("dns") == [SECOND])
 
 
 @pytest.mark.parametrize("how", ["announced", "routed", "requested", "requested later"])
 @on_virtual_clock
-async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
+async def test_no_reply_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web", load_balancer_ip=FIRST if how == "requested" else "")
         if how == "announced":
             await announce(cluster, "web")
         elif how == "routed":
             spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
-            await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
+            await create(cluster, resources.BGP_PEERS, "tor", spec=spec)
             await trio.sleep(BGP_TRIAL_TIMEOUT)
         elif how == "requested later":
             await cluster.patch_service("web", {"spec": {"loadBalancerIP": FIRST}})
-        await until(lambda: not untried(cluster, "web"))
+        await until(lambda: not untried_address(cluster, "web"))
         await cluster.patch_service("web", {"metadata": {"annotations": {UNTRIED_ANNOTATION: FIRST}}})
-        await report(cluster, FIRST)
+        await report_taken(cluster, FIRST)
         await cluster.rest()
-        await until(lambda: not untried(cluster, "web"))
+        await until(lambda: not untried_address(cluster, "web"))
         assert cluster.ips("web") == [FIRST]
 
 
 @on_virtual_clock
 async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
     async with open_cluster() as cluster:
-        await make(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={"ipAddressPools": ["lan"]})
+        await create(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={"ipAddressPools": ["lan"]})
         spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
-        await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
+        await create(cluster, resources.BGP_PEERS, "tor", spec=spec)
         async with open_controller(cluster):
             await cluster.add_pool("routed", "192.0.2.1-192.0.2.9")
             await cluster.add_service_and_wait("web")
-            assert untried(cluster, "web") == ""
+            assert untried_address(cluster, "web") == ""
 
 
 @on_virtual_clock
-async def test_forged_answers_do_not_use_up_a_pool() -> None:
+async def test_forged_replies_do_not_use_up_a_pool() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.2")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.2")
         await cluster.add_service_and_wait("web")
-        await report(cluster, FIRST, SECOND)
-        await until(lambda: not untried(cluster, "web"))
+        await report_taken(cluster, FIRST, SECOND)
+        await until(lambda: not untried_address(cluster, "web"))
         await cluster.add_service_and_wait("next")
-        assert (cluster.ips("web"), cluster.ips("next"), untried(cluster, "next")) == ([FIRST], [SECOND], "")
+        assert cluster.ips("web") == [FIRST]
+        assert cluster.ips("next") == [SECOND]
+        assert untried_address(cluster, "next") == ""
         await until(lambda: len(cluster.events_with("TakenAddressAssigned")) == 2)
 
 
 @on_virtual_clock
 async def test_another_pool_comes_before_a_taken_address() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, f"{FIRST}/32")
+        await add_layer2_pool(cluster, f"{FIRST}/32")
         await cluster.add_pool("more", f"{THIRD}/32")
         await cluster.add_service_and_wait("web")
-        await report(cluster, FIRST)
+        await report_taken(cluster, FIRST)
         await until(lambda: (cluster.ips("web"), cluster.pool_of("web")) == ([THIRD], "more"))
 
 
 @on_virtual_clock
-async def test_a_host_that_answers_every_probe_does_not_keep_a_service_moving() -> None:
+async def test_a_host_that_replies_to_every_probe_does_not_keep_a_service_moving() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.200")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.200")
         await cluster.add_service_and_wait("web")
         answered: list[str] = []
-        while address := untried(cluster, "web"):
+        while address := untried_address(cluster, "web"):
             answered.append(address)
-            await report(cluster, *answered)
-            await until(lambda: untried(cluster, "web") != answered[-1])
+            await report_taken(cluster, *answered)
+            await until(lambda: untried_address(cluster, "web") != answered[-1])
         assert (len(answered), cluster.ips("web")) == (MAX_RETRIES + 1, answered[-1:])
 
 
 @on_virtual_clock
 async def test_a_pod_range_is_the_last_choice() -> None:
     async with open_cluster() as cluster:
-        await make(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
+        await create(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
         async with open_controller(cluster):
             await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")
             await cluster.add_service_and_wait("web", **DUAL)
@@ -195,11 +203,11 @@ async def test_a_pod_range_is_the_last_choice() -> None:
             assert (cluster.ips("next"), cluster.ips("late")) == ([FIRST], ["10.244.0.10"])
             ((_, message, _),) = await until(lambda: cluster.events_with("SuspectAddressAssigned"))
             assert '"10.244.0.10" is in the pod range 10.244.0.0/24 of node a' in message
-            await report(cluster, "10.244.0.10")
+            await report_taken(cluster, "10.244.0.10")
             await until(lambda: cluster.ips("late") == ["10.244.0.11"])
 
 
-def test_a_pod_range_that_contains_a_node_is_a_lan() -> None:
+def test_a_pod_range_that_contains_the_address_of_a_node_is_ignored() -> None:
     nodes = [
         Node(name=f"n{n}", internal_ips=(f"192.168.1.1{n}",), pod_ranges=(f"192.168.{n}.0/24",))
         for n in range(3)
@@ -212,7 +220,7 @@ async def test_the_external_ips_of_other_services_are_the_last_choice() -> None:
     async with open_cluster() as cluster:
         await cluster.add_service("old", type="ClusterIP", externalIPs=[FIRST])
         async with open_controller(cluster):
-            await add_lan(cluster, f"{FIRST}-{SECOND}")
+            await add_layer2_pool(cluster, f"{FIRST}-{SECOND}")
             await cluster.add_service_and_wait("web")
             await cluster.add_service_and_wait("late")
             assert (cluster.ips("web"), cluster.ips("late")) == ([SECOND], [FIRST])
@@ -222,7 +230,7 @@ async def test_the_external_ips_of_other_services_are_the_last_choice() -> None:
 async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> None:
     shared = {"metallb.io/allow-shared-ip": "x"}
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web", annotations=shared)
         await cluster.add_service("other", type="ClusterIP", externalIPs=[FIRST])
         await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})
@@ -234,8 +242,8 @@ async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> N
 @on_virtual_clock
 async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_subnet() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await make(cluster, resources.NODES, "a")
-        await add_lan(cluster, "192.0.2.63/32", "192.0.2.62/32")
+        await create(cluster, resources.NODES, "a")
+        await add_layer2_pool(cluster, "192.0.2.63/32", "192.0.2.62/32")
         await cluster.add_service_and_wait("web")
         body = facts_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
         await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
@@ -248,7 +256,7 @@ async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_s
 @on_virtual_clock
 async def test_a_recreated_service_insists_only_on_an_announced_address(was_announced, address) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web")
         if was_announced:
             await announce(cluster, "web")
@@ -257,7 +265,7 @@ async def test_a_recreated_service_insists_only_on_an_announced_address(was_anno
         await cluster.rest()
         await cluster.add_service_and_wait("web")
         assert cluster.ips("web") == [FIRST]
-        await report(cluster, FIRST)
+        await report_taken(cluster, FIRST)
         await cluster.rest()
         assert cluster.ips("web") == [address]
 
@@ -268,17 +276,17 @@ async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untri
         await cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web")
         await trio.sleep(10 * BGP_TRIAL_TIMEOUT)
-        assert (cluster.controllers[0].writes, untried(cluster, "web")) == (1, FIRST)
+        assert (cluster.controllers[0].writes, untried_address(cluster, "web")) == (1, FIRST)
 
 
 @on_virtual_clock
 async def test_a_node_that_replies_for_every_address_does_not_use_up_the_pool() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await add_layer2_pool(cluster, "192.0.2.1-192.0.2.9")
         await cluster.add_service_and_wait("web")
-        await report(cluster, FIRST, node="gpu-1")  # it may be the address of a second interface
+        await report_taken(cluster, FIRST, node="gpu-1")  # it may be the address of a second interface
         await until(lambda: cluster.ips("web") == [SECOND])
-        await report(cluster, FIRST, SECOND, node="gpu-1")
+        await report_taken(cluster, FIRST, SECOND, node="gpu-1")
         ((_, message, _),) = await until(lambda: cluster.events_with("TakenAddressAssigned"))
         assert message.startswith("node gpu-1")
         assert "strictARP" in message

@@ -1,4 +1,8 @@
-"""Tests what the allocator does when it learns that a Service's address belongs to a node."""
+"""Tests what the allocator does when it learns that a Service's address belongs to a node.
+
+An address is *untried* while no node has announced it.  One that was in the status at the controller's start
+may be in use.  On a `SimulatedCluster`, `settle` reconciles and writes until nothing changes.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ def test_only_an_untried_address_is_replaced(is_untried: bool) -> None:
     assert cluster.services["default/web"].ingress_ips == (FIRST,)
     cluster.allocator.set_node_addresses({IPv4Address(FIRST): NodeAddress("node-1", "eth0")})
     writes = cluster.allocator.reconcile(cluster.services, [], now=cluster.now).writes
-    assert [write.addresses for write in writes] == [("192.0.2.2",)] * is_untried
+    assert [write.addresses for write in writes] == ([("192.0.2.2",)] if is_untried else [])
 
 
 def test_annotations_that_cannot_apply_to_the_address_get_an_event() -> None:

@@ -1,4 +1,8 @@
-"""Tests the reservation of addresses that keepalived or kube-vip may bring back to a node."""
+"""Tests the reservation of addresses that keepalived or kube-vip may bring back to a node.
+
+A speaker lists its node's present and former addresses in its Lease (`NodeFacts`).  The tests write it.
+`open_cluster` starts an in-process API server, and `open_controller` a controller.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None
     assert reserved.update([], [], NOW + 10 + FORMER_ADDRESS_GRACE_PERIOD) == {}
 
 
-async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
+async def write_speaker_lease(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
     body = facts_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
@@ -49,17 +53,17 @@ async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]
 async def test_no_service_gets_an_address_that_a_node_had_a_moment_ago() -> None:
     """Also after a restart of the controller."""
     async with open_cluster() as cluster:
-        await publish(cluster, f"{VIP}=eth0", {})
+        await write_speaker_lease(cluster, f"{VIP}=eth0", {})
         async with open_controller(cluster):
             await cluster.add_pool("tiny", f"{VIP}/32")
             await cluster.add_service("greedy")
             await until(lambda: cluster.events_with("AllocationFailed"))
-            await publish(cluster, "", {VIP: unix_time()})
+            await write_speaker_lease(cluster, "", {VIP: unix_time()})
             why = "was an address of node a a few minutes ago"
             await cluster.patch_service("greedy", {"spec": {"loadBalancerIP": str(VIP)}})
             await until(lambda: any(why in text for _, text, _ in cluster.events_with("AllocationFailed")))
         async with open_controller(cluster):
             await cluster.rest()
             assert cluster.ips("greedy") == []
-            await publish(cluster, "", {})  # an administrator frees it
+            await write_speaker_lease(cluster, "", {})  # an administrator frees it
             await until(lambda: cluster.ips("greedy") == [str(VIP)])

@@ -1,4 +1,9 @@
-"""Tests the controller with a pool entry that is exactly a node's own address."""
+"""Tests the controller with a pool entry that is exactly a node's own address.
+
+Services may use such an address, except on the ports that the node needs.  The node's speaker reports these
+in its Lease: `gossip=7946,ipvs` is its gossip port and kube-proxy's mode.  The tests write that Lease.
+`open_cluster` starts an in-process API server, and `open_controller` a controller.
+"""
 
 from __future__ import annotations
 
@@ -24,17 +29,17 @@ async def add_node(cluster, name, address):
     await cluster.api.patch(resources.NODES, name, status, subresource="status")
 
 
-async def report(cluster, text="gossip=7946"):
+async def write_speaker_lease(cluster, text="gossip=7946"):
     body = facts_document("a", "uid", {NODE_ENTRY_REPORT_ANNOTATION: text}, {}, ())
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 
 @asynccontextmanager
-async def open_server(*entries, text="gossip=7946"):
+async def open_single_node_cluster(*entries, text="gossip=7946"):
     """Run a controller for one node, whose speaker has reported `text`."""
     async with open_cluster() as cluster:
         await add_node(cluster, "a", OWN)
-        await report(cluster, text)
+        await write_speaker_lease(cluster, text)
         async with open_controller(cluster):
             await cluster.add_pool("server", *(entries or [f"{OWN}/32"]))
             yield cluster
@@ -51,7 +56,7 @@ def ports(*numbers, protocol="TCP"):
 
 @on_virtual_clock
 async def test_services_share_the_address_without_a_probe_or_a_warning():
-    async with open_server() as cluster:
+    async with open_single_node_cluster() as cluster:
         await cluster.add_service_and_wait("web", annotations=SHARED)
         await cluster.add_service_and_wait(
             "dns", annotations=SHARED, ports=ports(22, protocol="UDP"), load_balancer_ip=OWN
@@ -68,7 +73,7 @@ async def test_services_share_the_address_without_a_probe_or_a_warning():
 
 @on_virtual_clock
 async def test_a_range_skips_the_node():
-    async with open_server("192.0.2.11-192.0.2.12") as cluster:
+    async with open_single_node_cluster("192.0.2.11-192.0.2.12") as cluster:
         await cluster.add_service_and_wait("first")
         await cluster.add_service("second", load_balancer_ip=OWN)
         await until_refused(cluster, "second", "is an address of node a")
@@ -84,7 +89,7 @@ async def test_a_range_skips_the_node():
 )
 @on_virtual_clock
 async def test_a_protected_port_takes_the_address_away_until_it_is_removed(forbidden, why):
-    async with open_server(text="gossip=7000") as cluster:
+    async with open_single_node_cluster(text="gossip=7000") as cluster:
         await cluster.add_service_and_wait("web")
         await cluster.patch_service("web", {"spec": {"ports": forbidden}})
         await until_refused(cluster, "web", why)
@@ -94,19 +99,19 @@ async def test_a_protected_port_takes_the_address_away_until_it_is_removed(forbi
 
 @on_virtual_clock
 async def test_a_service_waits_for_the_speaker_but_keeps_the_address_without_it():
-    async with open_server(text="") as cluster:
+    async with open_single_node_cluster(text="") as cluster:
         await cluster.add_service("web")
         await until_refused(cluster, "web", "whose speaker has not reported")
-        await report(cluster)
+        await write_speaker_lease(cluster)
         await until(lambda: cluster.ips("web") == [OWN])
-        await report(cluster, "")
+        await write_speaker_lease(cluster, "")
         await cluster.rest()
         assert cluster.ips("web") == [OWN]
 
 
 @on_virtual_clock
 async def test_ipvs_is_refused_once_there_is_a_second_node():
-    async with open_server(text="gossip=7946,ipvs") as cluster:
+    async with open_single_node_cluster(text="gossip=7946,ipvs") as cluster:
         await cluster.add_service_and_wait("web")
         await add_node(cluster, "b", "192.0.2.12")
         await until_refused(cluster, "web", "IPVS mode (on a) would put it on the other nodes")
@@ -114,7 +119,7 @@ async def test_ipvs_is_refused_once_there_is_a_second_node():
 
 @on_virtual_clock
 async def test_the_address_of_a_deleted_node_does_not_become_a_free_one():
-    async with open_server() as cluster:
+    async with open_single_node_cluster() as cluster:
         await cluster.add_service_and_wait("web")
         await cluster.api.delete(resources.NODES, "a")
         await until_refused(cluster, "web", "the node no longer reports it")

@@ -1,4 +1,8 @@
-"""No Service gets the address of a gateway, a BGP peer or the API server."""
+"""Tests that no Service gets the address of a gateway, a BGP peer or the API server.
+
+A speaker lists such hosts in its Lease, as `ADDRESS=gateway` or `ADDRESS=api:PORT`; the tests write it.  An
+address is *untried* while no node has announced it.  `open_cluster` starts an in-process API server.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
 
-async def publish(cluster: Cluster, other_hosts: str) -> None:
+async def write_speaker_lease(cluster: Cluster, other_hosts: str) -> None:
     body = facts_document("a", "uid", {}, {}, (), other_hosts)
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
@@ -21,7 +25,7 @@ async def wait_for_refusal(cluster: Cluster, why: str) -> None:
 @on_virtual_clock
 async def test_a_pool_that_is_the_whole_subnet_skips_the_other_hosts() -> None:
     async with open_cluster() as cluster:
-        await publish(cluster, "192.0.2.1=gateway,nonsense,192.0.2.4=api:x,192.0.2.3=api:6443")
+        await write_speaker_lease(cluster, "192.0.2.1=gateway,nonsense,192.0.2.4=api:x,192.0.2.3=api:6443")
         spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.2"}
         peer = {
             "apiVersion": "metallb.io/v1beta2",
@@ -45,14 +49,14 @@ async def test_an_untried_address_that_turns_out_to_be_a_gateway_is_replaced() -
         await cluster.add_pool("all", "192.0.2.1-192.0.2.9")
         await cluster.add_service("web")
         await until(lambda: cluster.ips("web") == ["192.0.2.1"])
-        await publish(cluster, "192.0.2.1=gateway")
+        await write_speaker_lease(cluster, "192.0.2.1=gateway")
         await until(lambda: cluster.ips("web") == ["192.0.2.2"])
 
 
 @on_virtual_clock
 async def test_a_service_for_the_api_server_gets_its_address_and_may_share_it() -> None:
     async with open_cluster() as cluster:
-        await publish(cluster, "192.0.2.1=api:6443")
+        await write_speaker_lease(cluster, "192.0.2.1=api:6443")
         async with open_controller(cluster):
             await cluster.add_pool("all", "192.0.2.1-192.0.2.9")
             for name, port in (("api", 6443), ("web", 80)):

@@ -1,4 +1,11 @@
-"""Tests of allocator/addresses/reconcile.py with one Service at a time."""
+"""Tests the addresses and Events that one Service gets, first for each row of the table `CASES`.
+
+`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
+family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.  `POOLS`
+includes `ONE` (192.0.2.0/31) and `SIX` (only IPv6).  `BOTH` has 203.0.113.0/31 and IPv6.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +18,7 @@ from allocator.addresses.former import RESERVATION_DURATION
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.service import ServicePort
 from tests.allocator.service_cases import BOTH, CASES, ONE, POOLS, SIX, Case
-from tests.allocator.simulated_cluster import pool, service, simulate
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
 
 
 def test_names_of_cases_differ() -> None:
@@ -19,14 +26,14 @@ def test_names_of_cases_differ() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_one_service(case: Case) -> None:
+def test_a_service_gets_the_addresses_and_events_of_its_case(case: Case) -> None:
     cluster = simulate(case.pools, case.service).settle()
     assert cluster.ips("s") == case.ips
     annotation = cluster.services["default/s"].annotations.get(ALLOCATED_FROM, "")
     if case.pool:
         assert annotation == case.pool
     assert bool(annotation) == bool(case.ips)
-    for reason, text in case.says.items():
+    for reason, text in case.events.items():
         assert any(text in message for message in cluster.event_messages(reason)), cluster.events
     if case.silent:
         assert cluster.events == []
@@ -51,7 +58,7 @@ def test_cases_do_not_depend_on_each_other() -> None:
             assert not cluster.allocator.table.assignments
 
 
-def test_an_update_moves_no_service_to_its_external_address() -> None:
+def test_an_upgrade_of_crier_moves_no_service_to_its_external_address() -> None:
     """Earlier versions ignored spec.externalIPs."""
     known = replace(service("default/s", "v4", "192.0.2.0"), external_ips=("192.0.2.1",))
     cluster = simulate(POOLS, known).settle()
@@ -63,21 +70,20 @@ def test_an_update_moves_no_service_to_its_external_address() -> None:
 
 
 @pytest.mark.parametrize("external", [("192.0.2.0",), ("192.0.2.1", "2001:db8::")])
-def test_an_update_takes_no_address_from_a_service_that_has_one_of_its_external_ones(external) -> None:
+def test_an_upgrade_takes_no_address_from_a_service_that_has_one_of_its_external_ones(external) -> None:
     held = ("192.0.2.0", "2001:db8::")
     known = replace(service("default/s", "dual", *held), external_ips=external)
     assert simulate([pool("one", "192.0.2.0/31", "2001:db8::/127")], known).settle().ips("s") == held
 
 
 def test_nothing_is_decided_before_pools_are_known() -> None:
-    cluster = simulate([], service("default/s", "v4", "192.0.2.0"))
-    fresh = type(cluster)()
+    fresh = SimulatedCluster()
     fresh.put(service("default/s", "v4", "192.0.2.0")).settle()
     assert fresh.writes == []
     assert fresh.ips("s") == ("192.0.2.0",)
 
 
-def test_load_balancer_class() -> None:
+def test_a_controller_with_a_class_serves_only_that_class() -> None:
     cluster = simulate([ONE])
     cluster.allocator = type(cluster.allocator)(lb_class="crier")
     cluster.set_pools(ONE)
@@ -85,8 +91,7 @@ def test_load_balancer_class() -> None:
     assert (cluster.ips("a"), cluster.ips("b")) == ((), ("192.0.2.0",))
 
 
-def test_prefer_and_require_by_turns() -> None:
-    """With a single-stack pool, PreferDualStack is satisfied, and RequireDualStack is not."""
+def test_a_single_stack_pool_serves_prefer_dual_stack_but_not_require_dual_stack() -> None:
     cluster = simulate([ONE], replace(service("default/s", "dual"), ip_family_policy="PreferDualStack"))
     cluster.settle()
     assert cluster.ips("s") == ("192.0.2.0",)
@@ -126,7 +131,7 @@ def test_a_service_that_is_deleted_during_its_write_blocks_no_address() -> None:
     assert cluster.wait(RESERVATION_DURATION).ips("s") == ("192.0.2.0",)
 
 
-def test_prefer_is_at_rest_on_a_single_stack_service() -> None:
+def test_prefer_dual_stack_causes_no_further_write_for_a_single_stack_service() -> None:
     """In this case MetalLB adds and removes a second address again and again."""
     cluster = simulate([BOTH], replace(service("default/s", "v4"), ip_family_policy="PreferDualStack"))
     cluster.settle()

@@ -1,4 +1,10 @@
-"""Tests of allocator/addresses/reconcile.py: pools that change, restarts, and Services that wait."""
+"""Tests the allocation when pools change, when the controller restarts, and when Services wait.
+
+`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
+family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+"""
 
 from __future__ import annotations
 
@@ -16,21 +22,22 @@ from tests.tools.strict import ConfigError
 SMALL = pool("small", "192.0.2.0/31")
 
 
-def filled() -> SimulatedCluster:
+def full_pool() -> SimulatedCluster:
+    """Return a cluster in which the Services a and b have both addresses, and the newer c and d wait."""
     return simulate(
         [SMALL], *(service(f"default/{name}", created=f"2026-01-0{n}") for n, name in enumerate("abcd", 1))
     ).settle()
 
 
-def test_lowest_first_oldest_first() -> None:
-    cluster = filled()
+def test_the_oldest_service_gets_the_lowest_address() -> None:
+    cluster = full_pool()
     assert [cluster.ips(name) for name in "abcd"] == [("192.0.2.0",), ("192.0.2.1",), (), ()]
 
 
-@pytest.mark.parametrize("go", ["delete", "retype", "class"])
-def test_a_free_address_goes_to_the_oldest_waiting_service(go: str) -> None:
-    cluster = filled()
-    match go:
+@pytest.mark.parametrize("how", ["delete", "retype", "class"])
+def test_a_free_address_goes_to_the_oldest_waiting_service(how: str) -> None:
+    cluster = full_pool()
+    match how:
         case "delete":
             cluster.delete("a")
         case "retype":
@@ -42,7 +49,7 @@ def test_a_free_address_goes_to_the_oldest_waiting_service(go: str) -> None:
 
 
 def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
-    cluster = filled()
+    cluster = full_pool()
     cluster.change("d", annotations={"metallb.io/address-pool": "new"}).settle()
     full = "no available IPs in pool small for ipv4 IPFamily"
     cluster.events.clear()
@@ -82,7 +89,7 @@ def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
 
 def test_a_restart_changes_nothing() -> None:
     """Two Services have addresses and two wait.  The order in which a new controller sees them is random."""
-    cluster = filled()
+    cluster = full_pool()
     before, written = {name: cluster.ips(name) for name in "abcd"}, len(cluster.writes)
     for seed in range(5):
         names = list(cluster.services)
@@ -119,15 +126,15 @@ def test_a_second_address_is_not_taken_from_another_service() -> None:
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0", "2001:db8::1"), ("2001:db8::",))
 
 
-def test_all_pools_gone() -> None:
-    cluster = filled()
+def test_without_pools_all_services_lose_their_addresses() -> None:
+    cluster = full_pool()
     cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     assert [cluster.ips(name) for name in "abcd"] == [()] * 4
     assert all(ALLOCATED_FROM not in item.annotations for item in cluster.services.values())
 
 
-def test_a_pool_gone_another_there() -> None:
-    cluster = filled()
+def test_services_move_to_the_pool_that_replaces_theirs() -> None:
+    cluster = full_pool()
     cluster.set_pools(pool("other", "198.51.100.0/24")).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert sorted(cluster.ips(name)[0] for name in "abcd") == [f"198.51.100.{n}" for n in range(4)]
     assert len(cluster.event_messages("ClearAssignment")) == 2
@@ -147,8 +154,8 @@ def test_a_pool_gone_another_there() -> None:
         ([pool("small", "192.0.2.0/31", serviceAllocation={"namespaces": ["x"]})], False),
     ],
 )
-def test_a_pool_changes(pools: list[object], kept: bool) -> None:
-    cluster = filled()
+def test_a_service_keeps_its_address_while_a_pool_offers_it(pools: list[object], kept: bool) -> None:
+    cluster = full_pool()
     cluster.set_pools(*pools)  # type: ignore[arg-type]
     cluster.wait(POOL_REMOVAL_GRACE_PERIOD)
     assert (cluster.ips("a") == ("192.0.2.0",)) is kept
@@ -161,13 +168,13 @@ def test_a_pool_changes(pools: list[object], kept: bool) -> None:
 
 
 def test_a_larger_pool_serves_waiting_services() -> None:
-    cluster = filled()
+    cluster = full_pool()
     cluster.set_pools(pool("small", "192.0.2.0/30")).settle()
     assert [cluster.ips(name) for name in "abcd"] == [(f"192.0.2.{n}",) for n in range(4)]
 
 
 def test_bad_pools_change_nothing() -> None:
-    cluster = filled()
+    cluster = full_pool()
     with pytest.raises(ConfigError):
         cluster.set_pools(SMALL, pool("overlapping", "192.0.2.0/24"))
     cluster.settle()
@@ -186,7 +193,7 @@ def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
     assert cluster.ips("s") == ("192.0.2.0",)
     cluster.set_pools(pool("p", *four, *six), other).settle()
     assert cluster.ips("s") == ("192.0.2.0", "2001:db8::")
-    # Its pool shrinks: both go, and another pool that has both is preferred.
+    # Its pool shrinks: both how, and another pool that has both is preferred.
     cluster.set_pools(pool("p", *four), other).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert cluster.ips("s") == ("198.51.100.0", "2001:db8:9::")
 
@@ -253,7 +260,7 @@ def test_a_lost_write_is_decided_again() -> None:
     assert len(cluster.event_messages("IPAllocated")) == 1, "reported after the write"
 
 
-def test_a_pool_for_a_namespace_and_a_label() -> None:
+def test_a_pool_for_a_namespace_and_a_label_needs_both() -> None:
     only = {"namespaces": ["default"], "serviceSelectors": [{"matchLabels": {"app": "web"}}], "priority": 1}
     cluster = simulate(
         [pool("plain", "198.51.100.0/24"), pool("pinned", "192.0.2.0/31", serviceAllocation=only)],
@@ -277,7 +284,7 @@ def test_a_pool_for_a_namespace_and_a_label() -> None:
 @pytest.mark.parametrize("meanwhile", [(), (pool("other", "198.51.100.0/24"),)])
 def test_a_replaced_pool_changes_no_address(restart: bool, meanwhile: tuple[PoolObject, ...]) -> None:
     """`kubectl replace --force` deletes the pool and creates it again."""
-    cluster = filled()
+    cluster = full_pool()
     written = len(cluster.writes)
     cluster.set_pools(*meanwhile).settle()
     if restart:
@@ -293,7 +300,7 @@ def test_a_replaced_pool_changes_no_address(restart: bool, meanwhile: tuple[Pool
 def test_an_address_that_exists_again_returns_to_its_service(
     restart: bool, meanwhile: tuple[PoolObject, ...]
 ) -> None:
-    cluster = filled()
+    cluster = full_pool()
     cluster.set_pools(*meanwhile).wait(POOL_REMOVAL_GRACE_PERIOD)
     assert not cluster.ips("a") or cluster.ips("a")[0].startswith("198.51.100.")
     cluster.wait(RESERVATION_DURATION - 60)
@@ -311,7 +318,7 @@ def test_an_address_that_exists_again_returns_to_its_service(
 
 @pytest.mark.parametrize("end", ["delete", "retype"])
 def test_a_reservation_ends_with_its_service(end: str) -> None:
-    cluster = filled()
+    cluster = full_pool()
     cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     if end == "delete":
         cluster.delete("a")
@@ -321,8 +328,8 @@ def test_a_reservation_ends_with_its_service(end: str) -> None:
     assert (cluster.ips("b"), cluster.ips("c")) == (("192.0.2.1",), ("192.0.2.0",))
 
 
-def test_a_reservation_ends() -> None:
-    cluster = filled()
+def test_a_reservation_ends_after_its_duration() -> None:
+    cluster = full_pool()
     cluster.set_pools().wait(POOL_REMOVAL_GRACE_PERIOD)
     cluster.change("a", type="ClusterIP")
     cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
@@ -354,7 +361,7 @@ def test_a_service_that_is_created_again_gets_its_address_back() -> None:
 
 def test_a_status_that_another_client_cleared_is_written_again() -> None:
     """The Service keeps its address, although an older one waits for it."""
-    cluster = filled()
+    cluster = full_pool()
     cluster.put(service("default/older", created="2020-01-01")).settle()
     for ingress in ((), ("203.0.113.9",)):
         cluster.change("b", ingress_ips=ingress)

@@ -1,6 +1,9 @@
-"""Tests of the controller's decisions with random histories: changes, late and lost writes, and restarts.
+"""Tests the controller's decisions with random histories: changes, late and lost writes, and restarts.
 
-Other clients write into statuses and annotations, too.  The speakers plan after each step.
+Hypothesis calls the rules of `History` in any order.  Other clients write statuses and annotations, too.  No
+Service may lose an address without a reason, no address may be in two conflicting statuses, and a speaker
+must be able to plan after each step.  In a `SimulatedCluster`, `reconcile` plans writes, which are
+`under_way` until `finish_write` applies or loses them; `settle` does both until nothing changes.
 """
 
 from __future__ import annotations
@@ -71,7 +74,6 @@ ANNOTATIONS = {
 }
 """Values of annotations that users and other programs write."""
 ADDRESSES = ["192.0.2.0", "192.0.2.1", "192.0.2.3", "192.0.2.4", "2001:db8::", "2001:db8::1", "198.51.100.1"]
-OURS = (ALLOCATED_FROM, ANNOTATION)
 FAMILIES = st.sampled_from(["v4", "v4", "v6", "dual"])
 POLICIES = st.sampled_from(["SingleStack", "PreferDualStack", "RequireDualStack"])
 
@@ -82,10 +84,10 @@ def may_share(one: Service, other: Service) -> bool:
     return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
 
 
-def reason_to_move(world: SimulatedCluster, svc: Service) -> bool:
+def reason_to_move(cluster: SimulatedCluster, svc: Service) -> bool:
     """Return whether a rule requires that the Service loses its addresses."""
     held = addresses_in(svc)
-    index = world.allocator.table.pools
+    index = cluster.allocator.table.pools
     if not svc.is_load_balancer or not index.pools or ANNOTATION in svc.annotations:
         return True
     families = sorted(address.version for address in held)
@@ -98,35 +100,35 @@ def reason_to_move(world: SimulatedCluster, svc: Service) -> bool:
     owning_pool = index.locate_all(held)
     if owning_pool is None:
         return True
-    namespace = world.namespaces.get(svc.namespace, {})
+    namespace = cluster.namespaces.get(svc.namespace, {})
     if owning_pool.allocation and owning_pool.allocation.objection(svc.namespace, namespace, svc.labels):
         return True
     asked = svc.annotation("address-pool")
-    named = resolve_external(read_request(svc, namespace), world.allocator.table).addresses
+    named = resolve_external(read_request(svc, namespace), cluster.allocator.table).addresses
     return (asked in index.pools and asked != owning_pool.name) or (bool(named) and {*named} != {*held})
 
 
-def is_in_conflict(world: SimulatedCluster, svc: Service) -> bool:
+def is_in_conflict(cluster: SimulatedCluster, svc: Service) -> bool:
     """Return whether the Service has an address that another one has, too, and they may not share it."""
     held = addresses_in(svc)
     return any(
         other.key != svc.key and set(addresses_in(other)) & set(held) and not may_share(svc, other)
-        for other in world.services.values()
+        for other in cluster.services.values()
     )
 
 
-class Cluster(RuleBasedStateMachine):
+class History(RuleBasedStateMachine):
     @initialize(seed=st.integers(0, 2**32))
     def begin(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self.world = SimulatedCluster(
+        self.cluster = SimulatedCluster(
             audit=self.no_address_is_lost_without_reason, placement=make_placement()
         )
-        self.world.set_namespaces({"default": {"tier": "gold"}, "x": {}})
+        self.cluster.set_namespaces({"default": {"tier": "gold"}, "x": {}})
         if self.rng.random() < 0.8:  # else the pools come later
-            self.world.set_pools(*POOLS[:4])
+            self.cluster.set_pools(*POOLS[:4])
             names = self.rng.sample(["default/a", "default/b", "x/a", "x/c"], 3)
-            self.world.put(*(service(name, self.rng.choice(["v4", "v6", "dual"])) for name in names))
+            self.cluster.put(*(service(name, self.rng.choice(["v4", "v6", "dual"])) for name in names))
         self.speaker = SimulatedSpeaker()
         self.planned: dict[str, Service] = {}
         """The Services that the speaker knows."""
@@ -137,18 +139,18 @@ class Cluster(RuleBasedStateMachine):
         self.edited: set[str] = set()
         """The Services that were edited since the controller's last write to them."""
 
-    def no_address_is_lost_without_reason(self, world: SimulatedCluster, write: StatusWrite) -> None:
+    def no_address_is_lost_without_reason(self, cluster: SimulatedCluster, write: StatusWrite) -> None:
         self.read_writes()
         owned = self.owned.get(write.service, ())
         if {*map(parse_address, owned)} - {*map(parse_address, write.addresses)}:
-            svc = replace(world.services[write.service], ingress_ips=owned)
-            pays = svc.key in self.edited and is_in_conflict(world, svc)
-            assert pays or reason_to_move(world, svc), f"{svc.key} lost {owned} without reason"
+            svc = replace(cluster.services[write.service], ingress_ips=owned)
+            caused_conflict = svc.key in self.edited and is_in_conflict(cluster, svc)
+            assert caused_conflict or reason_to_move(cluster, svc), f"{svc.key} lost {owned} without reason"
 
     def read_writes(self) -> list[StatusWrite]:
         """Return the writes since the last call."""
-        new = self.world.writes[getattr(self, "checked", 0) :]
-        self.checked = len(self.world.writes)
+        new = self.cluster.writes[getattr(self, "checked", 0) :]
+        self.checked = len(self.cluster.writes)
         for write in new:
             self.owned[write.service] = write.addresses
             self.foreign.discard(write.service)
@@ -158,7 +160,7 @@ class Cluster(RuleBasedStateMachine):
     @rule(chosen=st.sets(st.sampled_from(range(len(POOLS)))))
     def set_pools(self, chosen: set[int]) -> None:
         try:
-            self.world.set_pools(*(POOLS[index] for index in sorted(chosen)))
+            self.cluster.set_pools(*(POOLS[index] for index in sorted(chosen)))
         except ConfigError:
             return  # the last good ones stay
 
@@ -198,10 +200,10 @@ class Cluster(RuleBasedStateMachine):
             "metallb.io/loadBalancerIPs": requested,
             "metallb.io/address-pool": wanted_pool,
         }
-        kept = self.world.services.get(full)
+        kept = self.cluster.services.get(full)
         self.edited.add(full)
         made = service(full, family)
-        self.world.put(
+        self.cluster.put(
             replace(
                 made,
                 ip_family_policy=policy,
@@ -219,104 +221,106 @@ class Cluster(RuleBasedStateMachine):
                     ),
                 },
                 # The first Service can have any status, as if it were older than the controller.
-                ingress_ips=kept.ingress_ips if kept else (ingress if not self.world.statuses() else ()),
+                ingress_ips=kept.ingress_ips if kept else (ingress if not self.cluster.statuses() else ()),
             )
         )
 
-    @precondition(lambda self: self.world.services)
+    @precondition(lambda self: self.cluster.services)
     @rule(data=st.data(), status=st.sampled_from(STATUSES))
     def another_client_writes_the_status(self, data: st.DataObject, status: tuple[str, ...]) -> None:
-        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        name = data.draw(st.sampled_from(sorted(self.cluster.services)))
         self.read_writes()
         self.foreign.add(name)
-        if self.world.allocator._is_first_pass:
+        if self.cluster.allocator._is_first_pass:
             self.owned.pop(name, None)  # the new controller has not read the status before
-        self.world.change(name, ingress_ips=status)
+        self.cluster.change(name, ingress_ips=status)
 
-    @precondition(lambda self: self.world.services)
+    @precondition(lambda self: self.cluster.services)
     @rule(data=st.data(), annotation=st.sampled_from(sorted(ANNOTATIONS)))
     def another_client_writes_an_annotation(self, data: st.DataObject, annotation: str) -> None:
-        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        name = data.draw(st.sampled_from(sorted(self.cluster.services)))
         value = data.draw(st.sampled_from(ANNOTATIONS[annotation]))
         self.edited.add(name)
-        notes = {**self.world.services[name].annotations, annotation: value}
-        self.world.change(name, annotations={key: value for key, value in notes.items() if value})
+        notes = {**self.cluster.services[name].annotations, annotation: value}
+        self.cluster.change(name, annotations={key: value for key, value in notes.items() if value})
 
-    @precondition(lambda self: self.world.services)
+    @precondition(lambda self: self.cluster.services)
     @rule(data=st.data(), node=st.sampled_from(["a", "b", "gone"]))
     def a_node_announces(self, data: st.DataObject, node: str) -> None:
-        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        name = data.draw(st.sampled_from(sorted(self.cluster.services)))
         status = ServiceL2Status(
             namespace="metallb-system", name=name.replace("/", "-"), service_key=name, node=node
         )
-        assert self.world.placement is not None
-        self.world.placement.read_statuses([status.key], {status.key: status})
-        self.world.change(name)
+        assert self.cluster.placement is not None
+        self.cluster.placement.read_statuses([status.key], {status.key: status})
+        self.cluster.change(name)
 
-    @precondition(lambda self: self.world.services)
+    @precondition(lambda self: self.cluster.services)
     @rule(data=st.data())
     def retype(self, data: st.DataObject) -> None:
-        name = data.draw(st.sampled_from(sorted(self.world.services)))
-        kind = "ClusterIP" if self.world.services[name].is_load_balancer else "LoadBalancer"
-        self.world.change(name, type=kind)
+        name = data.draw(st.sampled_from(sorted(self.cluster.services)))
+        kind = "ClusterIP" if self.cluster.services[name].is_load_balancer else "LoadBalancer"
+        self.cluster.change(name, type=kind)
 
-    @precondition(lambda self: self.world.services)
+    @precondition(lambda self: self.cluster.services)
     @rule(data=st.data())
     def delete(self, data: st.DataObject) -> None:
-        self.world.delete(data.draw(st.sampled_from(sorted(self.world.services))))
+        self.cluster.delete(data.draw(st.sampled_from(sorted(self.cluster.services))))
 
     @rule(labels=st.sampled_from([{}, {"tier": "gold"}]))
     def relabel_namespace(self, labels: dict[str, str]) -> None:
-        self.world.set_namespaces({"default": labels, "x": {}})
+        self.cluster.set_namespaces({"default": labels, "x": {}})
 
     @rule()
-    def turn(self) -> None:
-        self.world.reconcile()
+    def reconcile(self) -> None:
+        self.cluster.reconcile()
 
-    @precondition(lambda self: self.world.under_way)
+    @precondition(lambda self: self.cluster.under_way)
     @rule(data=st.data(), lost=st.booleans())
-    def one_write(self, data: st.DataObject, lost: bool) -> None:
-        self.world.finish_write(data.draw(st.sampled_from(sorted(self.world.under_way))), lost=lost)
+    def finish_one_write(self, data: st.DataObject, lost: bool) -> None:
+        self.cluster.finish_write(data.draw(st.sampled_from(sorted(self.cluster.under_way))), lost=lost)
 
     @rule()
     def restart(self) -> None:
         self.read_writes()
         for name in self.foreign:
             self.owned.pop(name, None)  # the new controller cannot know them
-        self.edited |= self.world.services.keys()  # nor who has changed what
-        self.world.restart()
+        self.edited |= self.cluster.services.keys()  # nor who has changed what
+        self.cluster.restart()
 
     @rule(seconds=st.sampled_from([1.0, POOL_REMOVAL_GRACE_PERIOD, RESERVATION_DURATION]))
     def let_time_pass(self, seconds: float) -> None:
-        self.world.now += seconds
+        self.cluster.now += seconds
 
     @rule()
-    def come_to_rest(self) -> None:
-        self.world.wait(2 * RESERVATION_DURATION, self.rng)
-        self.check_rest()
+    def settle_and_restart(self) -> None:
+        self.cluster.wait(2 * RESERVATION_DURATION, self.rng)
+        self.check_settled()
         # A restart changes nothing.
-        before = {name: svc.ingress_ips for name, svc in self.world.services.items()}
-        written = len(self.world.writes)
-        self.world.restart()
-        self.world.settle(self.rng)
-        assert {name: svc.ingress_ips for name, svc in self.world.services.items()} == before
-        assert len(self.world.writes) == written
+        before = {name: svc.ingress_ips for name, svc in self.cluster.services.items()}
+        written = len(self.cluster.writes)
+        self.cluster.restart()
+        self.cluster.settle(self.rng)
+        assert {name: svc.ingress_ips for name, svc in self.cluster.services.items()} == before
+        assert len(self.cluster.writes) == written
 
-    def check_rest(self) -> None:
-        world = self.world
-        if not world.allocator.configured:
+    def check_settled(self) -> None:
+        cluster = self.cluster
+        if not cluster.allocator.configured:
             return
-        ledger = world.allocator.table
-        index = PoolIndex(strict(read_pools(world.objects.values())))
+        table = cluster.allocator.table
+        index = PoolIndex(strict(read_pools(cluster.objects.values())))
         statuses = {
-            name: found for name, found in world.statuses().items() if world.services[name].is_load_balancer
+            name: found
+            for name, found in cluster.statuses().items()
+            if cluster.services[name].is_load_balancer
         }
-        assert {name: claim.addresses for name, claim in ledger.assignments.items()} == statuses
+        assert {name: claim.addresses for name, claim in table.assignments.items()} == statuses
         for name, addresses in statuses.items():
             found = index.locate_all(addresses)
             assert found is not None, f"{name} holds {addresses}, of no pool"
-            assert ledger.assignments[name].pool == found.name
-            assert world.services[name].annotations["metallb.io/ip-allocated-from-pool"] == found.name
+            assert table.assignments[name].pool == found.name
+            assert cluster.services[name].annotations["metallb.io/ip-allocated-from-pool"] == found.name
         for found in index.pools.values():
             used = {
                 address
@@ -324,29 +328,27 @@ class Cluster(RuleBasedStateMachine):
                 for address in addresses
                 if index.locate(address) is found
             }
-            usage = ledger.usage(found.name)
-            assert (usage.ipv4, usage.ipv6) == (
-                sum(address.version == 4 for address in used),
-                sum(address.version == 6 for address in used),
-            )
+            usage = table.usage(found.name)
+            assert usage.ipv4 == sum(address.version == 4 for address in used)
+            assert usage.ipv6 == sum(address.version == 6 for address in used)
         self.check_waiting_services()
         planned = {name: found.addresses for name, found in self.plan().items() if found.objection is None}
         assert planned == {name: tuple(map(str, addresses)) for name, addresses in statuses.items()}
 
     def check_waiting_services(self) -> None:
         """Check that a Service without an address finds no free one in the pools that it can use."""
-        ledger = self.world.allocator.table
-        for name, svc in self.world.services.items():
+        table = self.cluster.allocator.table
+        for name, svc in self.cluster.services.items():
             is_special = svc.annotations or svc.external_ips or not svc.cluster_ips
             if not svc.is_load_balancer or svc.ingress_ips or is_special:
                 continue
             if svc.ip_family_policy == "RequireDualStack" and len(svc.cluster_ips) < 2:
                 continue
             request = read_request(svc, {})
-            for found in ledger.pools.pools.values():
+            for found in table.pools.pools.values():
                 if found.allocation is None and found.auto_assign:
                     lowest = [
-                        ledger.lowest(found.name, version, name, request.ports, request.key)
+                        table.lowest(found.name, version, name, request.ports, request.key)
                         for version in (
                             (4, 6)
                             if len(svc.cluster_ips) == 2
@@ -357,17 +359,17 @@ class Cluster(RuleBasedStateMachine):
 
     @invariant()
     def the_speakers_can_plan(self) -> None:
-        if hasattr(self, "world"):
+        if hasattr(self, "cluster"):
             self.plan()
 
     def plan(self) -> Mapping[str, PlannedService]:
         """Return what the speaker plans."""
-        services = self.world.services
+        services = self.cluster.services
         for name in services.keys() | self.planned.keys():
             if services.get(name) is not self.planned.get(name):
                 self.speaker.put(name, services.get(name))
         self.planned = dict(services)
-        pools = tuple(self.world.objects.values())
+        pools = tuple(self.cluster.objects.values())
         if pools != getattr(self, "pools", None):
             self.pools, self.configuration = pools, configuration(ad_object(), pools=pools)
         return self.speaker.plan(self.configuration).services
@@ -375,10 +377,10 @@ class Cluster(RuleBasedStateMachine):
     @invariant()
     def assignments_do_not_conflict(self) -> None:
         """Check the allocation table after each step."""
-        if not hasattr(self, "world"):
+        if not hasattr(self, "cluster"):
             return
         for (one, mine), (other, theirs) in itertools.combinations(
-            self.world.allocator.table.assignments.items(), 2
+            self.cluster.allocator.table.assignments.items(), 2
         ):
             if set(mine.addresses) & set(theirs.addresses):
                 assert mine.key.sharing, f"{one} and {other}"
@@ -388,19 +390,21 @@ class Cluster(RuleBasedStateMachine):
     @invariant()
     def statuses_do_not_conflict(self) -> None:
         """Check that no address is in the statuses of two Services that cannot share it."""
-        if not hasattr(self, "world"):
+        if not hasattr(self, "cluster"):
             return
         for write in self.read_writes():
-            mine = self.world.services.get(write.service)
+            mine = self.cluster.services.get(write.service)
             if mine is None or mine.ingress_ips != write.addresses:
                 continue
-            for other, addresses in self.world.statuses().items():
+            for other, addresses in self.cluster.statuses().items():
                 if other == write.service or not {parse_address(t) for t in write.addresses} & set(addresses):
                     continue
-                theirs = self.world.services[other]
+                theirs = self.cluster.services[other]
                 # The other may have been edited since, and not been looked at yet.
-                assert may_share(mine, theirs) or other in self.world._changed | self.world.under_way.keys()
+                assert (
+                    may_share(mine, theirs) or other in self.cluster._changed | self.cluster.under_way.keys()
+                )
 
 
-Cluster.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
-test_any_history = Cluster.TestCase
+History.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
+test_any_history = History.TestCase

@@ -1,4 +1,10 @@
-"""Tests of allocator/addresses/reconcile.py: Services that share an address."""
+"""Tests Services that share an address: they need the same key, different ports and compatible policies.
+
+`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
+family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +22,12 @@ from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
 from tests.tools.strict import ConfigError
 
-PAIR = pool("pair", "192.0.2.0/31")
-ONLY = pool("only", "192.0.2.0/32")
+TWO_ADDRESSES = pool("pair", "192.0.2.0/31")
+ONE_ADDRESS = pool("only", "192.0.2.0/32")
 
 
 def sharer(name: str, *ports: int, key: str = "k", **fields: Any) -> Service:
+    """Return a Service with these TCP ports and this sharing key; "" for no key."""
     made = service(
         name if "/" in name else f"default/{name}", ports=tuple(ServicePort("TCP", port) for port in ports)
     )
@@ -32,6 +39,7 @@ def local(name: str, *ports: int, selector: dict[str, str]) -> Service:
 
 
 def opted_in(service: Service) -> Service:
+    """Add the annotation that lets a Service with the policy Local share although its pods differ."""
     return replace(service, annotations={**service.annotations, "crier.dev/share-local": "true"})
 
 
@@ -40,7 +48,7 @@ MAIL, DNS = local("a", 25, selector={"app": "mail"}), local("b", 53, selector={"
 
 def test_services_that_share_an_address_opt_in_one_by_one() -> None:
     imap = local("c", 143, selector={"app": "mail"})
-    cluster = simulate([ONLY], opted_in(MAIL), imap).settle()
+    cluster = simulate([ONE_ADDRESS], opted_in(MAIL), imap).settle()
     cluster.put(opted_in(DNS)).settle()
     assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [1, 1, 0]
     cluster.put(opted_in(cluster.services[imap.key])).settle()
@@ -50,7 +58,7 @@ def test_services_that_share_an_address_opt_in_one_by_one() -> None:
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "together"),
+    ("one", "other", "can_share"),
     [
         (opted_in(MAIL), opted_in(DNS), True),
         (opted_in(MAIL), DNS, False),
@@ -75,19 +83,21 @@ def test_services_that_share_an_address_opt_in_one_by_one() -> None:
         (sharer("a", 80, 81), sharer("b", 81, 82), False),
     ],
 )
-def test_two_services(one: Service, other: Service, together: bool) -> None:
+def test_two_services_share_an_address_only_if_they_are_compatible(
+    one: Service, other: Service, can_share: bool
+) -> None:
     for first, second in ((one, other), (other, one)):
-        cluster = simulate([PAIR], first).settle()
+        cluster = simulate([TWO_ADDRESSES], first).settle()
         cluster.put(second).settle()
         assert cluster.ips(first.key) == ("192.0.2.0",)
-        assert cluster.ips(second.key) == (("192.0.2.0",) if together else ("192.0.2.1",))
-        refused = simulate([ONLY], first).settle()
+        assert cluster.ips(second.key) == (("192.0.2.0",) if can_share else ("192.0.2.1",))
+        refused = simulate([ONE_ADDRESS], first).settle()
         refused.put(second).settle()
-        assert refused.ips(second.key) == (("192.0.2.0",) if together else ())
+        assert refused.ips(second.key) == (("192.0.2.0",) if can_share else ())
 
 
 def test_the_texts_of_refusals() -> None:
-    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80), sharer("b", 443)).settle()
     cluster.put(
         replace(sharer("c", 443), load_balancer_ip="192.0.2.0"),
         replace(sharer("d", 22, key="mine"), load_balancer_ip="192.0.2.0"),
@@ -102,7 +112,7 @@ def test_the_texts_of_refusals() -> None:
 
 
 def test_equal_keys_are_not_enough_if_the_policies_differ() -> None:
-    cluster = simulate([ONLY], sharer("a", 80)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80)).settle()
     local = replace(sharer("b", 443), external_traffic_policy="Local", selector={"app": "b"})
     cluster.put(local).settle()
     cluster.put(replace(local, load_balancer_ip="192.0.2.0")).settle()
@@ -110,7 +120,7 @@ def test_equal_keys_are_not_enough_if_the_policies_differ() -> None:
 
 
 def test_a_lower_free_address_comes_before_sharing() -> None:
-    cluster = simulate([PAIR], replace(sharer("a", 80), load_balancer_ip="192.0.2.1")).settle()
+    cluster = simulate([TWO_ADDRESSES], replace(sharer("a", 80), load_balancer_ip="192.0.2.1")).settle()
     cluster.put(sharer("b", 443)).settle()
     assert cluster.ips("b") == ("192.0.2.0",)
 
@@ -124,7 +134,7 @@ def test_both_addresses_must_be_shareable() -> None:
 
 
 def test_the_only_holder_may_change_its_key_and_ports() -> None:
-    cluster = simulate([ONLY], sharer("a", 80)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80)).settle()
     cluster.change("a", annotations={"metallb.io/allow-shared-ip": "new"}, ports=(ServicePort("TCP", 81),))
     cluster.settle()
     assert cluster.ips("a") == ("192.0.2.0",)
@@ -133,7 +143,7 @@ def test_the_only_holder_may_change_its_key_and_ports() -> None:
 
 
 def test_an_incompatible_sharer_must_leave_and_can_return() -> None:
-    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80), sharer("b", 443)).settle()
     cluster.change("b", external_traffic_policy="Local", selector={"x": "1"}).settle()
     assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ())
     assert len(cluster.event_messages("ClearAssignment")) == 1
@@ -142,7 +152,7 @@ def test_an_incompatible_sharer_must_leave_and_can_return() -> None:
 
 
 def test_a_waiting_service_gets_the_address_after_the_key_changes() -> None:
-    cluster = simulate([ONLY], sharer("a", 80, key="")).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80, key="")).settle()
     cluster.put(sharer("b", 443)).settle()
     assert cluster.ips("b") == ()
     cluster.annotate("a", share="k").settle()
@@ -150,7 +160,7 @@ def test_a_waiting_service_gets_the_address_after_the_key_changes() -> None:
 
 
 def test_a_free_port_lets_a_waiting_service_share() -> None:
-    cluster = simulate([ONLY], sharer("a", 80, 81), sharer("b", 443)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80, 81), sharer("b", 443)).settle()
     cluster.put(sharer("c", 81)).settle()
     assert cluster.ips("c") == ()
     cluster.change("a", ports=(ServicePort("TCP", 80),)).settle()
@@ -158,7 +168,7 @@ def test_a_free_port_lets_a_waiting_service_share() -> None:
 
 
 def test_two_services_that_change_together_keep_sharing() -> None:
-    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("a", 80), sharer("b", 443)).settle()
     for name in ("a", "b"):
         cluster.annotate(name, share="new")
     cluster.settle()
@@ -168,7 +178,7 @@ def test_two_services_that_change_together_keep_sharing() -> None:
 
 def test_an_address_leaves_one_status_before_it_enters_another() -> None:
     """Two Services exchange their addresses.  At no time is an address in both statuses."""
-    cluster = simulate([PAIR], service("default/a"), service("default/b")).settle()
+    cluster = simulate([TWO_ADDRESSES], service("default/a"), service("default/b")).settle()
 
     def watch(now: SimulatedCluster) -> None:
         held = [text for item in now.services.values() for text in item.ingress_ips]
@@ -202,7 +212,7 @@ def test_the_service_whose_change_ends_the_sharing_loses_the_address(
 ) -> None:
     """It does not matter which Service is older, or got the address first."""
     for created in ("2020-01-01", "2030-01-01"):
-        cluster = simulate([PAIR], sharer("web/owner", 80, created="2025-01-01")).settle()
+        cluster = simulate([TWO_ADDRESSES], sharer("web/owner", 80, created="2025-01-01")).settle()
         cluster.put(sharer("tenant/guest", 443, created=created)).settle()
         assert cluster.ips("web/owner") == cluster.ips("tenant/guest") == ("192.0.2.0",)
         (other,) = cluster.services.keys() - {changed}
@@ -214,7 +224,9 @@ def test_the_service_whose_change_ends_the_sharing_loses_the_address(
 
 def test_metallbs_scenario_of_changes_to_two_sharers() -> None:
     """The same steps as in MetalLB's end-to-end test "should reconsider services when sharing the ip"."""
-    cluster = simulate([ONLY], sharer("a", 80, selector={"x": "1"}), sharer("b", 81, selector={"x": "1"}))
+    cluster = simulate(
+        [ONE_ADDRESS], sharer("a", 80, selector={"x": "1"}), sharer("b", 81, selector={"x": "1"})
+    )
 
     def ips_after(name: str, **change: Any) -> tuple[bool, bool]:
         cluster.change(name, **change).settle()
@@ -228,7 +240,7 @@ def test_metallbs_scenario_of_changes_to_two_sharers() -> None:
 
 
 def test_a_change_costs_the_address_also_while_a_sharers_write_is_under_way() -> None:
-    cluster = simulate([PAIR], sharer("web/owner", 80)).settle()
+    cluster = simulate([TWO_ADDRESSES], sharer("web/owner", 80)).settle()
     cluster.put(sharer("tenant/guest", 443))
     cluster.reconcile()
     assert "tenant/guest" in cluster.under_way
@@ -238,7 +250,7 @@ def test_a_change_costs_the_address_also_while_a_sharers_write_is_under_way() ->
 
 def test_a_newcomer_gets_no_address_from_a_holder() -> None:
     """It asks for the address while the holder changes its port to the same one, and it is older."""
-    cluster = simulate([ONLY], sharer("web/owner", 80)).settle()
+    cluster = simulate([ONE_ADDRESS], sharer("web/owner", 80)).settle()
     cluster.put(replace(sharer("tenant/guest", 443, created="2020-01-01"), load_balancer_ip="192.0.2.0"))
     cluster.change("web/owner", ports=(ServicePort("TCP", 443),)).settle()
     assert (cluster.ips("web/owner"), cluster.ips("tenant/guest")) == (("192.0.2.0",), ())
@@ -246,7 +258,7 @@ def test_a_newcomer_gets_no_address_from_a_holder() -> None:
 
 def test_a_refusal_names_some_of_many_sharers() -> None:
     sharers = [sharer(f"s{number:02}", number + 1) for number in range(40)]
-    cluster = simulate([ONLY], *sharers).settle()
+    cluster = simulate([ONE_ADDRESS], *sharers).settle()
     cluster.put(replace(sharer("other", 99, key=""), load_balancer_ip="192.0.2.0")).settle()
     (message,) = cluster.event_messages("AllocationFailed")
     assert message.endswith("default/s08,default/s09,...")
@@ -254,7 +266,7 @@ def test_a_refusal_names_some_of_many_sharers() -> None:
 
 def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
     def pair(value: str) -> PoolObject:
-        return replace(PAIR, share_across_namespaces=value)
+        return replace(TWO_ADDRESSES, share_across_namespaces=value)
 
     cluster = simulate([pair("")], sharer("a/one", 80)).settle()
     cluster.put(sharer("a/two", 81), sharer("b/three", 82)).settle()
@@ -307,7 +319,7 @@ def test_no_service_gets_an_address_of_a_node() -> None:
     ],
 )
 def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: NodeAddress, why: str) -> None:
-    cluster = simulate([PAIR])
+    cluster = simulate([TWO_ADDRESSES])
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
     cluster.put(service("default/web", load_balancer_ip="192.0.2.1")).settle()
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): later})
@@ -315,7 +327,7 @@ def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: Node
 
 
 def test_external_addresses_of_nodes_are_no_request() -> None:
-    cluster = simulate([PAIR], service("default/web"))
+    cluster = simulate([TWO_ADDRESSES], service("default/web"))
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
     cluster.settle()
     cluster.change("web", external_ips=("192.0.2.1",)).settle()
@@ -344,7 +356,7 @@ class CountedPort(ServicePort):
 
 def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:
     many = sharer("many", *range(1, MAX_SHARED_PORTS + 2))
-    cluster = simulate([PAIR], sharer("web", 80), many).settle()
+    cluster = simulate([TWO_ADDRESSES], sharer("web", 80), many).settle()
     assert (cluster.ips("default/web"), cluster.ips("default/many")) == (("192.0.2.0",), ())
     (message,) = cluster.event_messages("AllocationFailed")
     assert f"at most {MAX_SHARED_PORTS} ports" in message
@@ -352,7 +364,7 @@ def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:
 
 @pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
 def test_if_both_change_into_a_conflict_the_first_holder_keeps_the_address(first: str, second: str) -> None:
-    cluster = simulate([PAIR], sharer(first, 80)).settle()
+    cluster = simulate([TWO_ADDRESSES], sharer(first, 80)).settle()
     cluster.put(sharer(second, 443)).settle()
     for name in (first, second):
         cluster.change(name, ports=(ServicePort("TCP", 8080),))

@@ -1,4 +1,8 @@
-"""Tests that the remedy of a refusal belongs to its cause."""
+"""Tests that the remedy for a refused address fits the cause.
+
+In the table, 192.0.2.7 is in use with the sharing key "k" and the same port, 192.0.2.8 is reserved for
+another Service, and the pool avoids addresses that end in .255.
+"""
 
 from __future__ import annotations
 

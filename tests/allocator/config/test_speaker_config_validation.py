@@ -1,4 +1,8 @@
-"""Tests of allocator/config/validation.py."""
+"""Tests the controller's findings about advertisements, peers, BFD profiles and communities.
+
+A case is `{"kind name": spec}` and the expected messages.  The pools p and q and the nodes a and b always
+exist.  A reference to a missing object is reported, but leaves the configuration valid.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +38,13 @@ KINDS: dict[str, tuple[str, Any, Resource]] = {
     "community": ("communities", CommunityObject, resources.COMMUNITIES),
 }
 
-Things = dict[str, dict[str, Any]]
+Specs = dict[str, dict[str, Any]]
 
 
-def objects(things: Things) -> ConfigObjects:
+def objects(specs: Specs) -> ConfigObjects:
     """Create the objects from `{"kind name": spec}`."""
     fields: dict[str, Any] = {"nodes": NODES, "pools": POOL_OBJECTS}
-    for key, spec in things.items():
+    for key, spec in specs.items():
         kind, name = key.split()
         field, decode, _ = KINDS[kind]
         body = {"metadata": {"namespace": SYSTEM, "name": name, "uid": f"u-{name}"}, "spec": spec}
@@ -69,7 +73,7 @@ CONFLICT = (
 
 
 @pytest.mark.parametrize(
-    ("things", "texts"),
+    ("specs", "texts"),
     [
         ({}, []),
         (
@@ -108,12 +112,12 @@ CONFLICT = (
         ),
     ],
 )
-def test_valid_configurations(things: Things, texts: list[str]) -> None:
-    check(things, texts, "Valid")
+def test_valid_configurations(specs: Specs, texts: list[str]) -> None:
+    check(specs, texts, "Valid")
 
 
 @pytest.mark.parametrize(
-    ("things", "texts"),
+    ("specs", "texts"),
     [
         ({"bgp a": {"aggregationLength": 26}}, [f"BGPAdvertisement a: spec.aggregationLength: {TOO_SHORT}"]),
         (
@@ -147,12 +151,12 @@ def test_valid_configurations(things: Things, texts: list[str]) -> None:
         ),
     ],
 )
-def test_invalid_configurations(things: Things, texts: list[str]) -> None:
-    check(things, texts, "Invalid")
+def test_invalid_configurations(specs: Specs, texts: list[str]) -> None:
+    check(specs, texts, "Invalid")
 
 
-def check(things: Things, texts: list[str], result: str) -> None:
-    findings = validate(objects(things), POOLS)
+def check(specs: Specs, texts: list[str], result: str) -> None:
+    findings = validate(objects(specs), POOLS)
     assert [str(finding) for finding in findings] == texts
     assert all(finding.uid == f"u-{finding.name}" for finding in findings)
     assert any(finding.reason == CONFIGURATION_ERROR for finding in findings) == (result == "Invalid")

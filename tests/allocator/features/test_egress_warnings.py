@@ -1,4 +1,9 @@
-"""Tests the controller's warnings for Services that ask for egress and cannot get it."""
+"""Tests the controller's warnings for Services that ask for egress and cannot get it.
+
+Egress, the SNAT of a Service's pods to its address, needs a speaker with `--egress`.  Such a speaker says so
+in its Lease.  Numbers in the first tests are times in seconds.  `open_cluster` starts an in-process API
+server, and `open_controller` a controller.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +25,9 @@ from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
 
-ASKS = {"crier.dev/egress": "true"}
+EGRESS = {"crier.dev/egress": "true"}
 PODS = {"app": "mail"}
-MAIL = Service(namespace="default", name="mail", type="LoadBalancer", annotations=ASKS, selector=PODS)
+MAIL = Service(namespace="default", name="mail", type="LoadBalancer", annotations=EGRESS, selector=PODS)
 
 
 def make_feature(lb_class: str = "") -> EgressWarnings:
@@ -31,13 +36,14 @@ def make_feature(lb_class: str = "") -> EgressWarnings:
     )
 
 
-def run_speakers(warnings: EgressWarnings, now: float, *running: str, able: str = "") -> None:
+def run_speakers(warnings: EgressWarnings, now: float, *running: str, with_egress: str = "") -> None:
+    """Say that speakers run on these nodes; "" is the controller.  Only `with_egress` has the flag."""
     states = [ConfigurationState(namespace=SYSTEM, name=node or "controller", node=node) for node in running]
-    leases = [NodeFacts(node=node, egress_ports="" if node == able else None) for node in ("a", "b")]
+    leases = [NodeFacts(node=node, egress_ports="" if node == with_egress else None) for node in ("a", "b")]
     warnings.handle_nodes(NodeSnapshot({}, states, leases), now)
 
 
-def review(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]:
+def new_event_reasons(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]:
     services = {each.key: each for each in changed}
     return [event.reason for event in warnings.finish_pass(services, services, now)]
 
@@ -45,47 +51,51 @@ def review(warnings: EgressWarnings, now: float, *changed: Service) -> list[str]
 def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
     warnings = make_feature()
     run_speakers(warnings, 0, "")  # only the controller
-    assert review(warnings, 0, MAIL) == review(warnings, 1000) == []
+    assert new_event_reasons(warnings, 0, MAIL) == new_event_reasons(warnings, 1000) == []
     run_speakers(warnings, 1000, "a", "b")  # they have not written their Leases yet
-    assert review(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
-    run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", able="b")
-    assert (review(warnings, 2000), warnings.next_at) == ([], inf)
+    assert new_event_reasons(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
+    run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", with_egress="b")
+    assert (new_event_reasons(warnings, 2000), warnings.next_at) == ([], inf)
 
 
 def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
     warnings = make_feature()
-    run_speakers(warnings, 0, "a", able="b")
-    assert review(warnings, 100, MAIL) == []
-    assert review(warnings, 110, MAIL) == [], "a change of the Service does not delay the warning"
+    run_speakers(warnings, 0, "a", with_egress="b")
+    assert new_event_reasons(warnings, 100, MAIL) == []
+    assert new_event_reasons(warnings, 110, MAIL) == [], "a change of the Service does not delay the warning"
     assert warnings.next_at == 100 + WARNING_GRACE_PERIOD
-    assert review(warnings, 100 + WARNING_GRACE_PERIOD) == ["EgressOff"]
-    assert review(warnings, 200, MAIL) == review(warnings, 1000) == []
+    assert new_event_reasons(warnings, 100 + WARNING_GRACE_PERIOD) == ["EgressOff"]
+    assert new_event_reasons(warnings, 200, MAIL) == new_event_reasons(warnings, 1000) == []
     assert len(warnings.list_warnings()) == 1
 
 
 def test_a_warning_ends_with_its_reason() -> None:
     warnings = make_feature()
     run_speakers(warnings, 0, "a")
-    assert review(warnings, 0, replace(MAIL, selector={})) == ["InvalidEgress"]
-    assert review(warnings, 1, MAIL) == []
+    assert new_event_reasons(warnings, 0, replace(MAIL, selector={})) == ["InvalidEgress"]
+    assert new_event_reasons(warnings, 1, MAIL) == []
     assert warnings.list_warnings() == []
     assert warnings.finish_pass({}, [MAIL.key], 2) == []
-    assert review(warnings, 1000) == []
+    assert new_event_reasons(warnings, 1000) == []
 
 
 def test_a_service_of_another_class_gets_no_warning() -> None:
     warnings = make_feature("other")
     run_speakers(warnings, 0, "a")
-    assert review(warnings, 0, MAIL, replace(MAIL, name="b", selector={})) == review(warnings, 1000) == []
+    assert (
+        new_event_reasons(warnings, 0, MAIL, replace(MAIL, name="b", selector={}))
+        == new_event_reasons(warnings, 1000)
+        == []
+    )
 
 
 @on_virtual_clock
 async def test_a_wrong_annotation_gets_an_event_and_the_service_its_address() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/29")
-        await cluster.add_service_and_wait("right", annotations=ASKS, selector=PODS)
+        await cluster.add_service_and_wait("right", annotations=EGRESS, selector=PODS)
         await cluster.add_service_and_wait("word", annotations={"crier.dev/egress": "on"}, selector=PODS)
-        await cluster.add_service("inner", annotations=ASKS, selector=PODS, type="ClusterIP")
+        await cluster.add_service("inner", annotations=EGRESS, selector=PODS, type="ClusterIP")
         await cluster.rest()
         inner, word = cluster.events_with("InvalidEgress")
         assert inner[0] == "inner"
@@ -104,7 +114,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         metadata = {"name": "speaker-a", "labels": {NODE_NAME_LABEL: "a"}}
         await cluster.api.create(CONFIGURATION_STATES, {**state, "metadata": metadata}, namespace=SYSTEM)
         await cluster.add_pool("one", "192.0.2.0/29")
-        await cluster.add_service_and_wait("mail", annotations=ASKS, selector=PODS)
+        await cluster.add_service_and_wait("mail", annotations=EGRESS, selector=PODS)
         await trio.sleep(WARNING_GRACE_PERIOD + 5)
         ((name, message, _),) = cluster.events_with("EgressOff")
         assert name == "mail"

@@ -1,11 +1,16 @@
-"""Tests of allocator/leader/election.py and fence.py: there are never two leaders that may write."""
+"""Tests the controllers' leader election: there are never two leaders that may write.
+
+A `LeaseCandidate` does no I/O.  `tick(now)` returns the request to send, `ReadLease` or `WriteLease`, and the
+`handle_...` methods take its result and the time.  `lease(holder, resource_version)` is what the API has
+stored.  The `Fence` blocks the writes of a controller that does not lead.
+"""
 
 from __future__ import annotations
 
 import heapq
 import itertools
 import random
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import pytest
@@ -49,15 +54,15 @@ def candidate(name: str = "me", now: float = 0.0) -> LeaseCandidate:
 
 
 def leader(now: float = 0.0) -> LeaseCandidate:
-    it = candidate(now=now)
-    assert it.tick(now) == [ReadLease()]
-    (write,) = it.handle_read(None, now)
+    elector = candidate(now=now)
+    assert elector.tick(now) == [ReadLease()]
+    (write,) = elector.handle_read(None, now)
     assert isinstance(write, WriteLease)
-    assert it.handle_written(lease("me"), now) == [StartLeading()]
-    return it
+    assert elector.handle_written(lease("me"), now) == [StartLeading()]
+    return elector
 
 
-def test_the_margins() -> None:
+def test_the_timers_leave_safe_margins() -> None:
     """The leader stops before another candidate takes the Lease, and has time for several attempts."""
     assert RENEW_INTERVAL * 2 < RENEW_DEADLINE < LEASE_DURATION * 0.8
     assert RETRY_PERIOD < RENEW_INTERVAL
@@ -66,139 +71,139 @@ def test_the_margins() -> None:
 
 def test_a_leader_survives_a_slow_api() -> None:
     """A request without an answer, and then one that takes 2.9 s, as on a node with a load of 20."""
-    it = leader()
-    it.tick(RENEW_INTERVAL)
-    assert it.handle_failure(RENEW_INTERVAL + REQUEST_TIMEOUT) == []
-    now = it.next_deadline()
-    assert it.tick(now) != []
-    assert it.handle_written(lease("me", 2), now + 2.9) == []
-    assert it.may_write(now + 2.9)
+    elector = leader()
+    elector.tick(RENEW_INTERVAL)
+    assert elector.handle_failure(RENEW_INTERVAL + REQUEST_TIMEOUT) == []
+    now = elector.next_deadline()
+    assert elector.tick(now) != []
+    assert elector.handle_written(lease("me", 2), now + 2.9) == []
+    assert elector.may_write(now + 2.9)
 
 
 def test_the_first_candidate_creates_the_lease() -> None:
-    it = candidate()
-    assert it.tick(0) == [ReadLease()]
-    assert it.tick(0) == [], "one request at a time"
-    assert it.handle_read(None, 0.1) == [
+    elector = candidate()
+    assert elector.tick(0) == [ReadLease()]
+    assert elector.tick(0) == [], "one request at a time"
+    assert elector.handle_read(None, 0.1) == [
         WriteLease(resource_version="", holder="me", transitions=0, acquired="")
     ]
-    assert not it.may_write(0.1)
-    assert it.handle_written(lease("me"), 0.3) == [StartLeading()]
-    assert it.may_write(0.1 + RENEW_DEADLINE - 0.01), "from the moment it asked"
-    assert not it.may_write(0.1 + RENEW_DEADLINE)
+    assert not elector.may_write(0.1)
+    assert elector.handle_written(lease("me"), 0.3) == [StartLeading()]
+    assert elector.may_write(0.1 + RENEW_DEADLINE - 0.01), "from the moment it asked"
+    assert not elector.may_write(0.1 + RENEW_DEADLINE)
 
 
 def test_an_unchanged_lease_is_taken_after_its_duration() -> None:
-    it = candidate()
-    it.tick(0)
-    assert it.handle_read(lease("other", 7), 1.0) == []
-    write, now = look_until_it_writes(it, lease("other", 7, transitions=3))
+    elector = candidate()
+    elector.tick(0)
+    assert elector.handle_read(lease("other", 7), 1.0) == []
+    write, now = read_until_it_writes(elector, lease("other", 7, transitions=3))
     assert write == WriteLease(resource_version="7", holder="me", transitions=4, acquired="")
     assert now == pytest.approx(1.0 + LEASE_DURATION, abs=0.02)
 
 
 def test_a_renewal_restarts_the_wait() -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(lease("other", 7), 0.0)
-    it.tick(LEASE_DURATION)
-    assert it.handle_read(lease("other", 8), LEASE_DURATION) == []
-    it.tick(2 * LEASE_DURATION - 0.1)
-    assert it.handle_read(lease("other", 8), 2 * LEASE_DURATION - 0.1) == []
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(lease("other", 7), 0.0)
+    elector.tick(LEASE_DURATION)
+    assert elector.handle_read(lease("other", 8), LEASE_DURATION) == []
+    elector.tick(2 * LEASE_DURATION - 0.1)
+    assert elector.handle_read(lease("other", 8), 2 * LEASE_DURATION - 0.1) == []
 
 
 def test_a_released_lease_is_taken_at_once() -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(lease("other", 7), 0.0)
-    it.tick(RETRY_PERIOD * 2)
-    (write,) = it.handle_read(lease("", 8), RETRY_PERIOD * 2)
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(lease("other", 7), 0.0)
+    elector.tick(RETRY_PERIOD * 2)
+    (write,) = elector.handle_read(lease("", 8), RETRY_PERIOD * 2)
     assert isinstance(write, WriteLease)
     assert (write.resource_version, write.holder) == ("8", "me")
 
 
 def test_a_deleted_lease_is_created_after_its_duration() -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(lease("other", 7), 0.0)
-    write, now = look_until_it_writes(it, None)
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(lease("other", 7), 0.0)
+    write, now = read_until_it_writes(elector, None)
     assert write.resource_version == ""
     assert now == pytest.approx(LEASE_DURATION, abs=0.02)
 
 
-def look_until_it_writes(it: LeaseCandidate, what: Lease | None) -> tuple[WriteLease, float]:
+def read_until_it_writes(elector: LeaseCandidate, what: Lease | None) -> tuple[WriteLease, float]:
     while True:
-        now = it.next_deadline()
-        assert it.tick(now) == [ReadLease()]
-        for effect in it.handle_read(what, now):
+        now = elector.next_deadline()
+        assert elector.tick(now) == [ReadLease()]
+        for effect in elector.handle_read(what, now):
             assert isinstance(effect, WriteLease)
             return effect, now
 
 
 def test_a_clock_jump_does_not_expire_the_lease() -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(lease("other", 7), 0.0)
-    it.tick(3600.0)
-    assert it.handle_read(lease("other", 7), 3600.0) == []
-    _, now = look_until_it_writes(it, lease("other", 7))
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(lease("other", 7), 0.0)
+    elector.tick(3600.0)
+    assert elector.handle_read(lease("other", 7), 3600.0) == []
+    _, now = read_until_it_writes(elector, lease("other", 7))
     assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)
 
 
 @pytest.mark.parametrize("duration", [-5, 0, 1, 10**12])
 def test_the_duration_in_the_lease_is_bounded(duration: int) -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(lease("other", 7, duration=duration), 0.0)
-    _, now = look_until_it_writes(it, lease("other", 7, duration=duration))
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(lease("other", 7, duration=duration), 0.0)
+    _, now = read_until_it_writes(elector, lease("other", 7, duration=duration))
     assert LEASE_DURATION - 1e-6 <= now <= 60.1
 
 
 def test_a_leader_renews_and_stops_when_it_cannot() -> None:
-    it = leader()
-    assert it.next_deadline() == RENEW_INTERVAL
-    (write,) = it.tick(RENEW_INTERVAL)
+    elector = leader()
+    assert elector.next_deadline() == RENEW_INTERVAL
+    (write,) = elector.tick(RENEW_INTERVAL)
     assert write == WriteLease(resource_version="1", holder="me", transitions=0, acquired="then")
-    it.handle_written(lease("me", 2), RENEW_INTERVAL + 0.1)
-    assert it.valid_until == RENEW_INTERVAL + RENEW_DEADLINE
-    while it.may_write(now := it.next_deadline()):
-        assert len(it.tick(now)) == 1
-        it.handle_failure(now + 0.01)
-    (lost,) = it.tick(now)
+    elector.handle_written(lease("me", 2), RENEW_INTERVAL + 0.1)
+    assert elector.valid_until == RENEW_INTERVAL + RENEW_DEADLINE
+    while elector.may_write(now := elector.next_deadline()):
+        assert len(elector.tick(now)) == 1
+        elector.handle_failure(now + 0.01)
+    (lost,) = elector.tick(now)
     assert isinstance(lost, StopLeading)
     assert now == RENEW_INTERVAL + RENEW_DEADLINE
-    assert it.tick(now + 100) == []
-    assert it.next_deadline() == float("inf")
+    assert elector.tick(now + 100) == []
+    assert elector.next_deadline() == float("inf")
 
 
 def test_a_leader_reads_the_lease_after_a_conflict() -> None:
-    it = leader()
-    it.tick(RENEW_INTERVAL)
-    it.handle_conflict(RENEW_INTERVAL)
-    assert it.tick(it.next_deadline()) == [ReadLease()]
-    assert it.handle_read(lease("me", 5), 2.0) == [
+    elector = leader()
+    elector.tick(RENEW_INTERVAL)
+    elector.handle_conflict(RENEW_INTERVAL)
+    assert elector.tick(elector.next_deadline()) == [ReadLease()]
+    assert elector.handle_read(lease("me", 5), 2.0) == [
         WriteLease(resource_version="5", holder="me", transitions=0, acquired="then")
     ]
-    it.handle_conflict(2.0)
-    it.tick(it.next_deadline())
-    (lost,) = it.handle_read(lease("thief", 6), 2.5)
+    elector.handle_conflict(2.0)
+    elector.tick(elector.next_deadline())
+    (lost,) = elector.handle_read(lease("thief", 6), 2.5)
     assert isinstance(lost, StopLeading)
-    assert not it.may_write(2.5)
+    assert not elector.may_write(2.5)
 
 
-def test_a_late_answer_does_not_count() -> None:
-    it = candidate()
-    it.tick(0)
-    it.handle_read(None, 0.0)
-    assert it.handle_written(lease("me"), RENEW_DEADLINE) == [ReadLease()]
-    assert not it.may_write(RENEW_DEADLINE)
+def test_a_late_response_does_not_count() -> None:
+    elector = candidate()
+    elector.tick(0)
+    elector.handle_read(None, 0.0)
+    assert elector.handle_written(lease("me"), RENEW_DEADLINE) == [ReadLease()]
+    assert not elector.may_write(RENEW_DEADLINE)
 
 
-def test_release() -> None:
-    it = leader()
-    assert it.release() == WriteLease(resource_version="1", holder="", transitions=0, acquired="then")
-    assert not it.may_write(0.0)
-    assert it.tick(1.0) == []
+def test_a_leader_that_releases_the_lease_stops_writing() -> None:
+    elector = leader()
+    assert elector.release() == WriteLease(resource_version="1", holder="", transitions=0, acquired="then")
+    assert not elector.may_write(0.0)
+    assert elector.tick(1.0) == []
     assert candidate().release() is None
 
 
@@ -214,19 +219,18 @@ class Node:
     resumes_at: float = 0.0
     """Time until which the process is suspended.  Its clock continues."""
     dead: bool = False
-    led_at: list[float] = field(default_factory=list)
 
-    def clock(self, true: float) -> float:
-        return self.offset + true * self.rate
+    def clock(self, real: float) -> float:
+        return self.offset + real * self.rate
 
-    def true(self, clock: float) -> float:
+    def real_time(self, clock: float) -> float:
         return (clock - self.offset) / self.rate
 
-    def may_write(self, true: float) -> bool:
-        return not self.dead and self.candidate.may_write(self.clock(true))
+    def may_write(self, real: float) -> bool:
+        return not self.dead and self.candidate.may_write(self.clock(real))
 
 
-class World:
+class Simulation:
     """Simulates candidates that are suspended and crash, and an API that loses, delays and repeats requests.
 
     The same seed gives the same history.
@@ -238,35 +242,35 @@ class World:
         self.stored: Lease | None = None
         self.version = 0
         self.nodes: list[Node] = []
-        self.agenda: list[tuple[float, int, Any]] = []
+        self.timers: list[tuple[float, int, Any]] = []
         self.order = itertools.count()
         self.names = itertools.count()
-        self.kind = True
+        self.is_calm = True
         """True while the API answers at once and no process fails."""
-        self.haste = self.rng.choice([3, 10, 30])
-        """1 divided by the mean latency of the API in seconds, while `kind` is False."""
-        self.away = False
-        self.leads: list[float] = []
+        self.api_speed = self.rng.choice([3, 10, 30])
+        """1 divided by the mean latency of the API in seconds, while `is_calm` is False."""
+        self.is_api_down = False
+        self.elected_at: list[float] = []
         for _ in range(size):
             self.start()
 
     def start(self) -> None:
         rate = self.rng.uniform(0.95, 1.05)
         offset = self.rng.uniform(0, 1e6)
-        it = LeaseCandidate(
+        elector = LeaseCandidate(
             f"c{next(self.names)}", rng=random.Random(self.rng.random()), now=offset + self.now * rate
         )
-        node = Node(it, offset, rate)
+        node = Node(elector, offset, rate)
         self.nodes.append(node)
         self.wake(node)
 
     def at(self, when: float, what: Any) -> None:
-        heapq.heappush(self.agenda, (max(when, self.now), next(self.order), what))
+        heapq.heappush(self.timers, (max(when, self.now), next(self.order), what))
 
     def wake(self, node: Node) -> None:
         deadline = node.candidate.next_deadline()
         if deadline != float("inf"):
-            self.at(node.true(deadline), lambda: self.tick(node))
+            self.at(node.real_time(deadline), lambda: self.tick(node))
 
     def tick(self, node: Node) -> None:
         if node.dead:
@@ -283,10 +287,12 @@ class World:
         for effect in effects:
             match effect:
                 case StartLeading():
-                    self.leads.append(self.now)
+                    self.elected_at.append(self.now)
                 case StopLeading():  # the process becomes a candidate again
-                    it = node.candidate
-                    node.candidate = LeaseCandidate(it.identity, rng=it._rng, now=node.clock(self.now))
+                    elector = node.candidate
+                    node.candidate = LeaseCandidate(
+                        elector.identity, rng=elector._rng, now=node.clock(self.now)
+                    )
                 case ReadLease() | WriteLease():
                     self.request(node, effect)
         self.wake(node)
@@ -294,12 +300,12 @@ class World:
     def request(self, node: Node, effect: ReadLease | WriteLease) -> None:
         rng = self.rng
         there = back = 0.005
-        lost_there = lost_back = self.away
-        if not self.kind:
-            there, back = rng.expovariate(self.haste), rng.expovariate(self.haste)
-            lost_there |= rng.random() < 0.6 / self.haste
-            lost_back |= rng.random() < 0.6 / self.haste
-        asked_at, it = self.now, node.candidate
+        lost_there = lost_back = self.is_api_down
+        if not self.is_calm:
+            there, back = rng.expovariate(self.api_speed), rng.expovariate(self.api_speed)
+            lost_there |= rng.random() < 0.6 / self.api_speed
+            lost_back |= rng.random() < 0.6 / self.api_speed
+        asked_at, elector = self.now, node.candidate
         # After the timeout the candidate ignores the answer, but the request may still take effect.
         state = {"over": False}
 
@@ -313,41 +319,43 @@ class World:
             self.perform(node, how())
 
         def arrive() -> None:
-            how = self.carry_out(node, effect, it)
+            how = self.apply_at_api(node, effect, elector)
             if not lost_back:
                 self.at(self.now + back, lambda: answer(how))
 
         if not lost_there:
             self.at(self.now + there, arrive)
         timeout = asked_at + REQUEST_TIMEOUT
-        self.at(timeout, lambda: answer(lambda: it.handle_failure(node.clock(self.now))))
+        self.at(timeout, lambda: answer(lambda: elector.handle_failure(node.clock(self.now))))
 
-    def carry_out(self, node: Node, effect: ReadLease | WriteLease, it: LeaseCandidate | None = None) -> Any:
-        it = it or node.candidate
+    def apply_at_api(
+        self, node: Node, effect: ReadLease | WriteLease, elector: LeaseCandidate | None = None
+    ) -> Any:
+        elector = elector or node.candidate
         if isinstance(effect, ReadLease):
             found = self.stored
-            return lambda: it.handle_read(found, node.clock(self.now))
+            return lambda: elector.handle_read(found, node.clock(self.now))
         have = self.stored.resource_version if self.stored else ""
         if effect.resource_version != have:
-            return lambda: it.handle_conflict(node.clock(self.now))
+            return lambda: elector.handle_conflict(node.clock(self.now))
         self.version += 1
         made = lease(effect.holder, self.version, transitions=effect.transitions)
         self.stored = made
-        return lambda: it.handle_written(made, node.clock(self.now))
+        return lambda: elector.handle_written(made, node.clock(self.now))
 
     def run(self, until: float) -> None:
-        while self.agenda and self.agenda[0][0] <= until:
-            self.now, _, what = heapq.heappop(self.agenda)
+        while self.timers and self.timers[0][0] <= until:
+            self.now, _, what = heapq.heappop(self.timers)
             what()
             writers = [node.candidate.identity for node in self.nodes if node.may_write(self.now)]
             assert len(writers) <= 1, f"at {self.now}: {writers}"
         self.now = until
         self.nodes = [node for node in self.nodes if not node.dead]
 
-    def trouble(self) -> None:
+    def inject_fault(self) -> None:
         rng = self.rng
-        node = rng.choice([candidate_node for candidate_node in self.nodes if not candidate_node.dead])
-        leaders = [candidate_node for candidate_node in self.nodes if candidate_node.may_write(self.now)]
+        node = rng.choice([each for each in self.nodes if not each.dead])
+        leaders = [each for each in self.nodes if each.may_write(self.now)]
         if leaders and rng.random() < 0.5:
             node = leaders[0]
         match rng.choice(["pause", "jump", "kill", "stop", "away", "edit"]):
@@ -361,19 +369,19 @@ class World:
                 self.start()
             case "stop":
                 write = node.candidate.release()
-                if write is not None and not self.away:
-                    self.carry_out(node, write)
+                if write is not None and not self.is_api_down:
+                    self.apply_at_api(node, write)
                 node.dead = True
                 self.start()
             case "away":
-                self.away = True
+                self.is_api_down = True
                 self.at(self.now + rng.uniform(0.1, 30), self.come_back)
             case "edit" if self.stored is not None:
                 self.version += 1
                 self.stored = replace(self.stored, resource_version=str(self.version))
 
     def come_back(self) -> None:
-        self.away = False
+        self.is_api_down = False
 
     def writer(self) -> Node | None:
         found = [node for node in self.nodes if node.may_write(self.now)]
@@ -383,36 +391,36 @@ class World:
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("seed", range(30))
 def test_never_two_writers(seed: int, size: int) -> None:
-    world = troubled_world(seed, size)
-    # And as soon as the trouble is over there is one, for as long as it lasts.
-    world.kind, world.away = True, False
-    for node in world.nodes:
-        node.resumes_at = world.now
-    world.agenda = [candidate_node for candidate_node in world.agenda if candidate_node[2] != world.come_back]
-    world.run(world.now + LEASE_DURATION + RENEW_DEADLINE + 8)
-    first = world.writer()
+    simulation = simulate_faults(seed, size)
+    # And as soon as the faults end there is one leader, which stays.
+    simulation.is_calm, simulation.is_api_down = True, False
+    for node in simulation.nodes:
+        node.resumes_at = simulation.now
+    simulation.timers = [timer for timer in simulation.timers if timer[2] != simulation.come_back]
+    simulation.run(simulation.now + LEASE_DURATION + RENEW_DEADLINE + 8)
+    first = simulation.writer()
     assert first is not None
-    leads = len(world.leads)
-    world.run(world.now + 120)
-    assert world.writer() is first
-    assert len(world.leads) == leads
-    assert leads > 3, "this seed caused too few faults"
+    elections = len(simulation.elected_at)
+    simulation.run(simulation.now + 120)
+    assert simulation.writer() is first
+    assert len(simulation.elected_at) == elections
+    assert elections > 3, "this seed caused too few faults"
 
 
 def test_the_simulation_would_see_two_writers(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation finds a leader that writes for longer than the others wait."""
     monkeypatch.setattr("allocator.leader.election.RENEW_DEADLINE", LEASE_DURATION * 5)
     with pytest.raises(AssertionError, match=r"at .*: \['c"):
-        [troubled_world(seed, 3) for seed in range(20)]
+        [simulate_faults(seed, 3) for seed in range(20)]
 
 
-def troubled_world(seed: int, size: int) -> World:
-    world = World(seed, size)
-    world.kind = False
-    while world.now < 750:
-        world.run(world.now + world.rng.expovariate(0.08))
-        world.trouble()
-    return world
+def simulate_faults(seed: int, size: int) -> Simulation:
+    simulation = Simulation(seed, size)
+    simulation.is_calm = False
+    while simulation.now < 750:
+        simulation.run(simulation.now + simulation.rng.expovariate(0.08))
+        simulation.inject_fault()
+    return simulation
 
 
 # --------------------------------------------------------------------------------------- fence
@@ -457,18 +465,18 @@ def test_how_long_a_handover_takes() -> None:
     gone: list[float] = []
     for seed in range(20):
         for give_back in (False, True):
-            world = World(seed, 2)
-            world.run(10)
-            node = world.writer()
+            simulation = Simulation(seed, 2)
+            simulation.run(10)
+            node = simulation.writer()
             assert node is not None
             if give_back:
                 write = node.candidate.release()
                 assert write is not None
-                world.carry_out(node, write)
+                simulation.apply_at_api(node, write)
             node.dead = True
-            leads = len(world.leads)
-            world.run(world.now + 20)
-            took = world.leads[leads] - 10
+            elections = len(simulation.elected_at)
+            simulation.run(simulation.now + 20)
+            took = simulation.elected_at[elections] - 10
             gone.append(took)
             assert took <= (RETRY_PERIOD * 2 if give_back else (LEASE_DURATION + RETRY_PERIOD) / 0.95)
     assert max(gone) > LEASE_DURATION - RENEW_INTERVAL * 1.06

@@ -1,4 +1,8 @@
-"""Tests of allocator/leader/rivals.py: for which pods the controller pauses, and for how long."""
+"""Tests for which pods the controller pauses, and for how long.
+
+A *rival* is another controller of the same load balancer class that the leader election does not hold back,
+such as MetalLB's during a migration.  `pod(*args)` is the other controller, and numbers are seconds.
+"""
 
 import json
 import math
@@ -42,6 +46,7 @@ CASES = {
     "only the other uses the Lease": ("", pod("--leader-elect"), True),
     "extraArgs turn it off": ("--leader-elect", pod("--leader-elect", "--leader-elect=false"), True),
 }
+"""This controller's flags, the other pod, and whether this controller pauses."""
 
 
 @pytest.mark.parametrize(("flags", "other", "pauses"), CASES.values(), ids=CASES)

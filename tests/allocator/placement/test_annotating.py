@@ -1,4 +1,9 @@
-"""Tests the mark by which Crier's own choice of a node survives a backup and restore."""
+"""Tests that Crier's choice of a node is not taken for a user's after a backup and restore.
+
+The controller writes the node into `crier.dev/node`, and copies it into a second annotation, the *mark*.
+`is_pinned` means that a user has chosen the node.  `World` runs the placement without speakers: `allocate`
+creates a Service, and `run_pass` lets the controller decide and write.
+"""
 
 from __future__ import annotations
 

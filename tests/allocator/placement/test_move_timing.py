@@ -1,4 +1,12 @@
-"""Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection."""
+"""Tests that a VIP goes to the node of its pods, without bouncing and only if that resets no connection.
+
+`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
+a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
+and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
+`report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
+reset no connection.  `set_pods` replaces a Service's pods.  A VIP is *unused* while no node has announced it
+since its Service had no pod, and *idle* without connections.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Tests on which nodes the controller places Services, and when the annotation follows a VIP."""
+"""Tests on which nodes the controller places Services, and when the annotation follows a VIP.
+
+`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
+a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
+and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
+`report_owner` writes the speakers' ServiceL2Statuses.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Tests that a VIP leaves a cordoned node or a terminating pod at once, and leaves a node that fails."""
+"""Tests that a VIP leaves a cordoned node or a terminating pod at once, and leaves a node that fails.
+
+`World` runs the controller's placement with the nodes node-1 to node-5, and no speakers.  `allocate` creates
+a Service and returns its node, the annotation `crier.dev/node`; `node_of` reads it later.  `wait(seconds)`
+and `run_pass` let the controller decide and write, at most `limit` Services and none of `blocked`.
+`report_owner` writes the speakers' ServiceL2Statuses.  Its `safe_to` is the node to which a handover would
+reset no connection.  `set_pods` replaces a Service's pods.  `unanswered` lists clients without a reply, and
+`answered_before_by` the node that served them before the move.  `is_pinned` marks a user's choice.
+"""
 
 from __future__ import annotations
 

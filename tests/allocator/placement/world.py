@@ -106,6 +106,7 @@ class World:
         limit: int = 100,
         knows_pods: bool = True,
     ) -> None:
+        """Let time pass, and then let the controller decide and write at most `limit` Services."""
         self.now += seconds
         run_at_once(self.placement.plan_moves(self.services, blocked, self.now, knows_pods=knows_pods))
         for write in self.placement.take_writes(self.services, blocked, limit, self.now):

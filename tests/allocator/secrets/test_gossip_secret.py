@@ -1,4 +1,8 @@
-"""Tests of allocator/secrets/gossip_secret.py."""
+"""Tests that the controller creates the Secret with the speakers' gossip key, and restores it.
+
+`open_cluster` starts an in-process API server.  `ensure_secret(api, namespace, name, deployment)` makes that
+Deployment the Secret's owner.  A `FaultRule` with `applied` fails a request after it has taken effect.
+"""
 
 from __future__ import annotations
 

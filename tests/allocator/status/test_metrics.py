@@ -1,4 +1,4 @@
-"""Tests of allocator/status/metrics.py."""
+"""Tests that a running controller has MetalLB's metrics for each pool, as long as the pool exists."""
 
 from __future__ import annotations
 

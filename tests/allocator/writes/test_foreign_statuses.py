@@ -1,4 +1,10 @@
-"""Tests of allocator/addresses/reconcile.py: statuses that other load balancers write."""
+"""Tests that the controller repairs a Service's status that another load balancer has written.
+
+`simulate(pools, *services)` gives the allocator a simulated API server.  `put`, `change`, `annotate`,
+`delete` and `set_pools` edit its objects.  `settle` reconciles and writes until nothing changes, and `wait`
+also lets seconds pass.  `reconcile` only plans the writes, and `finish_write` applies one.  `service(name,
+family, *ips)` is a LoadBalancer with these addresses in its status, which `cluster.ips(name)` reads.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +34,13 @@ STATUSES = [
 
 @pytest.mark.parametrize("status", STATUSES)
 @pytest.mark.parametrize("pools", [(LAN,), (SAME_AS_LAN,), (OTHER,), ()])
-def test_a_restart_with_any_status(status: tuple[str, ...], pools: tuple[object, ...]) -> None:
+def test_after_a_restart_any_status_is_corrected(status: tuple[str, ...], pools: tuple[object, ...]) -> None:
     """The annotation names a pool that may exist no more.  The controller ends with a correct status."""
     web = service("default/web", "v4", *status, annotations={ALLOCATED_FROM: "lan"})
     cluster = simulate(pools, web)  # type: ignore[arg-type]
     for _ in range(2):
         cluster.wait(POOL_REMOVAL_GRACE_PERIOD + RESERVATION_DURATION + 1)
-        assert len(cluster.ips("web")) == bool(pools)
+        assert len(cluster.ips("web")) == (1 if pools else 0)
         cluster.restart()
 
 
@@ -62,7 +68,9 @@ def test_a_running_controller_restores_the_address(status: tuple[str, ...]) -> N
 
 
 @pytest.mark.parametrize("pools", [(OTHER,), ()])
-def test_addresses_of_others_while_the_pool_is_away(pools: tuple[object, ...]) -> None:
+def test_a_foreign_status_does_not_cancel_the_reservation_of_a_removed_pool(
+    pools: tuple[object, ...],
+) -> None:
     cluster = simulate([LAN], service("default/web")).settle()
     cluster.change("web", ingress_ips=NODES)
     cluster.set_pools(*pools).settle()  # type: ignore[arg-type]
@@ -73,7 +81,7 @@ def test_addresses_of_others_while_the_pool_is_away(pools: tuple[object, ...]) -
 
 
 @pytest.mark.parametrize("named", ["address", "pool", ""])
-def test_a_pool_gets_another_name(named: str) -> None:
+def test_a_service_keeps_its_address_when_its_pool_is_renamed(named: str) -> None:
     notes = {
         "address": {"metallb.io/loadBalancerIPs": "192.0.2.0"},
         "pool": {"metallb.io/address-pool": "lan"},

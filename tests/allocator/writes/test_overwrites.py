@@ -1,8 +1,14 @@
-"""Tests of allocator/writes/overwrites.py, and of the controller beside a client that undoes its writes."""
+"""Tests the controller beside a client that undoes its writes: it pauses, and names the client.
+
+`OverwriteDetector.check` is called before each write, and returns a pause if the same content has been
+written too often.  A status is *shared* while the controller keeps another client's entries in it.
+`open_any_cluster` runs a test with the embedded API server on a virtual clock, and with a real
+kube-apiserver.  `open_controller` runs a controller.  `cluster.rest()` waits until the controller has nothing
+left to write.  `cluster.patch` returns when the test's own watch has seen the patch.
+"""
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -35,7 +41,9 @@ def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
         pause = detector.check(*WRITE, now)
         if pause is not None:
             again = detector.check(*WRITE, now)
-            assert (pause.is_new, again and again.is_new) == (True, False)
+            assert pause.is_new
+            assert again is not None
+            assert not again.is_new
             pauses.append(pause.until - now)
             now = pause.until
             assert detector.check(*WRITE, now) is None
@@ -170,7 +178,7 @@ async def test_addresses_of_two_load_balancers_stay_in_one_status(open_any_clust
         nursery.cancel_scope.cancel()
 
 
-async def test_a_single_change_of_the_status_leaves_nothing(open_any_cluster: OpenCluster) -> None:
+async def test_a_host_name_that_is_written_only_once_is_removed(open_any_cluster: OpenCluster) -> None:
     async with open_any_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.add_service_and_wait("s")
@@ -188,9 +196,8 @@ async def test_a_fight_about_the_configuration_state_ends(open_any_cluster: Open
                 cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
                 namespace=SYSTEM, subresource="status",
             )  # fmt: skip
+        unused = {"assigned": (0, 0), "available": (4, 0)}
         for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
             await cluster.add_pool(name, addresses)
-            await until(partial(lambda name: cluster.pool_counters(name) == (0, 0, 4, 0), name))
-        assert cluster.configuration_state()["result"] == "Unknown", (
-            "the controller wrote other statuses, but not this one"
-        )
+            await until(lambda name=name: cluster.pool_counters(name) == unused)
+        assert cluster.configuration_state()["result"] == "Unknown", "it wrote only the other statuses"

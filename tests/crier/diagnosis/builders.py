@@ -13,11 +13,11 @@ from crier.inspect.speaker_documents import KernelRoute, PortCheck, SpeakerBgpSe
 from crier.kube.model.endpoints import EndpointPort
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.service import ServicePort
-from crier.kube.model.states import ServiceBgpStatus
-from tests.crier_cli.builders import NODES, cluster, host
+from tests.crier_cli.builders import NODES, bgp_statuses, cluster, host
 
 
 def with_host(state: ClusterState, name: str, **fields: Any) -> ClusterState:
+    """Return the cluster with other fields in the `/host` document of this node's speaker."""
     speakers = tuple(
         replace(each, host=host(name, **fields)) if each.node == name else each for each in state.speakers
     )
@@ -32,9 +32,7 @@ def with_gossip_ports(state: ClusterState, ports: Mapping[tuple[str, str], dict[
     for name in NODES:
         checks = tuple(
             PortCheck(
-                other,
-                "192.0.2.1",
-                **{"port": 7946, "node_answers": True, **ports.get((name, other), {})},
+                other, "192.0.2.1", **{"port": 7946, "node_answers": True, **ports.get((name, other), {})}
             )
             for other in NODES
             if other != name
@@ -66,9 +64,7 @@ def with_packet_loss(state: ClusterState, *nodes: str, lost: int = 4) -> Cluster
     return state
 
 
-def cluster_with_duplicate_mac(
-    interface: str, state: ClusterState | None = None, **fault: Any
-) -> ClusterState:
+def cloned_nodes(interface: str, state: ClusterState | None = None, **fault: Any) -> ClusterState:
     """Give iris2 and iris3 one MAC address on an interface.  `fault`: that of their gossip ports."""
     state = state or cluster()
     for node, other in (("iris2", "iris3"), ("iris3", "iris2")):
@@ -91,12 +87,7 @@ def with_sessions(state: ClusterState, **sessions: SpeakerBgpSession) -> Cluster
         else speaker
         for speaker in state.speakers
     )
-    statuses = tuple(
-        ServiceBgpStatus(
-            namespace="m", name=node, node=node, status_service_key="default/web", peers=("tor",)
-        )
-        for node in sessions
-    )
+    statuses = bgp_statuses(*sessions)
     return replace(state, l2_advertisements=(), speakers=speakers, bgp_statuses=statuses)
 
 

@@ -26,4 +26,5 @@ def only_problem(some: list[Check], name: str) -> Check:
 
 
 def problems(state: ClusterState, check: str = "") -> list[Finding]:
+    """Return the errors and warnings that are no effect of another one; of one check, if it is named."""
     return [f for f in diagnose(state) if f.is_problem and not f.is_effect and check in ("", f.check)]

@@ -1,23 +1,25 @@
-"""Tests the checks of the VIPs on the LAN: other hosts, routes and subnets."""
+"""Tests the checks of the VIPs on the LAN: other hosts, routes and subnets.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+That address is `WEB`.  `with_host` changes what a speaker reports about its node.  `doctor_checks` returns
+the results of `crier doctor`.  `only_problem` and `worst_states` select them by the check's name.
+`answered_by` lists who has replied to a speaker's ARP request for a VIP.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
 
-import msgspec
 import pytest
 
 from crier.diagnosis.checks.vip.all_vips import vip_lines
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import (
-    KernelRoute,
-    SpeakerInterface,
-)
+from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.kube.model.states import ConfigurationState
 from tests.crier.diagnosis.builders import WEB, with_host
 from tests.crier.diagnosis.findings import only_problem, worst_states
-from tests.crier_cli.builders import cluster, doctor_checks
+from tests.crier_cli.builders import change_vips, cluster, doctor_checks
 from tests.speaker.controlplane.builders import pool_object
 
 MAC = "02:00:00:00:00:99"
@@ -25,11 +27,11 @@ MAC = "02:00:00:00:00:99"
 
 def with_report(state: ClusterState, **fields: Any) -> ClusterState:
     """Return the cluster with other fields in the first speaker's report about each VIP."""
-    first, *others = state.speakers
-    assert first.document
-    vips = tuple(msgspec.structs.replace(vip, **fields) for vip in first.document.vips)
-    document = msgspec.structs.replace(first.document, vips=vips)
-    return replace(state, speakers=(replace(first, document=document), *others))
+    return change_vips(state, lambda node, _: fields if node == "iris1" else {})
+
+
+def addresses_of_iris2(text: str) -> ConfigurationState:
+    return ConfigurationState(namespace="x", name="speaker-iris2", node="iris2", node_addresses=text)
 
 
 def routes(*more: KernelRoute) -> tuple[KernelRoute, ...]:
@@ -40,9 +42,7 @@ LAN = KernelRoute("10.20.30.0/24", "eth0")
 
 
 def test_an_address_that_a_node_has_on_an_interface() -> None:
-    state = ConfigurationState(
-        namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=eth1,10.20.30.7=eth0"
-    )
+    state = addresses_of_iris2(f"{WEB}=eth1,10.20.30.7=eth0")
     checks = doctor_checks(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
     assert service.text == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
@@ -53,9 +53,7 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
 
 
 def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() -> None:
-    state = ConfigurationState(
-        namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=eth0"
-    )
+    state = addresses_of_iris2(f"{WEB}=eth0")
     healthy = cluster(states=(state,))
     nodes = {**healthy.nodes, "iris2": replace(healthy.nodes["iris2"], internal_ips=(WEB,))}
     assert (
@@ -64,10 +62,8 @@ def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() ->
     )
 
 
-def test_the_name_of_an_interface_is_no_command() -> None:
-    state = ConfigurationState(
-        namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=x;id"
-    )
+def test_the_name_of_an_interface_is_quoted_in_the_command() -> None:
+    state = addresses_of_iris2(f"{WEB}=x;id")
     assert (
         only_problem(doctor_checks(cluster(states=(state,))), "duplicates").command
         == f"ip address del {WEB} dev 'x;id'"
@@ -100,7 +96,7 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
 
 
 @pytest.mark.parametrize("hosts", [(MAC,), ("iris1", MAC)])
-def test_one_answer_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
+def test_one_reply_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
     """A speaker reports an anomaly only after the second query, and `crier doctor` lets it send one."""
     check = only_problem(doctor_checks(with_report(cluster(), answered_by=hosts)), "duplicates")
     assert (check.state, check.text) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")

@@ -1,4 +1,4 @@
-"""Tests `crier.diagnosis.address_groups`."""
+"""Tests which addresses move together.  `cluster` takes the addresses of each Service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests the hint for session affinity behind a router."""
+"""Tests the hint for session affinity if several nodes announce a Service by BGP."""
 
 from __future__ import annotations
 

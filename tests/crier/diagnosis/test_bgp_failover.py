@@ -1,4 +1,8 @@
-"""Tests what `crier doctor` and `crier why` say about the outage behind a router."""
+"""Tests what `crier doctor` and `crier why` say about how long a router keeps the routes of a dead node.
+
+The nodes iris1 to iris3 each have a session with the peer `tor`.  A session with a `med` has failover by
+gossip: when a node dies, the others lower their MED, so that the router need not wait for the hold time.
+"""
 
 from __future__ import annotations
 

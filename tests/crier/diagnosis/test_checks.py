@@ -1,4 +1,12 @@
-"""Tests `crier.diagnosis.checks`: a healthy cluster passes every check, and each fault fails its check."""
+"""Tests `crier doctor`: a healthy cluster passes every check, and each fault fails its check.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+Its argument `dead` stops speakers, and `silent` makes them unreachable for `crier` only.  `with_host` changes
+what a speaker reports about its node.  `change_documents` changes the `/status` of all speakers; a function
+gets the node's name.  `with_gossip_ports` sets the result of each (sender, target) test of a gossip port.
+`doctor_checks` returns the results of `crier doctor`.  `only_problem` and `worst_states` select them by the
+check's name.  `overview` is what `crier status` shows.
+"""
 
 from __future__ import annotations
 
@@ -62,18 +70,9 @@ def test_bgp_sessions_are_checked() -> None:
             {"bgp": "ok", "bfd": "warn"},
         ),
     )
-    state = cluster()
     for session, expected in sessions:
-        speakers = tuple(
-            replace(speaker, document=msgspec.structs.replace(speaker.document, bgp=(session,)))
-            for speaker in state.speakers
-            if speaker.document
-        )
-        found = [
-            check
-            for check in doctor_checks(replace(state, speakers=speakers))
-            if check.name in ("bgp", "bfd")
-        ]
+        checks = doctor_checks(change_documents(cluster(), bgp=(session,)))
+        found = [check for check in checks if check.name in ("bgp", "bfd")]
         assert worst_states(found) == expected
         if session.last_error or session.bfd_error:
             assert {check.advice for check in found if check.state != "ok"} == {"configure one"}
@@ -104,6 +103,7 @@ NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
     "invalid list": ({"exclude_l2_problem": "excludel2.yaml: a list"}, "interfaces", "fail"),
     "into the pods": ({"interfaces": (SpeakerInterface("cali1", up=True),)}, "interfaces", "warn"),
 }
+"""The fields that iris1 reports about itself, the check that looks at them, and its expected state."""
 
 
 @pytest.mark.parametrize("fault", NODE_FAULTS)
@@ -131,12 +131,8 @@ def test_only_layer_2_needs_strict_arp() -> None:
 
 def test_strict_arp_that_is_configured_without_effect() -> None:
     state = with_host(cluster(), "iris1", **IPVS)
-    assert (
-        worst_states(
-            doctor_checks(replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True)))
-        )["kube-proxy"]
-        == "warn"
-    )
+    state = replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True))
+    assert worst_states(doctor_checks(state))["kube-proxy"] == "warn"
 
 
 def test_a_clock_that_differs() -> None:
@@ -208,15 +204,15 @@ def with_own_member(state: ClusterState, name: str, **fields: Any) -> ClusterSta
 def test_silence_on_the_gossip_port_is_not_always_a_firewall() -> None:
     silent = {(asker, "iris3"): SILENT for asker in ("iris1", "iris2")}
     state = with_gossip_ports(cluster(), silent)
-    taken = {"iris3": DataPlaneStatus(gossip_problem="the port is in use")}
-    dark = with_gossip_ports(cluster(), dict.fromkeys(silent, SILENT | {"node_answers": False}))
+    port_in_use = {"iris3": DataPlaneStatus(gossip_problem="the port is in use")}
+    node_is_silent = with_gossip_ports(cluster(), dict.fromkeys(silent, SILENT | {"node_answers": False}))
     for broken, cause in (
         (
-            change_documents(state, dataplane=lambda node: taken.get(node, DataPlaneStatus())),
+            change_documents(state, dataplane=lambda node: port_in_use.get(node, DataPlaneStatus())),
             "the port is in use",
         ),
         (with_own_member(state, "iris3", address="192.0.2.42"), "its speaker has the address 192.0.2.42"),
-        (dark, "the cause is unknown"),
+        (node_is_silent, "the cause is unknown"),
     ):
         (problem,) = overview(broken).problems
         assert cause in problem.text
@@ -309,20 +305,11 @@ def test_a_speaker_that_is_being_updated_is_no_problem() -> None:
 
 def test_versions_may_differ_during_an_update() -> None:
     for uptime, expected in ((60.0, None), (3600.0, "warn")):
-        first, *others = cluster().speakers
-        assert first.document
-        document = msgspec.structs.replace(
-            first.document, version="2", controlplane=ControlPlaneStatus(uptime=uptime)
+        state = change_documents(
+            cluster(),
+            version=lambda node: "2" if node == "iris1" else "1",
+            controlplane=lambda node, new=uptime: ControlPlaneStatus(uptime=new if node == "iris1" else 1e5),
         )
-        settled = [
-            replace(
-                each,
-                document=msgspec.structs.replace(each.document, controlplane=ControlPlaneStatus(uptime=1e5)),
-            )
-            for each in others
-            if each.document
-        ]
-        state = replace(cluster(), speakers=(replace(first, document=document), *settled))
         assert worst_states(doctor_checks(state)).get("versions") == expected
 
 

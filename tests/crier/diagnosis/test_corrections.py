@@ -1,10 +1,14 @@
-"""Tests the commands that correct the configuration and restart the controller."""
+"""Tests the commands with which remedies correct the configuration, or inspect the controller.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`doctor_checks` returns the results of `crier doctor`.  A speaker reports each refused object as a `Mistake`;
+an older one only has a message in its ConfigurationState.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-import msgspec
 import pytest
 
 from crier.diagnosis.checks.persistence import advise_on_bpf_problem
@@ -14,14 +18,14 @@ from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.states import ConfigurationState
-from tests.crier_cli.builders import cluster, doctor_checks, pod
+from tests.crier_cli.builders import change_documents, cluster, doctor_checks, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
 PEER = (
     b'{"metadata": {"name": "lan", "namespace": "m"},'
     b' "spec": {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1"}}'
 )
-SECRET = (
+MISSING_SECRET = (
     'configuration error: parsing peer lan secret ref not found for peer config "m"/"lan"\n'
     "failed to parse peer lan password secret: there is no Secret 'tor'"
 )
@@ -39,14 +43,9 @@ def state() -> ClusterState:
 
 def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older: bool = False) -> list[str]:
     """Return the commands for the mistakes, if the ConfigurationState of iris1 has this message."""
-    told = None if is_older else mistakes
-    speakers = tuple(
-        replace(each, document=msgspec.structs.replace(each.document, mistakes=told))
-        for each in state.speakers
-        if each.document
-    )
+    state = change_documents(state, mistakes=None if is_older else mistakes)
     written = ConfigurationState(namespace="m", name="speaker-iris1", node="iris1", error_summary=message)
-    checks = doctor_checks(replace(state, speakers=speakers, states=(written,)))
+    checks = doctor_checks(replace(state, states=(written,)))
     found = (each for each in checks if (each.name, each.state) == ("configuration", "fail"))
     return [each.command.removeprefix("kubectl -n metallb-system edit ") for each in found]
 
@@ -58,8 +57,8 @@ def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
 
 
 def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> None:
-    assert not corrections(state, SECRET)
-    for message in (SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
+    assert not corrections(state, MISSING_SECRET)
+    for message in (MISSING_SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
         assert corrections(state, message, is_older=True) == ["bgppeer lan"]
     assert corrections(state, "$(reboot): spec.addresses: no", is_older=True) == [""]
 

@@ -1,4 +1,7 @@
-"""Tests that all tools report a DHCP lease that is not renewed."""
+"""Tests that `crier status`, `doctor` and `why` report a DHCP lease that is not renewed.
+
+Two speakers report a result for revision 7 of the lease of default/web, the second one later.
+"""
 
 from __future__ import annotations
 
@@ -31,4 +34,4 @@ def test_the_newest_result_of_a_renewal_counts(problems: tuple[str, str]) -> Non
         doctor_checks(state),
         explain(state, state.services["default/web"]).steps,
     ):
-        assert sum("not renewed: silence" in each.text for each in found) == bool(problems[-1])
+        assert sum("not renewed: silence" in each.text for each in found) == (1 if problems[-1] else 0)

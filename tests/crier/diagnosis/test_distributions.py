@@ -1,4 +1,9 @@
-"""Tests that remedies work on the cluster's distribution."""
+"""Tests that remedies fit the cluster's distribution of Kubernetes, such as K3s or Talos.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`with_host` changes what a speaker reports about its node.  `change_documents` changes the `/status` of all
+speakers; a function gets the node's name.  `problems` returns the errors and warnings, without mere effects.
+"""
 
 import json
 import shlex
@@ -20,7 +25,7 @@ from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import AT, change_documents, cluster
 
 
-def running(name, **fields):
+def cluster_of(name, **fields):
     (distribution,) = (each for each in DISTRIBUTIONS if each.name == name)
     state = cluster()
     nodes = {key: replace(each, distribution=distribution, **fields) for key, each in state.nodes.items()}
@@ -41,7 +46,7 @@ def advise_on_excluded_nodes(state, **changed_fields):
 
 def test_a_label_that_the_distribution_restores_is_ignored_instead_of_removed():
     state = replace(
-        running("Talos", restores_exclude_label=True),
+        cluster_of("Talos", restores_exclude_label=True),
         speakers=(Speaker(owned_pod("DaemonSet", "lb-speaker")),),
         controllers=(Controller(owned_pod("ReplicaSet", "lb-controller-5d4f")),),
     )
@@ -58,13 +63,13 @@ def test_a_label_that_the_distribution_restores_is_ignored_instead_of_removed():
     ids=["a speaker with another text", "an older speaker, with only the text"],
 )
 def test_the_labeled_node_is_known_from_the_report(changed_fields):
-    remedy = advise_on_excluded_nodes(running("Talos", restores_exclude_label=True), **changed_fields)
+    remedy = advise_on_excluded_nodes(cluster_of("Talos", restores_exclude_label=True), **changed_fields)
     assert remedy.words.startswith("Talos restores the label")
 
 
 @pytest.mark.parametrize("name", ["kubeadm", "Talos"])
 def test_any_other_label_is_removed(name):
-    assert advise_on_excluded_nodes(running(name)).command == f"kubectl label node iris1 {EXCLUDE_LABEL}-"
+    assert advise_on_excluded_nodes(cluster_of(name)).command == f"kubectl label node iris1 {EXCLUDE_LABEL}-"
 
 
 @pytest.mark.parametrize(
@@ -77,7 +82,7 @@ def test_any_other_label_is_removed(name):
     ],
 )
 def test_kube_proxy_is_restarted_as_it_runs(name, command):
-    state = change_documents(running(name), kube_proxy=KubeProxyStatus("unhealthy", at=AT, has_worked=True))
+    state = change_documents(cluster_of(name), kube_proxy=KubeProxyStatus("unhealthy", AT, has_worked=True))
     findings = problems(with_host(state, "iris1", kube_proxy="nftables"))
     assert {each.remedy.command[: len(command)] for each in findings} == {command}
 
@@ -86,6 +91,8 @@ def test_kube_proxy_is_restarted_as_it_runs(name, command):
     ("name", "words"), [("K3s", "kube-proxy-arg"), ("kubeadm", "get configmap kube-proxy")]
 )
 def test_strict_arp_is_set_where_kube_proxy_is_configured(name, words):
-    state = with_host(running(name), "iris1", kube_proxy="ipvs", interfaces=(SpeakerInterface("kube-ipvs0"),))
+    state = with_host(
+        cluster_of(name), "iris1", kube_proxy="ipvs", interfaces=(SpeakerInterface("kube-ipvs0"),)
+    )
     (finding,) = problems(state, "kube-proxy")
     assert words in str(finding.remedy)

@@ -1,28 +1,21 @@
-"""Tests that the tools say when a failover takes longer than `--failover-time`."""
+"""Tests that `crier status` says when a failover takes longer than `--failover-time`.
+
+A very short time is used only if all three nodes of `cluster()` keep connections across a move.  Speakers
+also wait longer for a node whose replies they have seen pause (`times_for_pauses`).  Times are in seconds.
+"""
 
 from dataclasses import replace
 from typing import Any
 
-import msgspec
-
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import KeepingStatus
-from tests.crier_cli.builders import NODES, cluster
+from crier.inspect.speaker_documents import DataPlaneStatus, KeepingStatus
+from tests.crier_cli.builders import NODES, change_documents, cluster
 
 
 def with_speakers(*, not_keeping: str = "", **dataplane: Any) -> ClusterState:
-    state = cluster()
-    speakers = []
-    for speaker in state.speakers:
-        assert speaker.document
-        document = msgspec.structs.replace(
-            speaker.document,
-            dataplane=msgspec.structs.replace(speaker.document.dataplane, **dataplane),
-            keeping=KeepingStatus(enabled=speaker.node != not_keeping),
-        )
-        speakers.append(replace(speaker, document=document))
-    return replace(state, speakers=tuple(speakers))
+    state = change_documents(cluster(), dataplane=DataPlaneStatus(**dataplane))
+    return change_documents(state, keeping=lambda node: KeepingStatus(enabled=node != not_keeping))
 
 
 def hints(state: ClusterState, words: str) -> list[str]:

@@ -1,4 +1,11 @@
-"""Tests that a finding says no more than its evidence shows."""
+"""Tests that a finding says no more than its evidence shows.
+
+A finding's *grade* says how sure its cause is: `seen`, `follows` from what was seen, or only `possible`.  A
+possible cause gets no *order*: no remedy that changes something.  `cluster()` is a healthy cluster with the
+nodes iris1 to iris3 and the Service default/web with 10.20.30.1.  `with_host` changes what a speaker reports
+about its node.  `change_documents` changes the `/status` of all speakers; a function gets the node's name.
+`problems` returns the errors and warnings, without mere effects.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +16,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 import crier
@@ -29,15 +35,13 @@ from crier.inspect.speaker_documents import (
     PortCheck,
     SpeakerBgpSession,
     SpeakerInterface,
-    SpeakerVip,
 )
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.endpoints import Endpoint
-from crier.kube.model.states import ServiceBgpStatus
 from crier.ops.remedies import Remedy
 from tests.crier.diagnosis.builders import MAC, TWO_NETWORKS, with_host
 from tests.crier.diagnosis.findings import problems
-from tests.crier_cli.builders import AT, NODES, change_documents, cluster, pod
+from tests.crier_cli.builders import AT, NODES, bgp_statuses, change_documents, change_vips, cluster, pod
 from tests.tools.grades import find_order
 
 LAN = KernelRoute("10.20.0.0/16", "eth0")
@@ -50,7 +54,7 @@ def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
         text, name = file.read_text(encoding="utf-8"), file.relative_to(root.parent)
         for call in ast.walk(ast.parse(text if "crier.diagnosis.finding" in text else "")):
             if isinstance(call, ast.Call) and (function := ast.unparse(call.func)) in ("Finding", "step"):
-                yield f"{name}:{call.lineno}", call, call.args[function == "step"]
+                yield f"{name}:{call.lineno}", call, call.args[1 if function == "step" else 0]
 
 
 def test_only_the_checks_explain_faults() -> None:
@@ -101,16 +105,11 @@ def on_all_hosts(state: ClusterState, **fields: Any) -> ClusterState:
 
 def heard_by_all(*hosts: str, anomaly: str) -> ClusterState:
     """Return a cluster in which the other nodes get these answers for the VIP of iris1."""
-    state = cluster(placed={"web": "iris1"})
-
-    def report(node: str) -> tuple[SpeakerVip, ...]:
-        (vip,) = state.documents[node].vips
-        return (vip if node == "iris1" else msgspec.structs.replace(vip, answered_by=hosts, anomaly=anomaly),)
-
-    return change_documents(state, vips=report)
+    heard = {"answered_by": hosts, "anomaly": anomaly}
+    return change_vips(cluster(placed={"web": "iris1"}), lambda node, _: {} if node == "iris1" else heard)
 
 
-def test_an_unheard_owner_gets_a_symptom_and_one_command() -> None:
+def test_an_owner_whose_replies_reach_no_node_gets_possible_causes_and_one_command() -> None:
     state = heard_by_all(anomaly="unanswered")
     (finding,) = problems(state)
     assert (finding.grade, finding.ruled_out) == ("possible", ())
@@ -129,7 +128,7 @@ def test_the_gateways_own_address_is_no_proxy_arp() -> None:
     assert str(finding.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
 
-def test_clones_on_the_lan_of_the_vips_explain_the_second_answer() -> None:
+def test_a_duplicate_mac_on_the_lan_of_the_vips_explains_the_second_reply() -> None:
     """Gossip uses another network."""
     state = heard_by_all("iris2", anomaly="answered_by_another")
     for node in ("iris1", "iris2"):
@@ -151,11 +150,9 @@ def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
 
 
 def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
-    status = ServiceBgpStatus(
-        namespace="m", name="s", node="iris1", status_service_key="default/web", peers=("tor",)
-    )
+    statuses = bgp_statuses("iris1")
     up = SpeakerBgpSession("tor", state="Established")
-    state = change_documents(cluster(l2_advertisements=(), bgp_statuses=(status,)), vips=(), bgp=(up,))
+    state = change_documents(cluster(l2_advertisements=(), bgp_statuses=statuses), vips=(), bgp=(up,))
     assert not problems(on_all_hosts(state, routes=(KernelRoute("0.0.0.0/0", "eth0", "192.0.2.254"),)))
     (finding,) = problems(on_all_hosts(state, routes=(LAN,)))
     assert "hosts in 10.20.0.0/16 ask for it with ARP" in finding.text
@@ -165,9 +162,9 @@ def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
 @pytest.mark.parametrize(
     "port",
     [
-        KubeProxyStatus("works", at=AT, has_worked=True),
-        KubeProxyStatus("absent", at=AT),
-        KubeProxyStatus("absent", at=AT, has_worked=True),
+        KubeProxyStatus("works", AT, has_worked=True),
+        KubeProxyStatus("absent", AT),
+        KubeProxyStatus("absent", AT, has_worked=True),
     ],
 )
 def test_a_cluster_without_kube_proxy_is_healthy(port: KubeProxyStatus) -> None:
@@ -183,10 +180,8 @@ def test_the_configmap_of_a_removed_kube_proxy_proves_nothing() -> None:
 
 
 def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
-    ports = {"iris2": KubeProxyStatus("unhealthy", at=AT, has_worked=True)}
-    state = change_documents(
-        cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", at=AT))
-    )
+    ports = {"iris2": KubeProxyStatus("unhealthy", AT, has_worked=True)}
+    state = change_documents(cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", AT)))
     (finding,) = problems(state)
     assert (finding.grade, finding.remedy.command) == ("possible", "curl -m 5 http://localhost:10256/healthz")
     (finding,) = problems(with_host(state, "iris1", kube_proxy="nftables"))
@@ -218,7 +213,7 @@ def test_a_silent_controller_may_be_behind_a_policy() -> None:
     assert "network policy or firewall blocks the API server's access to port 9120" in finding.details
 
 
-def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
+def test_only_a_notification_of_the_router_makes_a_bgp_fault_certain() -> None:
     config = PeerConfig(peer="192.0.2.9", local_as=64500, peer_as=64501, router_id="192.0.2.1")
     closed = no_open(config, "192.0.2.1", "the router closed the connection", distant=False)
     assert "another program on this host" in closed.problem
@@ -249,10 +244,9 @@ def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
         ("what an older speaker says", "seen", "Connections are not kept"),
     ],
 )
-def test_each_reason_against_keeping_has_its_remedy(problem: str, grade: str, advice: str) -> None:
-    (hint,) = overview(
-        change_documents(cluster(), keeping=KeepingStatus(enabled=True, problem=problem))
-    ).problems
+def test_each_fault_of_connection_persistence_has_its_remedy(problem: str, grade: str, advice: str) -> None:
+    keeping = KeepingStatus(enabled=True, problem=problem)
+    (hint,) = overview(change_documents(cluster(), keeping=keeping)).problems
     assert hint.grade == grade
     assert advice in hint.remedy
 

@@ -1,4 +1,8 @@
-"""Tests `crier.diagnosis.checks.vip.health`: what clients see, and why."""
+"""Tests the health of a VIP, which says what its clients see, and the cause that is named for it.
+
+The *owner* n1 responds to ARP for the VIP (`answering`).  The speakers on n2 and n3 send ARP requests for it,
+and report who has replied (`answered_by`), and when.  `judge` starts from these healthy reports.
+"""
 
 from __future__ import annotations
 
@@ -37,19 +41,24 @@ def report(node: str, **fields: Any) -> SpeakerVip:
     return SpeakerVip(VIP, **{**usual, **fields})
 
 
-def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> VipHealth:
+def judge(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> VipHealth:
     """Judge a VIP.  `reports`: what is unusual in the report of each speaker."""
     usual: dict[str, Any] = {
         "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
         "reporting_nodes": frozenset(NODES),
         "has_kube_proxy": True,
-        "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", at=NOW - 1)),
+        "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", NOW - 1)),
     }
     return judge_health(Observations(address=VIP, services=("default/web",), now=NOW, **{**usual, **fields}))
 
 
-def test_ok_needs_an_answer_that_another_node_got() -> None:
-    result = seen()
+def judge_only(**observed: Any) -> VipHealth:
+    """Judge the VIP without the usual reports."""
+    return judge_health(Observations(address=VIP, now=NOW, **observed))
+
+
+def test_ok_needs_a_reply_that_another_node_got() -> None:
+    result = judge()
     assert (result.health, result.cause) == ("ok", None)
     assert result.evidence == "n2, n3 got its reply 12 s ago"
 
@@ -63,8 +72,8 @@ def test_ok_needs_an_answer_that_another_node_got() -> None:
     ],
     ids=["never asked", "old", "another owner"],
 )
-def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) -> None:
-    result = seen({"n2": others, "n3": others})
+def test_without_a_fresh_reply_the_health_is_unknown(others: dict[str, Any]) -> None:
+    result = judge({"n2": others, "n3": others})
     assert result.health == "unknown"
     assert result.cause
     assert str(result.cause.remedy) == "test from a host on its network: crier why default/web --lan eth0"
@@ -72,51 +81,47 @@ def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) ->
 
 def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
     isolated = {"answered_by": (), "is_isolated": True}
-    result = seen({"n2": isolated, "n3": isolated})
+    result = judge({"n2": isolated, "n3": isolated})
     assert (result.health, result.cause) == ("ok", None)
     assert "the nodes cannot test that" in result.evidence
-    assert seen({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
+    assert judge({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
 
 
 def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
     old = {node: {"answered_at": NOW - 500} for node in NODES}
-    assert seen(old).health == "unknown"
-    assert seen(old, vip_count=1000).health == "ok"
+    assert judge(old).health == "unknown"
+    assert judge(old, vip_count=1000).health == "ok"
 
 
 def test_an_older_speaker_does_not_say_when_it_asked() -> None:
-    assert seen({node: {"answered_at": None} for node in NODES}).health == "ok"
+    assert judge({node: {"answered_at": None} for node in NODES}).health == "ok"
 
 
 def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
-    alone = judge_health(
-        Observations(
-            address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"}
-        )
-    )
+    alone = judge_only(reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"})
     assert (alone.health, alone.evidence) == ("ok", "n1 answers; no other node can probe it on the LAN")
 
 
-def test_answers_that_reach_no_node_reach_no_client() -> None:
+def test_replies_that_reach_no_node_reach_no_client() -> None:
     silent = {"anomaly": "unanswered", "answered_by": ()}
-    result = seen({"n2": silent, "n3": silent})
+    result = judge({"n2": silent, "n3": silent})
     assert result.health == "unanswered"
     assert result.cause
     assert result.note == "n2, n3 get no answer from n1"
     assert result.cause.about == "n1"
     assert "port security" in result.cause.details
 
-    result = seen({"n2": silent})
+    result = judge({"n2": silent})
     assert result.health == "anomaly"
     assert result.cause
     assert result.cause.text == "n2 gets no answer from n1, but n3 does"
     assert result.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
 
 
-def test_a_node_that_is_cut_off_is_no_witness() -> None:
+def test_the_report_of_a_node_that_is_cut_off_does_not_count() -> None:
     silent = {"anomaly": "unanswered", "answered_by": ()}
-    assert seen({"n2": silent}, cut_off={"n2"}).health == "ok"
-    assert seen({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no answer from n1"
+    assert judge({"n2": silent}, cut_off={"n2"}).health == "ok"
+    assert judge({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no answer from n1"
 
 
 def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
@@ -132,7 +137,7 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
 
 @pytest.mark.parametrize(("host", "about"), [(STRANGER, f"host {STRANGER}"), ("n3", "n3")])
 def test_another_host_that_answers_is_named(host: str, about: str) -> None:
-    result = seen({"n2": {"anomaly": "answered_twice", "answered_by": ("n1", host)}})
+    result = judge({"n2": {"anomaly": "answered_twice", "answered_by": ("n1", host)}})
     assert result.health == "anomaly"
     assert result.cause
     assert result.cause.about == about
@@ -140,56 +145,50 @@ def test_another_host_that_answers_is_named(host: str, about: str) -> None:
 
 def test_an_interface_that_no_node_has() -> None:
     lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}
-    result = seen({"n1": lacks})
+    result = judge({"n1": lacks})
     assert result.health == "unanswered"
     assert result.note == "n1 has no interface eth9; no host answers"
     assert result.cause
     assert "spec.interfaces" in str(result.cause.remedy)
     others = {"n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
-    again = seen({**others, "n1": {"owner": "n2", "answering": False}})
+    again = judge({**others, "n1": {"owner": "n2", "answering": False}})
     assert again.note.startswith("n2 has no interface eth9")
     assert again.cause == result.cause, "one mistake is one cause on all nodes"
-    alone = seen({"n1": lacks}, hosts={"n2": HostDocument("n2", (SpeakerInterface("eth9"),))}).cause
+    alone = judge({"n1": lacks}, hosts={"n2": HostDocument("n2", (SpeakerInterface("eth9"),))}).cause
     assert alone
     assert alone.remedy.words.startswith("give n1 this interface"), "the others have it"
 
 
 def test_why_no_node_may_announce_it() -> None:
     cause = Finding("error", "no L2Advertisement selects its pool")
-    assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
-    result = judge_health(
-        Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), obstacle=cause)
-    )
+    assert judge(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
+    result = judge_only(reporting_nodes=frozenset(NODES), obstacle=cause)
     assert (result.health, result.cause) == ("unanswered", cause)
 
 
 def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
     others = {node: report(node) for node in NODES[1:]}
-    result = seen(reports=None, reporting_nodes=frozenset(NODES[1:]))
+    result = judge(reports=None, reporting_nodes=frozenset(NODES[1:]))
     assert result.health == "ok"
-    result = judge_health(
-        Observations(address=VIP, now=NOW, reports=others, reporting_nodes=frozenset(NODES[1:]))
-    )
+    result = judge_only(reports=others, reporting_nodes=frozenset(NODES[1:]))
     assert result.note == "n1 answers, although its speaker did not respond"
     old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
-    assert (
-        judge_health(Observations(address=VIP, now=NOW, reports=old, reporting_nodes=frozenset(old))).health
-        == "unknown"
-    )
+    assert judge_only(reports=old, reporting_nodes=frozenset(old)).health == "unknown"
 
 
 def test_a_stand_in_keeps_the_vip_healthy() -> None:
+    """While the speaker of n1 restarts, n2 responds with the MAC address of n1."""
     away = {"n1": {"answering": False}, "n2": {"answering": True, "stand_in_for": "n1"}}
-    result = seen(away)
+    result = judge(away)
     assert result.health == "ok"
     assert result.note == "it stays on n1, whose speaker is away; n2 answers for it"
 
 
-BROKEN = {"n1": KubeProxyStatus("silent", at=NOW - 1), "n2": KubeProxyStatus("works", at=NOW - 1)}
+BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
 
 
 def test_the_kube_proxy_of_the_owner_counts() -> None:
-    result = seen(kube_proxies=BROKEN)
+    result = judge(kube_proxies=BROKEN)
     assert result.health == "unknown", "its rules for older Services still work"
     assert "`crier why default/web` tests its ports" in result.note
     assert result.cause
@@ -197,9 +196,9 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     assert "spec.nodeName=n1" in str(result.cause.remedy)
 
     served = {"n1": (Connection(VIP, 80),)}
-    assert seen(kube_proxies=BROKEN, connections=served).health == "ok"
+    assert judge(kube_proxies=BROKEN, connections=served).health == "ok"
     refused = {"n1": (Connection(VIP, 80, error="no answer within 1 s"),)}
-    result = seen(kube_proxies=BROKEN, connections=refused)
+    result = judge(kube_proxies=BROKEN, connections=refused)
     assert result.health == "unserved"
     assert result.note == "the address reaches n1, whose kube-proxy does not serve port 80"
 
@@ -217,7 +216,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
 def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
     state: Any, others: Any, age: float, health: str
 ) -> None:
-    odd, usual = KubeProxyStatus(state, at=AT - age), KubeProxyStatus(others, at=AT - 1)
+    odd, usual = KubeProxyStatus(state, AT - age), KubeProxyStatus(others, AT - 1)
     changed = change_documents(
         cluster(placed={"web": "iris1"}), kube_proxy=lambda node: odd if node == "iris1" else usual
     )
@@ -229,7 +228,7 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
         Connection("10.1.2.1", 8080, node="n2"),
         Connection("10.1.3.1", 8080, node="n3", error="no answer within 1 s"),
     )
-    result = seen(connections={"n1": (Connection(VIP, 80), *pods)})
+    result = judge(connections={"n1": (Connection(VIP, 80), *pods)})
     assert result.health == "unserved"
     assert result.note.startswith("the address reaches n1, but pods on n3 do not answer there")
     assert result.cause
@@ -248,23 +247,23 @@ def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
     node: str, error: str, command: str, first_cause: str
 ) -> None:
     tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node=node, error=error)
-    cause = seen(connections={"n1": tried}).cause
+    cause = judge(connections={"n1": tried}).cause
     assert cause
     assert (cause.remedy.command.split()[0], cause.causes[0]) == (command, first_cause)
 
 
-def test_several_nodes_and_other_hosts() -> None:
-    result = seen({"n2": {"answering": True}})
+def test_a_second_responder_or_owner_changes_the_health() -> None:
+    result = judge({"n2": {"answering": True}})
     assert (result.health, result.note) == ("several", "n1, n2 answer")
-    result = seen({"n2": {"claimed_by": STRANGER}})
+    result = judge({"n2": {"claimed_by": STRANGER}})
     assert result.health == "conflict"
-    assert seen(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
-    assert seen({node: {"owner": "n3"} for node in NODES}).health == "moving"
+    assert judge(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
+    assert judge({node: {"owner": "n3"} for node in NODES}).health == "moving"
 
 
-def test_a_routed_address() -> None:
+def test_a_bgp_address_is_healthy_if_a_node_announces_it() -> None:
     def routed(**fields: Any) -> VipHealth:
-        return judge_health(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), **fields))
+        return judge_only(reporting_nodes=frozenset(NODES), **fields)
 
     assert routed(announced_by=("n1",)).health == "ok"
     why = "the session with tor is Active"
@@ -277,4 +276,4 @@ def test_a_routed_address() -> None:
 
 def test_a_node_without_the_interface_need_not_confirm_the_owner() -> None:
     off_lan = {"answered_by": (), "answered_at": 0.0, "has_interface": False}
-    assert seen({"n2": off_lan, "n3": off_lan}).health == "ok"
+    assert judge({"n2": off_lan, "n3": off_lan}).health == "ok"

@@ -1,4 +1,8 @@
-"""Tests `crier.diagnosis.history`: moves derived from Events."""
+"""Tests how the moves and outages of a Service are derived from its Events.
+
+`assigned_event(service, node, time)` says that a node has started to announce it.  `moves(events, owners)`
+returns `Move(time, service, node, protocol, previous_node, why, second_owner)`, the newest first.
+"""
 
 from __future__ import annotations
 

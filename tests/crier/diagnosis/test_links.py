@@ -1,4 +1,10 @@
-"""Tests the checks of the nodes' links and kernels."""
+"""Tests the checks of the nodes' links and kernels: packet loss, duplicate MAC addresses and sysctls.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`with_host` changes what a speaker reports about its node.  A `PortCheck` is its test of another node's gossip
+port.  In `cloned_nodes`, iris2 and iris3 have one MAC address.  `with_packet_loss` drops 20% between the
+pairs that include all given nodes.  `problems` returns the errors and warnings, without mere effects.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +24,7 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     SpeakerInterface,
 )
-from tests.crier.diagnosis.builders import (
-    MAC,
-    OTHER_MAC,
-    cluster_with_duplicate_mac,
-    with_host,
-    with_packet_loss,
-)
+from tests.crier.diagnosis.builders import MAC, OTHER_MAC, cloned_nodes, with_host, with_packet_loss
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.builders import NODES, change_documents, cluster, pod
 
@@ -36,10 +36,8 @@ def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
         ((), "the nodes iris1, iris2, iris3", NODES),
     ):
         (finding,) = problems(with_packet_loss(cluster(), *nodes))
-        assert (finding.text, finding.names("Node")) == (
-            f"20% of the packets between {between} get lost",
-            subjects,
-        )
+        assert finding.text == f"20% of the packets between {between} get lost"
+        assert finding.names("Node") == subjects
 
 
 def test_a_single_lost_packet_is_no_problem() -> None:
@@ -53,18 +51,16 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
         {"tcp": "no answer", "node_answers": False},
         {"pings": 9, "lost_pings": 5},
     ):
-        (finding,) = problems(cluster_with_duplicate_mac("eth0", **fault))
+        (finding,) = problems(cloned_nodes("eth0", **fault))
         assert finding.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
-    assert not problems(cluster_with_duplicate_mac("idrac"))
+    assert not problems(cloned_nodes("idrac"))
 
 
 def test_all_that_follows_from_clones_has_their_remedy() -> None:
     """Also iris1 misses their answers, and so do the API server and the router."""
     cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
     state = with_host(
-        cluster_with_duplicate_mac("eth0"),
-        "iris1",
-        gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500)),
+        cloned_nodes("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))
     )
     one, two, three = state.speakers
     assert one.document
@@ -82,8 +78,7 @@ def test_all_that_follows_from_clones_has_their_remedy() -> None:
 
 def test_clones_explain_no_fault_that_has_another_cause() -> None:
     state = change_documents(
-        cluster_with_duplicate_mac("eth0"),
-        balancing=BalancingStatus(enabled=True, problem="it lacks NET_ADMIN"),
+        cloned_nodes("eth0"), balancing=BalancingStatus(enabled=True, problem="it lacks NET_ADMIN")
     )
     assert problems(state, "balancing")
 
@@ -92,9 +87,7 @@ def test_no_vips_should_move_to_clones() -> None:
     services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
     uneven = cluster(services, placed=dict.fromkeys(services, "iris1"))
     assert [each.check for each in overview(uneven).problems] == ["spread"]
-    assert [each.check for each in overview(cluster_with_duplicate_mac("eth0", uneven)).problems] == [
-        "mac-addresses"
-    ]
+    assert [each.check for each in overview(cloned_nodes("eth0", uneven)).problems] == ["mac-addresses"]
 
 
 def test_a_neighbour_names_clones_that_do_not_answer() -> None:

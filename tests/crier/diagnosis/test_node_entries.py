@@ -1,4 +1,9 @@
-"""Tests what the speakers plan, and what `crier` says, for a Service on a node's own address."""
+"""Tests what the speakers plan, and what `crier` says, for a Service on a node's own address.
+
+The pool has exactly the address of iris2, one of three nodes.  `elect` computes the speakers' plan;
+`vip_lines`, `doctor_checks`, `explain` and `preflight` are the results of `crier status`, `doctor`, `why` and
+`check --cluster`.  `local` gives a Service the policy Local and a pod on only that node.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tests the remedy for a Service that no node may announce."""
+"""Tests the remedy for a Service that no node may announce.
+
+A speaker turns its decision into an obstacle (`find_obstacle`), and `crier` adds what it knows about the
+cluster (`explain_obstacle`).
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,7 @@ def test_the_remedy_is_for_the_node_with_the_pods() -> None:
         assert words in cause.remedy
 
 
-def complete(
+def explain_objection(
     objection: L2Objection, *slices: EndpointSlice, has_bgp: bool = False, **condition: Any
 ) -> Finding:
     web = replace(service("web", "192.0.2.1"), selector={"app": "web", "tier": "front"})
@@ -44,7 +48,7 @@ def complete(
 def test_a_missing_advertisement_can_be_created_with_the_command() -> None:
     """It selects only this pool, so that nothing else is announced."""
     for has_bgp, kind in ((False, "L2Advertisement"), (True, "BGPAdvertisement")):
-        cause = complete(L2Objection.NO_ADVERTISEMENT, has_bgp=has_bgp)
+        cause = explain_objection(L2Objection.NO_ADVERTISEMENT, has_bgp=has_bgp)
         words = shlex.split(cause.remedy.command)
         created = json.loads(words[1])
         assert (created["kind"], created["spec"]) == (kind, {"ipAddressPools": ["lan"]})
@@ -52,14 +56,16 @@ def test_a_missing_advertisement_can_be_created_with_the_command() -> None:
 
 
 def test_pods_that_do_not_exist_are_not_taken_for_unready_ones() -> None:
-    missing = complete(L2Objection.NO_ENDPOINT, slice_of("web"))
+    missing = explain_objection(L2Objection.NO_ENDPOINT, slice_of("web"))
     assert missing.text == "its selector app=web,tier=front matches no running pod"
     assert str(missing.remedy).endswith("spec.selector: kubectl -n default edit service web")
-    unready = complete(L2Objection.NO_ENDPOINT, slice_of("web", Endpoint(("10.1.1.1",), "n", ready=False)))
+    unready = explain_objection(
+        L2Objection.NO_ENDPOINT, slice_of("web", Endpoint(("10.1.1.1",), "n", ready=False))
+    )
     assert unready.text == "its pod is not ready"
     assert unready.remedy.command == "kubectl -n default describe pods -l app=web,tier=front"
     for condition, words in (({"pressures": ("DiskPressure",)}, "crictl rmi"), ({"ready": False}, "kubelet")):
-        evicted = complete(
+        evicted = explain_objection(
             L2Objection.NO_ENDPOINT, slice_of("web", Endpoint(("10.1.1.1",), "n", ready=False)), **condition
         )
         assert evicted.text.startswith("its pod is not ready, because n ")

@@ -1,4 +1,10 @@
-"""Tests `crier.diagnosis.overview`: the summary of a cluster."""
+"""Tests the summary of a cluster that `crier status` and the status page show.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`answering` sets the nodes that respond to ARP for a VIP, `dead` stops speakers, and `silent` makes them
+unreachable for `crier` only.  `change_documents` and `change_vips` change the speakers' reports.
+`with_sessions` replaces layer 2 by a BGP session of each node with the peer `tor`.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +20,12 @@ from bgp_lite.wire.messages import Notification
 from crier.diagnosis.lines import VersionLine
 from crier.diagnosis.overview import Overview, overview
 from crier.diagnosis.vips import VipLine
-from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSession
+from crier.inspect.speaker_documents import ControllerDocument, DataPlaneStatus, SpeakerBgpSession
 from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from speaker.controlplane.bgp.backend import with_error
 from tests.crier.diagnosis.builders import ESTABLISHED, with_sessions
-from tests.crier_cli.builders import NODES, cluster, event, pod
+from tests.crier_cli.builders import NODES, change_documents, change_vips, cluster, event, pod
 from tests.speaker.controlplane.builders import ad_object, service
 
 VIP = "10.20.30.1"
@@ -60,17 +66,10 @@ def test_a_vip_without_the_interfaces_that_the_advertisement_names_is_unanswered
     """The owner's speaker considers itself responsible, but no client gets an answer."""
     state = cluster(l2_advertisements=(ad_object(interfaces=["eht0"]),))
     owner = only_vip(overview(state)).owner
-    speakers = []
-    for speaker in state.speakers:
-        assert speaker.document
-        vips = (
-            msgspec.structs.replace(vip, missing_interfaces=vip.answering, wanted_interfaces=("eht0",))
-            for vip in speaker.document.vips
-        )
-        speakers.append(
-            replace(speaker, document=msgspec.structs.replace(speaker.document, vips=tuple(vips)))
-        )
-    vip = only_vip(overview(replace(state, speakers=tuple(speakers))))
+    state = change_vips(
+        state, lambda _, vip: {"missing_interfaces": vip.answering, "wanted_interfaces": ("eht0",)}
+    )
+    vip = only_vip(overview(state))
     assert (vip.health, vip.answering) == ("unanswered", ())
     assert vip.note == f"{owner} has no interface eht0; no host answers"
 
@@ -87,62 +86,36 @@ def test_a_vip_whose_owner_has_no_speaker_at_the_moment_is_well_and_the_note_say
     owner = only_vip(overview(cluster())).owner
     other = next(name for name in NODES if name != owner)
     state = cluster(answering={VIP: (other,)})
-    speakers = []
-    for speaker in state.speakers:
-        assert speaker.document
-        vips = tuple(
-            msgspec.structs.replace(vip, stand_in_for=owner if vip.answering else "")
-            for vip in speaker.document.vips
-        )
-        speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, vips=vips)))
-    vip = only_vip(overview(replace(state, speakers=tuple(speakers))))
+    state = change_vips(state, lambda _, vip: {"stand_in_for": owner if vip.answering else ""})
+    vip = only_vip(overview(state))
     assert (vip.health, vip.owner) == ("ok", owner)
     assert vip.note == f"it stays on {owner}, whose speaker is away; {other} answers for it"
 
 
 def test_a_node_has_the_longest_failure_timeout_that_a_speaker_gives_it() -> None:
-    state = cluster()
-    speakers = []
-    for speaker, seconds in zip(state.speakers, (0.06, 0.225, 0.06), strict=True):
-        assert speaker.document
-        timeouts = {name: seconds for name in NODES if name != speaker.node}
-        dataplane = msgspec.structs.replace(speaker.document.dataplane, failure_timeouts=timeouts)
-        document = msgspec.structs.replace(speaker.document, dataplane=dataplane)
-        speakers.append(replace(speaker, document=document))
-    summary = overview(replace(state, speakers=tuple(speakers)))
-    second = state.speakers[1].node
-    assert {node.name: node.failure_timeout_ms for node in summary.nodes} == {
-        name: 60 if name == second else 225 for name in NODES
-    }
+    def report(node: str) -> DataPlaneStatus:
+        seconds = 0.225 if node == "iris2" else 0.06
+        return DataPlaneStatus(failure_timeouts={name: seconds for name in NODES if name != node})
+
+    summary = overview(change_documents(cluster(), dataplane=report))
+    timeouts = {node.name: node.failure_timeout_ms for node in summary.nodes}
+    assert timeouts == {"iris1": 225, "iris2": 60, "iris3": 225}
 
 
 def test_without_gossip_no_speaker_misses_another() -> None:
-    state = cluster()
-    speakers = [
-        replace(speaker, document=msgspec.structs.replace(speaker.document, members=()))
-        for speaker in state.speakers
-        if speaker.document
-    ]
-    assert overview(replace(state, speakers=tuple(speakers))).problems == ()
+    assert overview(change_documents(cluster(), members=())).problems == ()
 
 
 def test_a_speaker_says_why_its_gossip_does_not_run() -> None:
-    state = cluster()
-    first, *others = state.speakers
-    assert first.document
-    dataplane = msgspec.structs.replace(first.document.dataplane, gossip_problem="the port is in use")
-    first = replace(first, document=msgspec.structs.replace(first.document, dataplane=dataplane))
-    (problem,) = overview(replace(state, speakers=(first, *others))).problems
+    broken, working = DataPlaneStatus(gossip_problem="the port is in use"), DataPlaneStatus()
+    state = change_documents(cluster(), dataplane=lambda node: broken if node == "iris1" else working)
+    (problem,) = overview(state).problems
     assert "its gossip does not run: the port is in use" in problem.text
 
 
 def test_another_host_with_the_address_is_a_conflict() -> None:
-    state = cluster()
-    first, *others = state.speakers
-    assert first.document
-    vips = tuple(msgspec.structs.replace(vip, claimed_by="02:00:00:00:00:09") for vip in first.document.vips)
-    first = replace(first, document=msgspec.structs.replace(first.document, vips=vips))
-    summary = overview(replace(state, speakers=(first, *others)))
+    claim = {"claimed_by": "02:00:00:00:00:09"}
+    summary = overview(change_vips(cluster(), lambda node, _: claim if node == "iris1" else {}))
     assert only_vip(summary).health == "conflict"
     assert "02:00:00:00:00:09" in summary.problems[0].text
 
@@ -189,20 +162,18 @@ def test_errors_come_before_warnings() -> None:
 
 
 def test_a_session_that_does_not_carry_all_routes_says_why() -> None:
-    state = cluster()
-    first, *others = state.speakers
-    assert first.document
     complete = SpeakerBgpSession("a", state="Established", last_error="an old error", wanted=2, sent=2)
     partial = SpeakerBgpSession("b", state="Established", last_error="no IPv6 routes", wanted=2, sent=1)
-    first = replace(first, document=msgspec.structs.replace(first.document, bgp=(complete, partial)))
-    node = overview(replace(state, speakers=(first, *others))).nodes[0]
+    node = overview(change_documents(cluster(), bgp=(complete, partial))).nodes[0]
     assert [session.note for session in node.bgp] == ["", "no IPv6 routes"]
 
 
-NO_SIX = SpeakerBgpSession(
+WITHOUT_IPV6 = SpeakerBgpSession(
     "tor", state="Established", wanted=2, sent=1, withheld=(6,), last_error="IPv6 unicast routes are not sent"
 )
-FULL = SpeakerBgpSession("tor", state="Active", wanted=2, last_error="Maximum Number of Prefixes Reached")
+PREFIX_LIMIT = SpeakerBgpSession(
+    "tor", state="Active", wanted=2, last_error="Maximum Number of Prefixes Reached"
+)
 NO_BFD = SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error="no BFD packet has arrived")
 
 
@@ -212,12 +183,12 @@ def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
     assert [(vip.health, vip.bgp_nodes) for vip in well.vips] == [("ok", NODES)] * 2
     assert well.problems == ()
 
-    summary = overview(with_sessions(state, **dict.fromkeys(NODES, NO_SIX)))
+    summary = overview(with_sessions(state, **dict.fromkeys(NODES, WITHOUT_IPV6)))
     assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", NODES), ("unanswered", ())]
     assert "no router has its route; iris1: the session with tor does not carry" in summary.vips[1].note
     assert not summary.healthy
 
-    summary = overview(with_sessions(state, iris1=ESTABLISHED, iris2=FULL, iris3=FULL))
+    summary = overview(with_sessions(state, iris1=ESTABLISHED, iris2=PREFIX_LIMIT, iris3=PREFIX_LIMIT))
     assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", ("iris1",))] * 2
     assert [problem.about for problem in summary.problems] == ["iris2, iris3"], "one cause is one problem"
     assert "Maximum Number of Prefixes Reached" in summary.problems[0].text
@@ -256,20 +227,15 @@ def test_the_parts_of_an_error_count_and_not_its_text() -> None:
 
 def test_the_session_with_the_services_own_peer_is_blamed() -> None:
     """The name of another peer can begin with that of this one."""
-    state = with_sessions(cluster(), **dict.fromkeys(NODES, FULL))
-    other = msgspec.structs.replace(FULL, peer="tor-2")
-    speakers = [
-        replace(speaker, document=msgspec.structs.replace(speaker.document, bgp=(other, FULL)))
-        for speaker in state.speakers
-        if speaker.document
-    ]
-    found = overview(replace(state, speakers=tuple(speakers))).problems
+    state = with_sessions(cluster(), **dict.fromkeys(NODES, PREFIX_LIMIT))
+    other = msgspec.structs.replace(PREFIX_LIMIT, peer="tor-2")
+    found = overview(change_documents(state, bgp=(other, PREFIX_LIMIT))).problems
     assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
 def test_a_session_whose_cause_is_known_comes_first() -> None:
-    known = msgspec.structs.replace(FULL, last_error="it has no neighbor. Remedy: configure one")
-    for sessions in ((known, FULL, FULL), (FULL, FULL, known)):
+    known = msgspec.structs.replace(PREFIX_LIMIT, last_error="it has no neighbor. Remedy: configure one")
+    for sessions in ((known, PREFIX_LIMIT, PREFIX_LIMIT), (PREFIX_LIMIT, PREFIX_LIMIT, known)):
         first, _ = overview(with_sessions(cluster(), **dict(zip(NODES, sessions, strict=True)))).problems
         assert (first.remedy, first.addresses) == ("configure one", (VIP,))
 
@@ -281,7 +247,7 @@ def test_bfd_that_does_not_come_up_is_a_problem() -> None:
     assert problem.text == "the session with tor: BFD is Down: no BFD packet has arrived"
 
 
-class Counted(tuple):  # type: ignore[type-arg]  # noqa: SLOT001
+class CountingTuple(tuple):  # type: ignore[type-arg]  # noqa: SLOT001
     """Counts how often it is read from the beginning."""
 
     readings = 0
@@ -300,30 +266,26 @@ def test_the_time_for_the_summary_does_not_grow_with_services_times_statuses() -
 
     state = replace(
         cluster(services),
-        l2_statuses=Counted(ServiceL2Status(**fields(name)) for name in services),
-        bgp_statuses=Counted(ServiceBgpStatus(**fields(name), peers=("tor",)) for name in [*services][:-1]),
+        l2_statuses=CountingTuple(ServiceL2Status(**fields(name)) for name in services),
+        bgp_statuses=CountingTuple(
+            ServiceBgpStatus(**fields(name), peers=("tor",)) for name in [*services][:-1]
+        ),
         speakers=(),
     )
-    Counted.readings = 0
+    CountingTuple.readings = 0
     vips = overview(state).vips
-    assert Counted.readings <= 4
+    assert CountingTuple.readings <= 4
     assert [vip.bgp_nodes for vip in vips] == [(NODES[0],)] * 99 + [()]
 
 
 def test_the_versions_show_how_far_an_update_is() -> None:
     state = cluster()
-    old, *new = state.speakers
-    assert old.document
     assert overview(state).versions == (
         VersionLine("1", speakers=3, controllers=0),
         VersionLine("", speakers=0, controllers=1),
     )
-    speakers = [
-        replace(each, document=msgspec.structs.replace(each.document, version="2.0.dev20261224+g1"))
-        for each in new
-        if each.document
-    ]
-    summary = overview(replace(state, speakers=(old, *speakers)))
+    state = change_documents(state, version=lambda node: "1" if node == "iris1" else "2.0.dev20261224+g1")
+    summary = overview(state)
     new_ones, old_ones, unknown = summary.versions
     assert new_ones == VersionLine("2.0.dev20261224+g1", speakers=2, controllers=0)
     assert old_ones == VersionLine("1", speakers=1, controllers=0)

@@ -1,18 +1,22 @@
-"""Tests the warnings about nodes on which a Service has failed, or would fail."""
+"""Tests the warnings about nodes on which a Service has failed, or would fail.
+
+The nodes are iris1 to iris3, and the time is 08:00.  `with_avoided_node` is the state after an undone move to
+a node, for 600 s.  `with_failed_tests` is the state after failed test connections through a node.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
 from crier.diagnosis.overview import overview
-from tests.crier_cli.builders import cluster, with_avoided_node, with_failed_test_connections
+from tests.crier_cli.builders import cluster, with_avoided_node, with_failed_tests
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 HEALTHY = cluster({"web": ("10.20.30.1",), "db": ("10.20.30.2",)}, placed={"web": "iris1", "db": "iris2"})
 
 
 def test_an_undone_move_is_one_warning_for_all_services_until_its_time_is_over() -> None:
-    (problem,) = overview(with_failed_test_connections(with_avoided_node(HEALTHY, "iris3"), "iris3")).problems
+    (problem,) = overview(with_failed_tests(with_avoided_node(HEALTHY, "iris3"), "iris3")).problems
     assert problem.severity == "warning"
     assert problem.about == "default/db, default/web"
     assert "clients got no replies after a move to iris3" in problem.text
@@ -22,7 +26,7 @@ def test_an_undone_move_is_one_warning_for_all_services_until_its_time_is_over()
 
 
 def test_a_failed_test_is_a_warning() -> None:
-    (problem,) = overview(with_failed_test_connections(HEALTHY, "iris3")).problems
+    (problem,) = overview(with_failed_tests(HEALTHY, "iris3")).problems
     assert problem.severity == "warning"
     assert "test connections through iris3 fail" in problem.text
 
@@ -31,4 +35,4 @@ def test_the_failed_test_of_a_dead_service_is_not_blamed_on_the_node() -> None:
     unanswered = cluster(placed={"web": "iris1"}, answering={"10.20.30.1": ("iris1", "iris2")})
     terminating = replace(cluster(), slices=(slice_of("web", endpoint("iris1", ready=False, serving=True)),))
     for state in (unanswered, terminating):
-        assert "through iris3" not in str(overview(with_failed_test_connections(state, "iris3")).problems)
+        assert "through iris3" not in str(overview(with_failed_tests(state, "iris3")).problems)

@@ -1,4 +1,7 @@
-"""A VIP's interface is not that of the default route."""
+"""Tests the finding that replies leave through another interface than the one that has the VIP.
+
+The remedy is a gateway for the pool.  `state` is what the speakers report about it; "" if there is none.
+"""
 
 from dataclasses import replace
 

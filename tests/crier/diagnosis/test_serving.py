@@ -1,4 +1,9 @@
-"""Tests the findings about nodes that cannot serve, and about other hosts in a pool."""
+"""Tests the findings about nodes that cannot serve a VIP, and about other hosts in a pool.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`placed` sets a Service's node.  `with_host` changes what a speaker reports about its node.
+`change_documents` changes the `/status` of all speakers; a function gets the node's name.
+"""
 
 from __future__ import annotations
 

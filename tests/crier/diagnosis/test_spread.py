@@ -1,4 +1,9 @@
-"""Tests which VIPs `crier rebalance` moves."""
+"""Tests which VIPs `crier rebalance` moves.
+
+The cluster has the nodes iris1 to iris3 and the Services s0 to s5, with pods on all nodes.  `placed` sets
+each Service's node, `local` its only pod under the policy Local, and `is_pinned` says that a user has chosen
+the node.  `with_avoided_node` is the state after an undone move to a node.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,6 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 
-import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,7 +22,7 @@ from crier.diagnosis.lines import node_lines
 from crier.diagnosis.overview import overview
 from crier.diagnosis.spread import uneven_vips
 from crier.inspect.cluster import ClusterState
-from tests.crier_cli.builders import NODES, cluster, cordon, with_avoided_node
+from tests.crier_cli.builders import NODES, change_vips, cluster, cordon, with_avoided_node
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
@@ -45,7 +49,7 @@ def test_nothing_moves_to_a_node_that_cannot_have_it() -> None:
     assert moves(placed=everything, local=everything) == {}
 
 
-def test_nothing_moves_while_a_hash_decides() -> None:
+def test_nothing_moves_if_the_controller_has_placed_no_service() -> None:
     assert moves(placed={}) == {}
 
 
@@ -94,35 +98,28 @@ nodes = st.sampled_from("abcd")
 def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixed: Mapping[str, int]) -> None:
     """Compare with all possible placements."""
     vips: dict[AddressGroup, tuple[str, Mobility]] = {
-        AddressGroup((str(number),), (str(number),)): (node, Mobility(1, frozenset(options | {node})))
+        AddressGroup((str(number),), (str(number),)): (
+            node,
+            Mobility(size=1, nodes=frozenset(options | {node})),
+        )
         for number, (node, options) in enumerate(drawn)
     }
     placed = spread_evenly(vips, fixed)
-    assert all(placed[group] in kind[1] for group, (_, kind) in vips.items())
-    everywhere = {*fixed, *itertools.chain.from_iterable(kind[1] for _, kind in vips.values())}
+    assert all(placed[group] in mobility.nodes for group, (_, mobility) in vips.items())
+    everywhere = {*fixed, *itertools.chain.from_iterable(mobility.nodes for _, mobility in vips.values())}
 
     def unevenness(placement: tuple[str, ...]) -> int:
         counts = Counter(fixed) + Counter(placement)
         return sum(counts[node] ** 2 for node in everywhere)
 
-    possible = itertools.product(*(sorted(kind[1]) for _, kind in vips.values()))
+    possible = itertools.product(*(sorted(mobility.nodes) for _, mobility in vips.values()))
     assert unevenness(tuple(placed[group] for group in vips)) == min(map(unevenness, possible))
 
 
 def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
     state = cluster(VIPS, placed=dict.fromkeys(VIPS, "iris1"))
-    speakers = [
-        replace(speaker, document=msgspec.structs.replace(
-            speaker.document, vips=tuple(
-                msgspec.structs.replace(vip, has_interface=speaker.node != "iris2") for vip in
-                speaker.document.vips
-            )
-        ))
-        for speaker in state.speakers if speaker.document is not None
-    ]  # fmt: skip
-    state = replace(state, speakers=tuple(speakers))
-    vips = vip_lines(state)
-    assert {move.after for move in uneven_vips(state, vips, node_lines(state, vips))} == {"iris3"}
+    state = change_vips(state, lambda node, _: {"has_interface": node != "iris2"})
+    assert set(targets(state).values()) == {"iris3"}
 
 
 EVEN = {name: NODES[number % 3] for number, name in enumerate(VIPS)}

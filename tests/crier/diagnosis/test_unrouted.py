@@ -1,4 +1,8 @@
-"""Tests that the tools pass on why no speaker announces a Service by BGP."""
+"""Tests that `crier status` and `crier why` pass on why no speaker announces a Service by BGP.
+
+`peer` and `ad` build a BGPPeer and a BGPAdvertisement, and `routes` runs a speaker's own planner.  The
+speakers on iris1 to iris3 report its reasons as `unrouted`, and those of layer 2 as `unannounced`.
+"""
 
 from __future__ import annotations
 

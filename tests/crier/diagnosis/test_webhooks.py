@@ -23,7 +23,7 @@ def webhook(groups=("metallb.io",), resources=("ipaddresspools",), **fields):
     return {"rules": rules, "clientConfig": {"service": {"namespace": "lb", "name": "hooks"}}} | fields
 
 
-def examine(*webhooks, service=None, ready=None, mode="enabled"):
+def webhook_problems(*webhooks, service=None, ready=None, mode="enabled"):
     """Return the findings.  `ready`: the state of the Service's endpoint, which is Crier's controller."""
     state = cluster()
     document = json.dumps({"metadata": {"name": "any-name"}, "webhooks": webhooks}).encode()
@@ -46,28 +46,28 @@ def examine(*webhooks, service=None, ready=None, mode="enabled"):
     "server", [{}, {"service": SERVICE}, {"service": SERVICE, "ready": True, "mode": "disabled"}]
 )
 def test_a_leftover_is_to_be_deleted(server):
-    (finding,) = examine(webhook(), webhook(resources=["bgppeers"]), **server)
+    (finding,) = webhook_problems(webhook(), webhook(resources=["bgppeers"]), **server)
     assert (finding.severity, finding.about, finding.remedy.command) == ("error", f"{KIND} any-name", DELETE)
 
 
 def test_a_webhook_with_a_server_is_no_finding():
-    assert not examine(webhook(), service=SERVICE, ready=True)
-    assert not examine(webhook(), service=replace(SERVICE, type="ExternalName"))
-    assert not examine(webhook(clientConfig={"url": "https://example.org"}))
+    assert not webhook_problems(webhook(), service=SERVICE, ready=True)
+    assert not webhook_problems(webhook(), service=replace(SERVICE, type="ExternalName"))
+    assert not webhook_problems(webhook(clientConfig={"url": "https://example.org"}))
 
 
 def test_a_server_that_is_not_ready_is_to_be_repaired():
-    (finding,) = examine(webhook(), service=SERVICE, ready=False)
+    (finding,) = webhook_problems(webhook(), service=SERVICE, ready=False)
     assert finding.remedy.words == "repair its pods"
 
 
 def test_webhooks_for_other_resources_are_no_finding():
-    assert not examine(webhook(["frrk8s.metallb.io"]), webhook(["*"], ["pods"]), webhook(rules=None))
+    assert not webhook_problems(webhook(["frrk8s.metallb.io"]), webhook(["*"], ["pods"]), webhook(rules=None))
 
 
 @pytest.mark.parametrize("webhooks", [[webhook(["*"], ["*"])], [webhook(), webhook(["apps"])]])
 def test_a_configuration_that_covers_more_is_not_to_be_deleted(webhooks):
-    (finding,) = examine(*webhooks)
+    (finding,) = webhook_problems(*webhooks)
     assert finding.remedy.command.startswith("kubectl edit")
 
 
@@ -75,4 +75,4 @@ def test_a_configuration_that_covers_more_is_not_to_be_deleted(webhooks):
     "fields", [{"failurePolicy": "Ignore"}, {"objectSelector": {"matchLabels": {"a": "b"}}}]
 )
 def test_a_webhook_that_may_let_changes_pass_is_a_warning(fields):
-    assert [each.severity for each in examine(webhook(**fields))] == ["warning"]
+    assert [each.severity for each in webhook_problems(webhook(**fields))] == ["warning"]

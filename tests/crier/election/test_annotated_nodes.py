@@ -1,4 +1,9 @@
-"""Tests the annotation `crier.dev/node`, with which the controller places Services on nodes."""
+"""Tests the annotation `crier.dev/node`, with which the controller places Services on nodes.
+
+A speaker orders the *candidates* for a VIP, and the first one that works announces it.  `placed_on` sets the
+annotation.  `tiers` has the sizes of the groups of equally preferred candidates; it is empty with MetalLB's
+election, in which only a hash decides.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
-"""Tests the layer 2 election, with MetalLB's test cases and additional ones.
+"""Tests which nodes may announce a Service in layer 2, and in which order.
 
-MetalLB's cases are in its speaker/layer2_controller_test.go.  The docstrings here have the names from there.
+The first of the `candidates` that works announces it.  `excluded` has the reason for each other node, and
+`objection` the reason if there is no candidate.  Many cases are from MetalLB's
+speaker/layer2_controller_test.go, and have its test's name in their docstring.  `ad_object` builds an
+L2Advertisement, `endpoint(node)` a ready pod, and `local=True` sets externalTrafficPolicy Local.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from tests.speaker.controlplane.builders import (
     with_labels,
 )
 
-IRIS = ("iris1", "iris2")
+NAMES = ("iris1", "iris2")
 
 
 def rows(names: tuple[str, ...], *table: tuple[Any, ...]) -> pytest.MarkDecorator:
@@ -104,7 +107,7 @@ def test_an_address_is_hashed_in_its_canonical_text(text: str) -> None:
 
 
 def test_a_mapped_address_is_the_ipv4_address() -> None:
-    assert decision(service("web", "::ffff:10.20.30.1"), [endpoint()], nodes(*IRIS)).candidates == (
+    assert decision(service("web", "::ffff:10.20.30.1"), [endpoint()], nodes(*NAMES)).candidates == (
         "iris2",
         "iris1",
     )
@@ -113,7 +116,7 @@ def test_a_mapped_address_is_the_ipv4_address() -> None:
 # ------------------------------------------------------------------------------ TestUsableNodesEPSlices
 
 # (ready, serving) of an endpoint, and whether it makes its node usable
-MATRIX = [
+CONDITIONS = [
     (True, True, True),
     (True, False, True),
     (True, None, True),
@@ -126,23 +129,25 @@ MATRIX = [
 ]
 
 
-@pytest.mark.parametrize(("ready", "serving", "usable"), MATRIX)
-def test_usable_nodes_epslices(ready: bool | None, serving: bool | None, usable: bool) -> None:
+@pytest.mark.parametrize(("ready", "serving", "usable"), CONDITIONS)
+def test_the_policy_local_needs_a_usable_endpoint_on_the_node(
+    ready: bool | None, serving: bool | None, usable: bool
+) -> None:
     """TestUsableNodesEPSlices: with externalTrafficPolicy Local, a node needs a usable endpoint."""
     other = endpoint("iris2")
     mine = endpoint("iris1", ready=ready, serving=serving)
-    elected = decision(service("web", "10.20.30.1", local=True), [mine, other], nodes(*IRIS))
+    elected = decision(service("web", "10.20.30.1", local=True), [mine, other], nodes(*NAMES))
     assert set(elected.candidates) == ({"iris1", "iris2"} if usable else {"iris2"})
     if not usable:
         assert elected.excluded["iris1"] is NodeExclusion.NO_LOCAL_ENDPOINT
 
 
-@pytest.mark.parametrize(("ready", "serving", "usable"), MATRIX)
+@pytest.mark.parametrize(("ready", "serving", "usable"), CONDITIONS)
 def test_one_servable_endpoint_is_enough_for_cluster(
     ready: bool | None, serving: bool | None, usable: bool
 ) -> None:
     elected = decision(
-        service("web", "10.20.30.1"), [endpoint("iris1", ready=ready, serving=serving)], nodes(*IRIS)
+        service("web", "10.20.30.1"), [endpoint("iris1", ready=ready, serving=serving)], nodes(*NAMES)
     )
     assert bool(elected.candidates) is usable
     assert elected.objection is (None if usable else L2Objection.NO_ENDPOINT)
@@ -150,7 +155,7 @@ def test_one_servable_endpoint_is_enough_for_cluster(
 
 def test_one_ready_endpoint_on_a_node_is_enough() -> None:
     some = [endpoint("iris1", ready=False), endpoint("iris1")]
-    assert decision(service("web", "10.20.30.1", local=True), some, nodes(*IRIS)).candidates == ("iris1",)
+    assert decision(service("web", "10.20.30.1", local=True), some, nodes(*NAMES)).candidates == ("iris1",)
 
 
 def test_endpoints_of_several_slices_count_together() -> None:
@@ -158,7 +163,9 @@ def test_endpoints_of_several_slices_count_together() -> None:
         slice_of("web", endpoint("iris1", ready=False), number=1),
         slice_of("web", endpoint("iris2"), number=2),
     ]
-    world = view([service("web", "10.20.30.1", local=True)], slices, nodes(*IRIS), configuration(ad_object()))
+    world = view(
+        [service("web", "10.20.30.1", local=True)], slices, nodes(*NAMES), configuration(ad_object())
+    )
     assert plan(world, "iris1", ServiceOptions()).decisions["default/web"].candidates == ("iris2",)
 
 
@@ -167,7 +174,7 @@ def test_endpoints_of_several_slices_count_together() -> None:
 
 @rows(
     # where there are endpoints (and whether they are ready), policy Local?, who announces 10.20.30.1 and .2
-    ("located", "local", "one", "two"),
+    ("pods", "local", "owner_of_1", "owner_of_2"),
     ("one, ready, here, Local", [("iris1", True)], True, "iris1", "iris1"),
     ("one, ready, there, Local", [("iris2", True)], True, "iris2", "iris2"),
     ("one, not ready, here, Local", [("iris1", False)], True, None, None),
@@ -182,57 +189,62 @@ def test_endpoints_of_several_slices_count_together() -> None:
     ("none ready, Cluster", [("iris1", False), ("iris2", False)], False, None, None),
     ("none at all", [], False, None, None),
 )
-def test_should_announce_epslices(
-    located: list[tuple[str, bool]], local: bool, one: str | None, two: str | None
+def test_the_endpoints_decide_the_owner_as_in_metallb(
+    pods: list[tuple[str, bool]], local: bool, owner_of_1: str | None, owner_of_2: str | None
 ) -> None:
     """TestShouldAnnounceEPSlices: each node has the same reason as in MetalLB."""
-    some = [endpoint(name, ready=ready) for name, ready in located]
-    for address, winner in (("10.20.30.1", one), ("10.20.30.2", two)):
-        for me in IRIS:
-            elected = decision(service("web", address, local=local), some, nodes(*IRIS), me=me)
-            assert reason(elected, me, IRIS) == ("" if me == winner else "notOwner")
+    some = [endpoint(name, ready=ready) for name, ready in pods]
+    for address, winner in (("10.20.30.1", owner_of_1), ("10.20.30.2", owner_of_2)):
+        for me in NAMES:
+            elected = decision(service("web", address, local=local), some, nodes(*NAMES), me=me)
+            assert reason(elected, me, NAMES) == ("" if me == winner else "notOwner")
 
 
 # --------------------------------------------------------------------------- TestShouldAnnounceFromNodes
 
-BOTH = nodes(*IRIS)
-ONE_OUT = [node("iris1"), node("iris2", excluded=True)]
-ONE_OFF = [node("iris1"), node("iris2", unavailable=True)]
+BOTH = nodes(*NAMES)
+ONE_EXCLUDED = [node("iris1"), node("iris2", excluded=True)]
+ONE_UNAVAILABLE = [node("iris1"), node("iris2", unavailable=True)]
 NO_AD = "noMatchingAdvertisement"
 
 
 @rows(
     # the nodes of each advertisement, Local endpoints (none: Cluster), nodes, is the exclude label ignored?,
     # MetalLB's reasons on iris1 and iris2
-    ("selected", "local", "found", "lax", "one", "two"),
+    ("selected", "local", "all_nodes", "ignores_label", "on_iris1", "on_iris2"),
     ("all nodes", [], [], BOTH, False, "notOwner", ""),
     ("iris1 selected", [["iris1"]], [], BOTH, False, "", NO_AD),
     ("iris2 selected", [["iris2"]], [], BOTH, False, NO_AD, ""),
-    ("both selected", [IRIS], [], BOTH, False, "notOwner", ""),
+    ("both selected", [NAMES], [], BOTH, False, "notOwner", ""),
     ("nobody selected", [["iris3"]], [], BOTH, False, NO_AD, NO_AD),
     ("two advertisements, one node each", [["iris1"], ["iris2"]], [], BOTH, False, "notOwner", ""),
     ("iris1 selected, endpoint on iris2, Local", [["iris1"]], ["iris2"], BOTH, False, "notOwner", NO_AD),
     ("iris1 selected, endpoint on iris1, Local", [["iris1"]], ["iris1"], BOTH, False, "", NO_AD),
-    ("iris2 has the exclude label", [], [], ONE_OUT, False, "", "notOwner"),
-    ("the exclude label is ignored", [], [], ONE_OUT, True, "notOwner", ""),
-    ("iris2 excluded, Local endpoint there", [], ["iris2"], ONE_OUT, False, "notOwner", "notOwner"),
-    ("iris2's network is unavailable", [], [], ONE_OFF, False, "", "notOwner"),
+    ("iris2 has the exclude label", [], [], ONE_EXCLUDED, False, "", "notOwner"),
+    ("the exclude label is ignored", [], [], ONE_EXCLUDED, True, "notOwner", ""),
+    ("iris2 excluded, Local endpoint there", [], ["iris2"], ONE_EXCLUDED, False, "notOwner", "notOwner"),
+    ("iris2's network is unavailable", [], [], ONE_UNAVAILABLE, False, "", "notOwner"),
 )
-def test_should_announce_from_nodes(
-    selected: list[list[str]], local: list[str], found: list[Node], lax: bool, one: str, two: str
+def test_node_selectors_and_labels_decide_the_owner_as_in_metallb(
+    selected: list[list[str]],
+    local: list[str],
+    all_nodes: list[Node],
+    ignores_label: bool,
+    on_iris1: str,
+    on_iris2: str,
 ) -> None:
     """TestShouldAnnounceFromNodes, for 10.20.30.1.  If all nodes are usable, iris2 owns this VIP."""
     ads = [ad_object(f"ad{n}", nodeSelectors=on_node(*names)) for n, names in enumerate(selected)]
-    some, rules = [endpoint(name) for name in local or IRIS], ServiceOptions(ignore_exclude_lb=lax)
-    for me, expected in zip(IRIS, (one, two), strict=True):
+    some, rules = [endpoint(name) for name in local or NAMES], ServiceOptions(ignore_exclude_lb=ignores_label)
+    for me, expected in zip(NAMES, (on_iris1, on_iris2), strict=True):
         web = service("web", "10.20.30.1", local=bool(local))
-        assert reason(decision(web, some, found, *ads, me=me, rules=rules), me, IRIS) == expected
+        assert reason(decision(web, some, all_nodes, *ads, me=me, rules=rules), me, NAMES) == expected
 
 
 # ------------------------------------------------------------------------------------- TestClusterPolicy
 
 
-def test_cluster_policy() -> None:
+def test_services_that_share_an_address_have_one_owner() -> None:
     """TestClusterPolicy: each of 255 addresses has one owner for both of its Services, and both nodes own
     some."""
     pools = [pool_object("default", "10.20.30.0/24")]
@@ -241,15 +253,15 @@ def test_cluster_policy() -> None:
         address = f"10.20.30.{last}"
         pair = [service("one", address), service("two", address)]
         slices = [slice_of("one", endpoint("iris1")), slice_of("two", endpoint("iris2"))]
-        world = view(pair, slices, nodes(*IRIS), configuration(ad_object(), pools=pools))
+        world = view(pair, slices, nodes(*NAMES), configuration(ad_object(), pools=pools))
         owners = {
-            it.candidates[0] for me in IRIS for it in plan(world, me, ServiceOptions()).decisions.values()
+            it.candidates[0] for me in NAMES for it in plan(world, me, ServiceOptions()).decisions.values()
         }
         assert len(owners) == 1
         winners |= owners
         (vip,) = plan(world, "iris1", ServiceOptions()).vips
         assert vip.services == ("default/one", "default/two")
-    assert winners == set(IRIS)
+    assert winners == set(NAMES)
 
 
 # ---------------------------------------------------------------------------------- TestL2ServiceSelectors
@@ -269,14 +281,16 @@ NOT_WEB = [{"matchExpressions": [{"key": "app", "operator": "NotIn", "values": [
     ("an expression", [NOT_WEB], {"app": "db"}, True),
     ("one of two advertisements", [WEB, []], {"app": "db"}, True),
 )
-def test_l2_service_selectors(selectors: list[Any], labels: dict[str, str], announced: bool) -> None:
+def test_an_advertisement_needs_a_matching_service_selector(
+    selectors: list[Any], labels: dict[str, str], announced: bool
+) -> None:
     """TestL2ServiceSelectors."""
     ads = [ad_object(f"ad{n}", serviceSelectors=some) for n, some in enumerate(selectors)]
-    elected = decision(service("web", "10.20.30.1", labels=labels), [endpoint()], nodes(*IRIS), *ads)
+    elected = decision(service("web", "10.20.30.1", labels=labels), [endpoint()], nodes(*NAMES), *ads)
     assert elected.objection is (None if announced else L2Objection.NO_ADVERTISEMENT)
 
 
-def test_l2_ads_for_service() -> None:
+def test_only_advertisements_for_the_pool_and_the_service_count() -> None:
     """TestL2AdsForService: the advertisement must select both the pool and the Service."""
     pools = [pool_object("a", "10.20.30.0/24", labels={"zone": "x"}), pool_object("b", "192.168.1.0/24")]
     ads = [
@@ -289,7 +303,7 @@ def test_l2_ads_for_service() -> None:
     world = view(
         [service("web", "10.20.30.1"), service("db", "192.168.1.1", labels={"app": "db"})],
         [slice_of("web", endpoint()), slice_of("db", endpoint())],
-        nodes(*IRIS),
+        nodes(*NAMES),
         configuration(*ads, pools=pools),
     )
     found = plan(world, "iris1", ServiceOptions()).decisions
@@ -297,31 +311,31 @@ def test_l2_ads_for_service() -> None:
     assert found["default/db"].interfaces == ("e3", "e4")
 
 
-def test_l2_election_consistent_but_ads_per_node() -> None:
+def test_the_interfaces_differ_by_node_but_not_the_owner() -> None:
     """TestL2ElectionConsistentButAdsPerNode: all nodes find the same owner, but have different interfaces."""
     ads = [
         ad_object("a", nodeSelectors=on_node("iris1"), interfaces=["eth1"]),
         ad_object("b", nodeSelectors=on_node("iris2"), interfaces=["eth2"]),
     ]
     one, two = (
-        decision(service("web", "10.20.30.1"), [endpoint()], nodes(*IRIS), *ads, me=me) for me in IRIS
+        decision(service("web", "10.20.30.1"), [endpoint()], nodes(*NAMES), *ads, me=me) for me in NAMES
     )
     assert one.candidates == two.candidates == ("iris2", "iris1")
     assert (one.interfaces, two.interfaces) == (("eth1",), ("eth2",))
 
 
-def test_l2_no_matching_ad_for_service_and_node() -> None:
+def test_one_advertisement_must_select_both_service_and_node() -> None:
     """TestL2NoMatchingAdForServiceAndNode: one advertisement selects the Service, another one the node."""
     ads = [
         ad_object("a", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="db")),
         ad_object("b", nodeSelectors=on_node("iris2")),
     ]
-    elected = decision(service("web", "10.20.30.2"), [endpoint()], nodes(*IRIS), *ads)
-    assert reason(elected, "iris1", IRIS) == "noMatchingAdvertisement"
+    elected = decision(service("web", "10.20.30.2"), [endpoint()], nodes(*NAMES), *ads)
+    assert reason(elected, "iris1", NAMES) == "noMatchingAdvertisement"
     assert elected.candidates == ("iris2",)
 
 
-def test_l2_service_selector_filters_candidate_nodes() -> None:
+def test_an_advertisement_for_other_services_adds_no_candidate() -> None:
     """TestL2ServiceSelectorFiltersCandidateNodes: an advertisement for other services adds no candidates."""
     ads = [
         ad_object("web", nodeSelectors=on_node("iris1"), serviceSelectors=with_labels(app="web")),
@@ -331,7 +345,7 @@ def test_l2_service_selector_filters_candidate_nodes() -> None:
         service("web", "10.20.30.1", labels={"app": "web"}),
         service("db", "10.20.30.2", labels={"app": "db"}),
     ]
-    found = decide(pair, [endpoint()], nodes(*IRIS), *ads).decisions
+    found = decide(pair, [endpoint()], nodes(*NAMES), *ads).decisions
     assert found["default/web"].candidates == ("iris1",)
     assert found["default/db"].candidates == ("iris2",)
 
@@ -351,9 +365,11 @@ ETH0 = ad_object("a", interfaces=["eth0"])
         ("eth0",),
     ),
 )
-def test_ip_advertisement_for(ads: list[Any], expected: tuple[str, ...] | None) -> None:
+def test_the_interfaces_are_the_union_of_the_advertisements(
+    ads: list[Any], expected: tuple[str, ...] | None
+) -> None:
     """TestIPAdvertisementFor."""
-    assert decision(service("web", "10.20.30.1"), [endpoint()], nodes(*IRIS), *ads).interfaces == expected
+    assert decision(service("web", "10.20.30.1"), [endpoint()], nodes(*NAMES), *ads).interfaces == expected
 
 
 # --------------------------------------------------------------------------------------------- beyond
@@ -369,17 +385,17 @@ OBJECTIONS = [
 ]
 
 
-@pytest.mark.parametrize(("found", "objection", "word"), OBJECTIONS)
-def test_every_objection_has_metallbs_reason(found: Service, objection: L2Objection, word: str) -> None:
-    it = decision(found, [endpoint()], nodes(*IRIS))
-    assert it.objection is objection
-    assert it.candidates == ()
+@pytest.mark.parametrize(("refused", "objection", "word"), OBJECTIONS)
+def test_every_objection_has_metallbs_reason(refused: Service, objection: L2Objection, word: str) -> None:
+    result = decision(refused, [endpoint()], nodes(*NAMES))
+    assert result.objection is objection
+    assert result.candidates == ()
     assert objection.reason == word
     assert objection.text
 
 
 def test_without_a_configuration_no_service_is_announced() -> None:
-    world = view([service("web", "10.20.30.1")], [slice_of("web", endpoint())], nodes(*IRIS), None)
+    world = view([service("web", "10.20.30.1")], [slice_of("web", endpoint())], nodes(*NAMES), None)
     assert (
         plan(world, "iris1", ServiceOptions()).decisions["default/web"].objection
         is NotAnnounceable.NO_CONFIGURATION
@@ -401,7 +417,7 @@ def test_the_load_balancer_class(ours: str, theirs: str | None, served: bool) ->
     found = decide(
         service("web", "10.20.30.1", lb_class=theirs),
         [endpoint()],
-        nodes(*IRIS),
+        nodes(*NAMES),
         rules=ServiceOptions(lb_class=ours),
     )
     assert bool(found.decisions) is served
@@ -416,7 +432,7 @@ def test_endpoints_without_a_node_restrict_no_node() -> None:
         ([endpoint(""), endpoint("iris1")], {"iris1"}),
         ([endpoint("", ready=False), endpoint("gone")], set()),
     ):
-        found = decide(web, endpoints, nodes(*IRIS))
+        found = decide(web, endpoints, nodes(*NAMES))
         assert set(found.decisions[web.key].candidates) == expected
         assert {name for vip in found.vips for name in vip.candidates} == expected
 
@@ -445,7 +461,7 @@ def test_the_reason_of_a_drained_node_is_not_the_label_that_the_drain_has_set() 
 
 
 def test_all_addresses_of_a_service_have_the_same_owner() -> None:
-    found = decide(service("web", "10.20.30.2", "fc00:f853:ccd:e799::1"), [endpoint()], nodes(*IRIS))
+    found = decide(service("web", "10.20.30.2", "fc00:f853:ccd:e799::1"), [endpoint()], nodes(*NAMES))
     assert found.vips == (
         Vip("10.20.30.2", ("default/web",), ("iris1", "iris2")),
         Vip("fc00:f853:ccd:e799::1", ("default/web",), ("iris1", "iris2")),
@@ -454,7 +470,7 @@ def test_all_addresses_of_a_service_have_the_same_owner() -> None:
 
 def test_a_shared_address_has_a_vip_for_each_set_of_candidates() -> None:
     pair = [service("a", "10.20.30.1"), service("b", "10.20.30.1", local=True)]
-    found = decide(pair, {"a": [endpoint("iris1")], "b": [endpoint("iris1")]}, nodes(*IRIS))
+    found = decide(pair, {"a": [endpoint("iris1")], "b": [endpoint("iris1")]}, nodes(*NAMES))
     assert found.vips == (
         Vip("10.20.30.1", ("default/b",), ("iris1",)),
         Vip("10.20.30.1", ("default/a",), ("iris2", "iris1")),

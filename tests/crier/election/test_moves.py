@@ -1,4 +1,9 @@
-"""Tests the table of docs/placement.md: when a VIP should leave node a, and where it may go."""
+"""Tests when a VIP should leave node a of the nodes a to d, and where it may go (docs/placement.md).
+
+A string of letters is a list of nodes.  So `(pods_on("ab"), "a", (CORDON, "bdc"))` reads: with ready pods on
+a and b, and a cordoned, the VIP leaves because of the cordon; b is the best target, then d, then c.  None
+means that it stays.  The reason `PODS` means that all ready pods are on one other node.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,9 @@ from tests.speaker.controlplane.builders import cordoned, endpoint, node, servic
 CORDON, TERMINATING_POD, PODS = MoveReason.CORDON, MoveReason.TERMINATING_POD, MoveReason.PODS
 
 
-def member(ready: str, terminating: str = "", *, local: bool = False, preferred: str = "abcd") -> GroupMember:
+def pods_on(
+    ready: str, terminating: str = "", *, local: bool = False, preferred: str = "abcd"
+) -> GroupMember:
     """Return a Service with pods on these nodes, one letter for each."""
     pods = [*map(endpoint, ready), *(endpoint(on, ready=False, serving=True) for on in terminating)]
     return GroupMember(service(local=local), [slice_of("web", *pods)], frozenset(preferred))
@@ -30,22 +37,22 @@ def move(*group: GroupMember, cordon: str = "", now: float = 0.0) -> tuple[MoveR
 @pytest.mark.parametrize(
     ("pods", "cordon", "expected"),
     [
-        (member("a"), "", None),
-        (member("bc"), "", None),
-        (member("", "a"), "", None),
-        (member("b"), "", (PODS, "b")),
-        (member("b"), "b", (PODS, "")),
-        (member("aa"), "a", None),
-        (member("", "a"), "a", (CORDON, "dcb")),
-        (member("ab"), "a", (CORDON, "bdc")),
-        (member("b"), "ab", (CORDON, "dc")),
-        (member("bc"), "abcd", (CORDON, "")),
-        (member("bc", preferred="a"), "a", (CORDON, "")),
-        (member("ab", local=True), "", None),
-        (member("ab", local=True), "a", (CORDON, "b")),
-        (member("", "ab", local=True), "a", None),
-        (member("bc", "ad", local=True), "", (TERMINATING_POD, "cb")),
-        (member("ab", "a", local=True), "", None),
+        (pods_on("a"), "", None),
+        (pods_on("bc"), "", None),
+        (pods_on("", terminating="a"), "", None),
+        (pods_on("b"), "", (PODS, "b")),
+        (pods_on("b"), "b", (PODS, "")),
+        (pods_on("aa"), "a", None),
+        (pods_on("", terminating="a"), "a", (CORDON, "dcb")),
+        (pods_on("ab"), "a", (CORDON, "bdc")),
+        (pods_on("b"), "ab", (CORDON, "dc")),
+        (pods_on("bc"), "abcd", (CORDON, "")),
+        (pods_on("bc", preferred="a"), "a", (CORDON, "")),
+        (pods_on("ab", local=True), "", None),
+        (pods_on("ab", local=True), "a", (CORDON, "b")),
+        (pods_on("", terminating="ab", local=True), "a", None),
+        (pods_on("bc", terminating="ad", local=True), "", (TERMINATING_POD, "cb")),
+        (pods_on("ab", terminating="a", local=True), "", None),
     ],
 )
 def test_a_vip_leaves_its_node_only_for_a_reason(pods, cordon, expected) -> None:
@@ -59,15 +66,18 @@ def test_endpoints_outside_the_cluster_draw_no_vip_and_keep_none_on_a_cordoned_n
 
 
 def test_services_that_share_an_address_move_only_where_all_of_them_work() -> None:
-    assert move(member("b"), member("c")) is None
-    assert move(member("a"), member("c", preferred="abc"), cordon="a") == (CORDON, "cb")
-    assert move(member("abc", local=True), member("ab", local=True), member("d"), cordon="a") == (CORDON, "b")
-    assert move(member("a", local=True), member("d"), cordon="a") is None
+    assert move(pods_on("b"), pods_on("c")) is None
+    assert move(pods_on("a"), pods_on("c", preferred="abc"), cordon="a") == (CORDON, "cb")
+    assert move(pods_on("abc", local=True), pods_on("ab", local=True), pods_on("d"), cordon="a") == (
+        CORDON,
+        "b",
+    )
+    assert move(pods_on("a", local=True), pods_on("d"), cordon="a") is None
 
 
 def test_a_node_on_which_the_service_has_failed_is_no_target_for_a_time() -> None:
     avoided = {AVOIDED_NODES_ANNOTATION: format_avoided([AvoidedNode("b", until=600.0, failures=1)])}
-    pods = member("b")._replace(service=replace(service(), annotations=avoided))
+    pods = pods_on("b")._replace(service=replace(service(), annotations=avoided))
     assert [move(pods, now=599.0), move(pods, now=600.0)] == [(PODS, ""), (PODS, "b")]
 
 

@@ -1,4 +1,9 @@
-"""Tests that VIPs belong to the nodes with an interface in their subnet."""
+"""Tests that only the nodes with an interface in a VIP's subnet are candidates to announce it.
+
+The nodes are a to d.  Each reports its subnets as `SUBNET=INTERFACE`, where `-` means that it has lost the
+subnet.  A VIP with `in_subnet` is announced only on the interfaces in its subnet.  Its `network_id`
+identifies these interfaces, and is 0 if they are not restricted.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +49,8 @@ def planned(
         [*nodes(*"acd"), b],
         configuration(ad_object(**spec)),
     )
-    known = {name: parse_annotation(text) for name, text in subnets.items()}
-    return plan(replace(world, subnets=known, metallb_election=metallb_election), me, ServiceOptions())
+    reported = {name: parse_annotation(text) for name, text in subnets.items()}
+    return plan(replace(world, subnets=reported, metallb_election=metallb_election), me, ServiceOptions())
 
 
 def decided(subnets: Mapping[str, str], *ips: str, **options: Any) -> ServiceDecision:
@@ -53,18 +58,18 @@ def decided(subnets: Mapping[str, str], *ips: str, **options: Any) -> ServiceDec
 
 
 def test_only_nodes_in_the_vips_subnet_are_candidates() -> None:
-    known = {"a": "", "b": IN_V4, "c": IN_V6, "d": f"{IN_V4},{IN_V6}"}
-    found = decided(known, V4)
+    reported = {"a": "", "b": IN_V4, "c": IN_V6, "d": f"{IN_V4},{IN_V6}"}
+    found = decided(reported, V4)
     assert set(found.candidates) == {"b", "d"}
     texts = {name: reason.text for name, reason in found.excluded.items()}
     assert texts == dict.fromkeys(("a", "c"), "it has no interface in 10.20.30.0/24")
     assert (found.in_subnet, found.excluded["a"].reason) == ((V4,), "notOwner")
-    assert set(decided(known, V6).candidates) == {"c", "d"}
+    assert set(decided(reported, V6).candidates) == {"c", "d"}
 
 
 def test_a_dual_stack_service_needs_an_interface_for_each_address() -> None:
-    known = {"a": "", "b": IN_V4, "c": IN_V6, "d": f"{IN_V4},{IN_V6}"}
-    l2_plan = planned(known, V4, V6)
+    reported = {"a": "", "b": IN_V4, "c": IN_V6, "d": f"{IN_V4},{IN_V6}"}
+    l2_plan = planned(reported, V4, V6)
     assert {vip.address: (vip.candidates, vip.in_subnet) for vip in l2_plan.vips} == {
         V4: (("d",), True),
         V6: (("d",), True),
@@ -80,32 +85,36 @@ def test_nodes_with_unknown_subnets_stay_candidates() -> None:
 
 
 def test_without_a_subnet_for_the_vip_or_with_metallbs_election_all_nodes_are_candidates() -> None:
-    known = dict.fromkeys("abc", IN_V4) | {"d": ""}
-    for found in (planned(known, ELSEWHERE), planned(known, V4, metallb_election=True), planned({}, V4)):
+    reported = dict.fromkeys("abc", IN_V4) | {"d": ""}
+    for found in (
+        planned(reported, ELSEWHERE),
+        planned(reported, V4, metallb_election=True),
+        planned({}, V4),
+    ):
         (vip,) = found.vips
         assert (set(vip.candidates), vip.network_id, vip.in_subnet) == (set("abcd"), 0, False)
 
 
 def test_only_interfaces_that_the_advertisement_selects_count() -> None:
-    known = {"a": "", "b": IN_V4, "c": IN_V6, "d": "10.20.30.0/24=bond0"}
-    assert decided(known, V4, interfaces=["bond*"]).candidates == ("d",)
-    assert decided(known, V4, interfaces=["eth?"]).candidates == ("b",)
-    assert set(decided(known, V4, interfaces=["vlan7"]).candidates) == set("abcd"), "none is in a subnet"
+    reported = {"a": "", "b": IN_V4, "c": IN_V6, "d": "10.20.30.0/24=bond0"}
+    assert decided(reported, V4, interfaces=["bond*"]).candidates == ("d",)
+    assert decided(reported, V4, interfaces=["eth?"]).candidates == ("b",)
+    assert set(decided(reported, V4, interfaces=["vlan7"]).candidates) == set("abcd"), "none is in a subnet"
 
 
 def test_a_drained_node_keeps_the_vip_in_its_subnet_but_one_that_never_announces_does_not() -> None:
-    known = {"a": "", "b": IN_V4, "c": "", "d": ""}
-    assert decided(known, V4, b=node("b", drain="*", excluded=True)).candidates == ()
-    assert set(decided(known, V4, b=node("b", excluded=True)).candidates) == set("acd")
-    assert set(decided(known, V4, nodeSelectors=on_node("a", "c")).candidates) == set("ac")
+    reported = {"a": "", "b": IN_V4, "c": "", "d": ""}
+    assert decided(reported, V4, b=node("b", drain="*", excluded=True)).candidates == ()
+    assert set(decided(reported, V4, b=node("b", excluded=True)).candidates) == set("acd")
+    assert set(decided(reported, V4, nodeSelectors=on_node("a", "c")).candidates) == set("ac")
 
 
 def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
-    known = {"a": "", "b": f"{IN_V4},{IN_V6}", "c": IN_V4, "d": f"{IN_V4},{IN_V6}"}
-    each = {decided(known, V4, me=me).network_id for me in "abcd"}
+    reported = {"a": "", "b": f"{IN_V4},{IN_V6}", "c": IN_V4, "d": f"{IN_V4},{IN_V6}"}
+    each = {decided(reported, V4, me=me).network_id for me in "abcd"}
     assert len(each) == 1
     others = {
-        decided(known, *ips, interfaces=names).network_id
+        decided(reported, *ips, interfaces=names).network_id
         for ips in ([V4], [V6], [V4, V6])
         for names in ([], ["eth0", "bond1"])
     }
@@ -126,8 +135,8 @@ def placed(subnets: Mapping[str, str], placed_on: str, *ips: str, near: Collecti
         for number, name in enumerate("abcd", 1)
     ]
     world = view([web], [slice_of("web", endpoint())], members, configuration(ad_object()))
-    known = {name: parse_annotation(text) for name, text in subnets.items()}
-    return plan(replace(world, subnets=known), "a", ServiceOptions())
+    reported = {name: parse_annotation(text) for name, text in subnets.items()}
+    return plan(replace(world, subnets=reported), "a", ServiceOptions())
 
 
 def candidates(found: L2Plan) -> set[str]:
@@ -139,39 +148,42 @@ def candidates(found: L2Plan) -> set[str]:
 @pytest.mark.parametrize("ip", [V4, V6])
 def test_an_address_that_appears_on_one_node_moves_no_vip_from_another(ip: str) -> None:
     """A container engine, a VPN or a test may use a subnet around the pool."""
-    known = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},{IN_V6}"}
+    reported = dict.fromkeys("abcd", "") | {"b": f"{IN_V4},{IN_V6}"}
     before = placed(dict.fromkeys("abcd", ""), "c", ip)
-    assert placed(known, "c", ip).vips == before.vips
+    assert placed(reported, "c", ip).vips == before.vips
     for place in ("", "b", "gone"):
-        l2_plan = placed(known, place, ip)
+        l2_plan = placed(reported, place, ip)
         assert candidates(l2_plan) == {"b"}, "perhaps only this node is connected to the VIP's network"
         assert [vip.in_subnet for vip in l2_plan.vips] == [False], (
             "it also answers on the interfaces used before"
         )
-    both = placed(known | {"d": f"{IN_V4},{IN_V6}"}, "c", ip)
+    both = placed(reported | {"d": f"{IN_V4},{IN_V6}"}, "c", ip)
     assert candidates(both) == {"b", "d"}
     assert [vip.in_subnet for vip in both.vips] == [True]
 
 
 def test_the_last_node_of_a_subnet_gets_the_vips_of_those_that_have_lost_it() -> None:
-    known = dict.fromkeys("abcd", "") | {"b": IN_V4, "c": "10.20.30.0/24=-"}
-    assert candidates(placed(known, "c", V4)) == {"b"}
-    assert candidates(placed(known, "d", V4)) == set("abcd"), "node d never was in the subnet"
-    assert candidates(placed(known | {"b": ""}, "c", V4)) == set("abcd"), "no node is there any more"
+    reported = dict.fromkeys("abcd", "") | {"b": IN_V4, "c": "10.20.30.0/24=-"}
+    assert candidates(placed(reported, "c", V4)) == {"b"}
+    assert candidates(placed(reported, "d", V4)) == set("abcd"), "node d never was in the subnet"
+    assert candidates(placed(reported | {"b": ""}, "c", V4)) == set("abcd"), "no node is there any more"
 
 
 def test_a_node_with_another_netmask_has_not_failed() -> None:
     """An administrator changes the netmask of all nodes, one after the other."""
-    known = dict.fromkeys("abc", IN_V4) | {"b": "10.20.30.0/23=eth0,10.20.30.0/24=-", "d": "10.20.30.0/24=-"}
-    selection = placed(known, "c", V4).selections[0]
+    reported = dict.fromkeys("abc", IN_V4) | {
+        "b": "10.20.30.0/23=eth0,10.20.30.0/24=-",
+        "d": "10.20.30.0/24=-",
+    }
+    selection = placed(reported, "c", V4).selections[0]
     assert selection.subnets.find_failed(selection.subnets.locate([ip_address(V4)])) == {"d"}
 
 
 def test_nodes_on_the_same_lan_stay_candidates() -> None:
     """Node b has an address in a second subnet on the interface with which it is on the others' LAN."""
-    known = dict.fromkeys("abcd", "") | {"b": "10.20.30.0/24=eth0,192.0.2.0/24=eth0"}
+    reported = dict.fromkeys("abcd", "") | {"b": "10.20.30.0/24=eth0,192.0.2.0/24=eth0"}
     for place in ("", *"abcd"):
-        l2_plan = placed(known, place, V4, near="abc")
+        l2_plan = placed(reported, place, V4, near="abc")
         assert candidates(l2_plan) == set("abc")
         assert [(vip.in_subnet, vip.subnets) for vip in l2_plan.vips] == [
             (True, ("192.0.2.0/24", "10.20.30.0/24"))
@@ -179,13 +191,13 @@ def test_nodes_on_the_same_lan_stay_candidates() -> None:
 
 
 @pytest.mark.parametrize("subnet", ["192.0.2.0/23", "192.0.2.0/25"])
-def test_so_do_those_with_another_netmask(subnet: str) -> None:
+def test_nodes_on_the_same_lan_with_another_netmask_stay_candidates(subnet: str) -> None:
     """Otherwise no node would answer after a and b have failed."""
-    known = {"a": "192.0.2.0/24=eth0", "b": f"{IN_V4},192.0.2.0/24=eth0", "c": f"{subnet}=eth0", "d": ""}
-    assert candidates(placed(known, "b", V4)) == set("abc")
+    reported = {"a": "192.0.2.0/24=eth0", "b": f"{IN_V4},192.0.2.0/24=eth0", "c": f"{subnet}=eth0", "d": ""}
+    assert candidates(placed(reported, "b", V4)) == set("abc")
 
 
 def test_the_subnet_with_the_most_nodes_comes_first() -> None:
-    known = dict.fromkeys("abcd", "10.20.0.0/16=eth0") | {"b": "10.20.0.0/16=eth0,10.20.30.0/24=vpn"}
-    (vip,) = placed(known, "c", V4).vips
+    reported = dict.fromkeys("abcd", "10.20.0.0/16=eth0") | {"b": "10.20.0.0/16=eth0,10.20.30.0/24=vpn"}
+    (vip,) = placed(reported, "c", V4).vips
     assert (set(vip.candidates), vip.subnets) == (set("abcd"), ("10.20.0.0/16", "10.20.30.0/24"))

@@ -1,4 +1,8 @@
-"""Tests `crier.inspect.reader` and the state that it returns."""
+"""Tests how `crier` reads the speakers while their pods are replaced, or respond late.
+
+The API and the pods are stubs.  `host(node, dead)` is a speaker's `/host` document, in which the gossip ports
+of the nodes `dead` are silent.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.
+"""
 
 from __future__ import annotations
 
@@ -59,13 +63,13 @@ async def read_host(*answers: Any) -> Any:
             raise Unreachable("refused")
         return answer
 
-    both: Any = SimpleNamespace(list_pages=list_pages, fetch=fetch)
-    reader = ClusterReader(both, "n", both)
+    stub: Any = SimpleNamespace(list_pages=list_pages, fetch=fetch)
+    reader = ClusterReader(stub, "n", stub)
     await reader._read_speaker(pod("iris1"), ReadOptions(host=True), "all")
     return reader._speakers["speaker-iris1"]
 
 
-async def test_a_pod_that_ends_between_two_questions_is_not_late() -> None:
+async def test_a_pod_that_ends_between_two_requests_is_not_reported_as_late() -> None:
     assert (await read_host(None)).host_error == ""
 
 

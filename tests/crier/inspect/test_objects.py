@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.objects`: Events and pods."""
+"""Tests how `crier` decodes Events and Crier's own pods, with their flags and labels."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.pod_client`."""
+"""Tests how `crier` and the status page fetch a pod's documents: the token, the queue, and HTTPS."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_requests_share_a_token_until_it_is_old(autojump_clock: MockClock)
     assert api.requests == 2
 
 
-async def test_the_time_in_the_queue_is_no_silence(autojump_clock: MockClock) -> None:
+async def test_the_time_in_the_queue_does_not_count_for_the_timeout(autojump_clock: MockClock) -> None:
     class SlowApi(TokenApi):
         limiter = trio.CapacityLimiter(MAX_CONCURRENT)
 
@@ -116,7 +116,7 @@ def port(tmp_path: Path) -> Iterator[int]:
         thread.join()
 
 
-async def test_direct_requests(port: int) -> None:
+async def test_a_direct_request_returns_the_document_or_names_the_error(port: int) -> None:
     client = PodClient(cast("Api", TokenApi()), "metallb-system", Via.NODE)
     speaker = replace(pod("iris1", arguments=[f"--port={port}"]), ip="127.0.0.1")
     assert (await client.fetch(speaker, "/status", SpeakerDocument)).node == "iris1"

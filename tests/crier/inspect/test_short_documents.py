@@ -1,4 +1,10 @@
-"""Tests that the short documents of many speakers show the same cluster as their whole documents."""
+"""Tests that the short documents of many speakers show the same cluster as their whole documents.
+
+If each speaker listed all VIPs and members, the bytes would grow with the square of the cluster.  So `crier`
+asks only `FULL_VIEW_SPEAKERS` of them for everything, and the others for a short view.  Older speakers ignore
+that.  `Speakers` builds the documents with the speaker's real code, and is also the reader's API and pod
+client.  `cut(a, b)` says whether a cannot reach b.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +59,7 @@ class Speakers:
         self.are_old = False
         self.age: Callable[[str, str], float] = lambda *_: 1.0
 
-    def _look(self, me: str) -> Snapshot:
+    def _snapshot(self, me: str) -> Snapshot:
         dataplane = DataPlaneState(Hello(PROTOCOL, me, generation=1, membership=True, controlplane_starts=1))
         reached = {name: name == me or not (self.cut(me, name) or name in self.silent) for name in self.names}
         members = (
@@ -62,7 +68,8 @@ class Speakers:
         dataplane.record(Members(tuple(members), joined=True))
         statuses = (
             VipStatus(
-                vip.address, vip.placed_on, vip.placed_on == me, (), False, 0, 0, 0,
+                vip.address, owner=vip.placed_on, answering=vip.placed_on == me, interfaces=(),
+                missing_interfaces=False, requests_received=0, responses_sent=0, gratuitous_sent=0,
                 answered_by=(vip.placed_on,),
                 answered_at=unix_time() - self.age(me, vip.address),
             )
@@ -79,11 +86,14 @@ class Speakers:
         if asked.node in self.silent:
             raise Unreachable("no answer")
         self.paths.append(path)
-        query, look = {} if self.are_old else dict(parse_qsl(path.partition("#")[2])), self._look(asked.node)
+        query = {} if self.are_old else dict(parse_qsl(path.partition("#")[2]))
+        snapshot = self._snapshot(asked.node)
         if form is WhyDocument:
-            data = b"".join(look.why(WhyDocument(asked.node), Routes(), query))
+            data = b"".join(snapshot.why(WhyDocument(asked.node), Routes(), query))
         else:
-            data = b"".join(look.status(SpeakerDocument(asked.node), query.get("view", ""), {*self.names}))
+            data = b"".join(
+                snapshot.status(SpeakerDocument(asked.node), query.get("view", ""), {*self.names})
+            )
         self.size += len(data)
         return speaker_documents.decode(data, form)
 
@@ -92,8 +102,8 @@ class Speakers:
         yield
 
     async def read(self, **options: Any) -> ClusterState:
-        both: Any = self
-        reader = ClusterReader(both, "n", both)
+        stub: Any = self
+        reader = ClusterReader(stub, "n", stub)
         await reader._read_speakers([pod(name) for name in self.names], ReadOptions(**options))
         return replace(self.state, at=unix_time(), speakers=tuple(sorted(reader._speakers.values(), key=str)))
 
@@ -101,9 +111,8 @@ class Speakers:
 def summarize(state: ClusterState) -> object:
     summary = overview(state)
     vips = [replace(vip, seen="") for vip in summary.vips]
-    return msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=tuple), read_availability(
-        state
-    )
+    shown = msgspec.to_builtins((summary.nodes, vips, summary.problems), enc_hook=tuple)
+    return shown, read_availability(state)
 
 
 @pytest.mark.parametrize(
@@ -128,10 +137,11 @@ async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any
     assert overview(short).vips[0].health == "ok"
 
 
-async def test_the_fresh_answer_of_any_one_speaker_shows_that_a_vip_works() -> None:
+async def test_a_fresh_reply_to_any_one_speaker_shows_that_a_vip_works() -> None:
     """In a large cluster, each speaker asks the LAN for few VIPs."""
     speakers = Speakers(40)
-    speakers.age = lambda me, vip: 1.0 if speakers.names[(7 - int(vip.split(".")[3])) % 40] == me else 1000.0
+    checker_of = {f"10.20.30.{number}": speakers.names[(7 - number) % 40] for number in range(1, 121)}
+    speakers.age = lambda me, vip: 1.0 if checker_of[vip] == me else 1000.0
     assert {vip.health for vip in overview(await speakers.read()).vips} == {"ok"}
 
 

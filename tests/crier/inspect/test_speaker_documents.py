@@ -1,4 +1,8 @@
-"""Tests that `crier.inspect.speaker_documents` decodes the documents that speakers write."""
+"""Tests that `crier.inspect.speaker_documents` decodes the documents that speakers write.
+
+`Snapshot` is the speaker's code that writes them, from the data plane's messages and the plan.  `cluster()`
+has the nodes iris1 to iris3 and the Service default/web with `VIP`; `elect` computes its plan.
+"""
 
 from __future__ import annotations
 
@@ -9,12 +13,7 @@ import pytest
 import trio
 
 from crier.inspect import speaker_documents
-from crier.inspect.speaker_documents import (
-    BadResponse,
-    HostDocument,
-    SpeakerDocument,
-    WhyDocument,
-)
+from crier.inspect.speaker_documents import BadResponse, HostDocument, SpeakerDocument, WhyDocument
 from crier_cli.common.election import elect
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.pages import host
@@ -33,16 +32,12 @@ from tests.tools.waiting import PATIENCE
 pytestmark = on_steady_clock
 
 VIP = "10.20.30.1"
+HELLO = Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
 
 
-def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
+def test_a_damaged_document_is_decoded_or_raises_bad_response() -> None:
     state = with_host(cluster(), "iris1", routes=(speaker_documents.KernelRoute("10.20.30.0/24", "eth0"),))
-    snapshot = Snapshot(
-        DataPlaneState(
-            Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
-        ),
-        elect(state).plan,
-    )
+    snapshot = Snapshot(DataPlaneState(HELLO), elect(state).plan)
     valid = {
         SpeakerDocument: msgspec.json.encode(state.speakers[0].document),
         WhyDocument: b"".join(snapshot.why(WhyDocument("iris1"), Routes(), {})),
@@ -53,9 +48,7 @@ def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
 
 
 def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
-    dataplane = DataPlaneState(
-        Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
-    )
+    dataplane = DataPlaneState(HELLO)
     dataplane.record(
         Members((MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable=True),), joined=True)
     )
@@ -71,12 +64,10 @@ def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
     assert (one.services, one.vips) == (why.services, found.vips)
 
 
-def test_a_node_yields_while_others_keep_all_its_vips() -> None:
+def test_a_member_has_yields_while_other_nodes_own_all_vips_placed_on_it() -> None:
     """Older versions of `crier` find the owners with this field."""
     state = cluster(placed={"web": "iris2"})
-    dataplane = DataPlaneState(
-        Hello(messages.PROTOCOL, "iris1", generation=1, membership=True, controlplane_starts=1)
-    )
+    dataplane = DataPlaneState(HELLO)
     dataplane.record(
         Members(tuple(MemberStatus(name, "", 0, "alive", reachable=True) for name in NODES), joined=True)
     )

@@ -1,3 +1,8 @@
+"""Tests the client of the Kubernetes API: errors, requests, timeouts, credentials and TLS.
+
+`open_api` starts the lab's API server in this process, whose `faults` delay or fail requests.
+"""
+
 from __future__ import annotations
 
 import functools

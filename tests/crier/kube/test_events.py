@@ -1,3 +1,8 @@
+"""Tests how Kubernetes Events are counted and limited (`Aggregator`), and sent (`Recorder`).
+
+`offer(object, type, reason, message, now)` returns the Event to send, or None if the limit drops it.
+"""
+
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
@@ -12,15 +17,7 @@ from hypothesis import strategies as st
 
 from crier.kube import events
 from crier.kube.errors import StatusWire, status_error
-from crier.kube.events import (
-    BURST,
-    MAX_MESSAGE,
-    MAX_QUEUED,
-    REFILL,
-    Aggregator,
-    Recorder,
-    Reference,
-)
+from crier.kube.events import BURST, MAX_MESSAGE, MAX_QUEUED, REFILL, Aggregator, Recorder, Reference
 from crier.kube.resources import EVENTS
 from lab.api import FaultRule
 from tests.tools.virtual import on_virtual_clock
@@ -31,27 +28,28 @@ ABOUT = Reference("v1", "Service", "default", "web", "uid-1")
 
 
 def test_a_repeated_event_is_counted() -> None:
-    news = Aggregator()
-    first = news.offer(ABOUT, "Normal", "Good", "all is well", 100.0)
-    second = news.offer(ABOUT, "Normal", "Good", "all is well", 101.0)
-    other = news.offer(ABOUT, "Warning", "Bad", "it is not", 102.0)
+    aggregator = Aggregator()
+    first = aggregator.offer(ABOUT, "Normal", "Good", "all is well", 100.0)
+    second = aggregator.offer(ABOUT, "Normal", "Good", "all is well", 101.0)
+    other = aggregator.offer(ABOUT, "Warning", "Bad", "it is not", 102.0)
     assert first is not None
     assert second is not None
     assert first.count == 1
     assert (second.name, second.count, second.at) == (first.name, 2, 101.0)
     assert other is not None
-    assert (other.name != first.name, other.count) == (True, 1)
+    assert other.name != first.name
+    assert other.count == 1
     # An object with the same name but another UID is a different object.
     reborn = Reference("v1", "Service", "default", "web", "uid-2")
-    same = news.offer(reborn, "Normal", "Good", "all is well", 103.0)
+    same = aggregator.offer(reborn, "Normal", "Good", "all is well", 103.0)
     assert same is not None
     assert same.count == 1
 
 
 def test_an_old_event_is_created_again() -> None:
-    news = Aggregator()
-    first = news.offer(ABOUT, "Normal", "Good", "well", 0.0)
-    later = news.offer(ABOUT, "Normal", "Good", "well", events.FORGET_AFTER + 1)
+    aggregator = Aggregator()
+    first = aggregator.offer(ABOUT, "Normal", "Good", "well", 0.0)
+    later = aggregator.offer(ABOUT, "Normal", "Good", "well", events.FORGET_AFTER + 1)
     assert first is not None
     assert later is not None
     assert first.name != later.name
@@ -59,13 +57,13 @@ def test_an_old_event_is_created_again() -> None:
 
 
 def test_events_of_one_object_are_limited() -> None:
-    news = Aggregator()
-    sent = [news.offer(ABOUT, "Normal", "R", f"message {number}", 0.0) for number in range(100)]
+    aggregator = Aggregator()
+    sent = [aggregator.offer(ABOUT, "Normal", "R", f"message {number}", 0.0) for number in range(100)]
     assert sum(event is not None for event in sent) == BURST
-    assert news.offer(ABOUT, "Normal", "R", "later", REFILL + 1) is not None
-    assert news.offer(ABOUT, "Normal", "R", "much too soon", REFILL + 2) is None
+    assert aggregator.offer(ABOUT, "Normal", "R", "later", REFILL + 1) is not None
+    assert aggregator.offer(ABOUT, "Normal", "R", "much too soon", REFILL + 2) is None
     other = Reference("v1", "Service", "default", "other", "uid-9")
-    assert news.offer(other, "Normal", "R", "x", 0.0) is not None
+    assert aggregator.offer(other, "Normal", "R", "x", 0.0) is not None
 
 
 def test_long_messages_are_cut() -> None:
@@ -77,9 +75,11 @@ def test_long_messages_are_cut() -> None:
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 30), st.integers(0, 5), st.floats(0, 1e6)), max_size=200))
 def test_names_are_never_used_twice(offers: list[tuple[int, int, float]]) -> None:
-    news = Aggregator()
+    aggregator = Aggregator()
     made = [
-        news.offer(Reference("v1", "Service", "n", f"s{who}", f"u{who}"), "Normal", "R", str(what), when)
+        aggregator.offer(
+            Reference("v1", "Service", "n", f"s{who}", f"u{who}"), "Normal", "R", str(what), when
+        )
         for who, what, when in offers
     ]
     names = [event.name for event in made if event is not None and event.count == 1]
@@ -123,12 +123,10 @@ async def test_all_fields_of_an_event() -> None:
             "uid": "uid-1",
         }
         assert found["source"] == {"component": "crier-test", "host": "n1"}
-        assert (found["type"], found["reason"], found["message"], found["count"]) == (
-            "Warning",
-            "AllocationFailed",
-            "no available IPs",
-            1,
-        )
+        assert found["type"] == "Warning"
+        assert found["reason"] == "AllocationFailed"
+        assert found["message"] == "no available IPs"
+        assert found["count"] == 1
         assert found["firstTimestamp"] == found["lastTimestamp"] == "2023-11-14T22:13:20Z"
 
 

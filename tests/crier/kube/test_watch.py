@@ -1,3 +1,10 @@
+"""Tests that `watch` keeps a `Mirror`, the local copy of all objects of a kind, in step with the API.
+
+`open_embedded` starts an in-process API server, with four namespaces.  Its `faults` fail and count requests,
+and `forget_history` makes a resumed watch get 410 Gone.  `Change(key, None)` is a deletion, and with a third
+argument an object that cannot be decoded.
+"""
+
 from __future__ import annotations
 
 import functools
@@ -34,7 +41,7 @@ from tests.tools.waiting import PATIENCE, until
 
 
 @dataclass
-class Seen:
+class Watched:
     """A `Mirror`, and a list of its keys at each call of `changed`."""
 
     api: Api
@@ -45,45 +52,45 @@ class Seen:
     def changed(self) -> None:
         self.states.append(frozenset(self.mirror.objects))
 
-    async def has(self, *names: str) -> None:
+    async def until_has(self, *names: str) -> None:
         await until(lambda: set(self.mirror.objects), lambda keys: keys >= set(names))
 
     async def has_opened_watches(self, count: int) -> None:
         await until(lambda: self.faults.counted["watch namespaces"], lambda opened: opened >= count)
 
-    async def make(self, name: str, **labels: str) -> None:
+    async def create(self, name: str, **labels: str) -> None:
         body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
         await self.api.create(NAMESPACES, body)
 
 
 @asynccontextmanager
-async def open_seen(mirror: Mirror[Namespace] | None = None, **options: Any) -> AsyncIterator[Seen]:
+async def open_watched(mirror: Mirror[Namespace] | None = None, **options: Any) -> AsyncIterator[Watched]:
     async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults, mirror or Mirror(Namespace.decode, keep_changes=True))
+        watched = Watched(lab.connect(), lab.faults, mirror or Mirror(Namespace.decode, keep_changes=True))
         async with trio.open_nursery() as nursery:
             start = functools.partial(watch, **options)
-            await nursery.start(start, seen.api, NAMESPACES, seen.mirror, seen.changed)
-            yield seen
+            await nursery.start(start, watched.api, NAMESPACES, watched.mirror, watched.changed)
+            yield watched
             nursery.cancel_scope.cancel()
-        seen.api.close()
+        watched.api.close()
 
 
 async def test_list_then_watch() -> None:
     began = monotonic()
-    async with open_seen() as seen:
-        assert seen.mirror.synced
-        assert {"default", "kube-system"} <= seen.mirror.objects.keys()
-        assert len(seen.states) == 1, "one call for the whole first list"
-        await seen.make("new")
-        await seen.has("new")
-        await seen.api.patch(NAMESPACES, "new", {"metadata": {"labels": {"a": "b"}}})
-        await until(lambda: seen.mirror.objects["new"].labels.get("a") == "b")
-        await seen.api.delete(NAMESPACES, "new")
-        await until(lambda: "new" not in seen.mirror.objects)
-        news = seen.mirror.take_change_times()
-        assert {"new", "default"} <= news.keys()
-        assert all(began <= received_at <= monotonic() for received_at in news.values())
-        assert seen.mirror.take_changes() == set()
+    async with open_watched() as watched:
+        assert watched.mirror.synced
+        assert {"default", "kube-system"} <= watched.mirror.objects.keys()
+        assert len(watched.states) == 1, "one call for the whole first list"
+        await watched.create("new")
+        await watched.until_has("new")
+        await watched.api.patch(NAMESPACES, "new", {"metadata": {"labels": {"a": "b"}}})
+        await until(lambda: watched.mirror.objects["new"].labels.get("a") == "b")
+        await watched.api.delete(NAMESPACES, "new")
+        await until(lambda: "new" not in watched.mirror.objects)
+        change_times = watched.mirror.take_change_times()
+        assert {"new", "default"} <= change_times.keys()
+        assert all(began <= received_at <= monotonic() for received_at in change_times.values())
+        assert watched.mirror.take_changes() == set()
 
 
 @on_virtual_clock
@@ -125,19 +132,19 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
 @on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
     labels = SelectedLabels()
-    async with open_seen(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as seen:
-        await seen.make("a", team="blue", zone="x")
-        await seen.has("a")
+    async with open_watched(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as watched:
+        await watched.create("a", team="blue", zone="x")
+        await watched.until_has("a")
         assert labels.need([])
-        assert dict(seen.mirror.objects["a"].labels) == {}
-        seen.mirror.take_changes()
+        assert dict(watched.mirror.objects["a"].labels) == {}
+        watched.mirror.take_changes()
         assert not labels.need(["team"]), "the objects must be read first"
         await until(lambda: labels.need(["team"]))
-        assert dict(seen.mirror.objects["a"].labels) == {"team": "blue"}
-        assert seen.mirror.take_changes() == {"a"}
-        await seen.make("b", team="red", zone="x")
-        await seen.has("b")
-        assert dict(seen.mirror.objects["b"].labels) == {"team": "red"}
+        assert dict(watched.mirror.objects["a"].labels) == {"team": "blue"}
+        assert watched.mirror.take_changes() == {"a"}
+        await watched.create("b", team="red", zone="x")
+        await watched.until_has("b")
+        assert dict(watched.mirror.objects["b"].labels) == {"team": "red"}
         assert not labels.need(["color"])
         await until(lambda: labels.need(["color"]))
 
@@ -145,22 +152,22 @@ async def test_labels_are_read_when_a_selector_needs_them() -> None:
 @on_virtual_clock
 async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
     """The local copy is compared with the new list.  So no object disappears for a moment."""
-    async with open_seen() as seen:
-        await seen.make("a")
-        await seen.make("b")
-        await seen.has("a", "b")
-        seen.states.clear()
-        seen.faults.set(FaultRule(verb="watch", status=503))  # while there is no watch
-        seen.faults.drop_watches()
-        await seen.api.delete(NAMESPACES, "a")
-        await seen.make("c")
-        seen.faults.forget_history()
-        seen.faults.set()
-        await seen.has("c")
-        await until(lambda: "a" not in seen.mirror.objects)
-        assert all("b" in state and "default" in state for state in seen.states)
-        assert seen.mirror.synced
-        assert seen.faults.counted["list namespaces"] >= 2
+    async with open_watched() as watched:
+        await watched.create("a")
+        await watched.create("b")
+        await watched.until_has("a", "b")
+        watched.states.clear()
+        watched.faults.set(FaultRule(verb="watch", status=503))  # while there is no watch
+        watched.faults.drop_watches()
+        await watched.api.delete(NAMESPACES, "a")
+        await watched.create("c")
+        watched.faults.forget_history()
+        watched.faults.set()
+        await watched.until_has("c")
+        await until(lambda: "a" not in watched.mirror.objects)
+        assert all("b" in state and "default" in state for state in watched.states)
+        assert watched.mirror.synced
+        assert watched.faults.counted["list namespaces"] >= 2
 
 
 @pytest.fixture
@@ -181,114 +188,118 @@ def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 @on_virtual_clock
 async def test_a_restored_database_is_read_again(is_reset: bool) -> None:
     async with open_embedded() as lab, trio.open_nursery() as nursery:
-        seen = Seen(lab.connect(), lab.faults)
+        watched = Watched(lab.connect(), lab.faults)
         await nursery.start(
-            functools.partial(watch, max_silence=10.0), seen.api, NAMESPACES, seen.mirror, seen.changed
+            functools.partial(watch, max_silence=10.0),
+            watched.api,
+            NAMESPACES,
+            watched.mirror,
+            watched.changed,
         )
         backup = lab.back_up()
         lab.store.revision += 1000
-        await seen.make("later")
-        await seen.has("later")
+        await watched.create("later")
+        await watched.until_has("later")
         lab.restore(backup)
         if is_reset:
             lab.faults.drop_watches()
-        await seen.make("new")
+        await watched.create("new")
         await trio.sleep(2 if is_reset else 12)
-        assert seen.mirror.objects.keys() & {"later", "new"} == {"new"}
-        await seen.make("later")
-        await seen.has("later")
-        assert seen.mirror.restores == 1
+        assert watched.mirror.objects.keys() & {"later", "new"} == {"new"}
+        await watched.create("later")
+        await watched.until_has("later")
+        assert watched.mirror.restores == 1
         nursery.cancel_scope.cancel()
 
 
 async def test_a_broken_watch_continues_from_its_version(listed: list[str]) -> None:
-    async with open_seen() as seen:
+    async with open_watched() as watched:
         for number in range(5):
-            seen.faults.drop_watches()
-            await seen.make(f"n{number}")
-        await seen.has(*(f"n{number}" for number in range(5)))
+            watched.faults.drop_watches()
+            await watched.create(f"n{number}")
+        await watched.until_has(*(f"n{number}" for number in range(5)))
         assert listed == [""], "nothing was listed again"
 
 
 async def test_a_restarted_watch_has_a_new_connection_and_misses_nothing() -> None:
-    async with open_seen() as seen:
+    async with open_watched() as watched:
         for number in range(5):
-            await seen.make(f"n{number}")
-            await seen.has(f"n{number}")
-            seen.api.restart_watches()
-            await seen.has_opened_watches(number + 2)
-        await seen.make("last")
-        await seen.has("last")
-        assert seen.faults.counted["watch namespaces"] == 6
-        assert seen.faults.counted["list namespaces"] == 1, "nothing was listed again"
+            await watched.create(f"n{number}")
+            await watched.until_has(f"n{number}")
+            watched.api.restart_watches()
+            await watched.has_opened_watches(number + 2)
+        await watched.create("last")
+        await watched.until_has("last")
+        assert watched.faults.counted["watch namespaces"] == 6
+        assert watched.faults.counted["list namespaces"] == 1, "nothing was listed again"
 
 
 @on_virtual_clock
 async def test_the_api_is_unavailable_at_the_start() -> None:
     async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults)
+        watched = Watched(lab.connect(), lab.faults)
         lab.faults.set(
             FaultRule(verb="list", status=503, times=2), FaultRule(verb="watch", status=500, times=2)
         )
         async with trio.open_nursery() as nursery:
             with trio.fail_after(PATIENCE):
-                await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
-            await seen.make("late")
-            await seen.has("late")
+                await nursery.start(watch, watched.api, NAMESPACES, watched.mirror, watched.changed)
+            await watched.create("late")
+            await watched.until_has("late")
             nursery.cancel_scope.cancel()
 
 
 @on_virtual_clock
 async def test_retry_after_is_respected() -> None:
     async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults)
+        watched = Watched(lab.connect(), lab.faults)
         lab.faults.set(FaultRule(verb="list", status=429, retry_after=7, times=1))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
+            nursery.start_soon(watch, watched.api, NAMESPACES, watched.mirror, watched.changed)
             await trio.sleep(7)
             assert lab.faults.counted["list namespaces"] == 1
             await trio.sleep(1)
-            assert seen.mirror.synced
+            assert watched.mirror.synced
             nursery.cancel_scope.cancel()
 
 
 @on_virtual_clock
 async def test_a_quiet_watch_is_opened_again_without_delay(listed: list[str]) -> None:
     """An API server sends no bookmarks if its etcd sends no progress notifications."""
-    async with open_seen(max_silence=10.0) as seen:
+    async with open_watched(max_silence=10.0) as watched:
         await trio.sleep(201)
-        assert seen.faults.counted["watch namespaces"] == 21
-        await seen.make("still-here")
-        await seen.has("still-here")
+        assert watched.faults.counted["watch namespaces"] == 21
+        await watched.create("still-here")
+        await watched.until_has("still-here")
         assert listed == [""]
 
 
 async def test_a_real_connection_without_data_is_opened_again(listed: list[str]) -> None:
-    async with open_seen(max_silence=0.05) as seen:
-        await until(lambda: seen.faults.counted.get("watch namespaces", 0) >= 3)
-        await seen.make("still-here")
-        await seen.has("still-here")
+    async with open_watched(max_silence=0.05) as watched:
+        await until(lambda: watched.faults.counted.get("watch namespaces", 0) >= 3)
+        await watched.create("still-here")
+        await watched.until_has("still-here")
         assert listed == [""]
 
 
 @on_virtual_clock
 async def test_connections_that_a_proxy_ends_never_add_up_to_a_long_delay() -> None:
     """A watch that was open for a while counts as a success, even if it has received no event."""
-    async with open_seen() as seen:
+    async with open_watched() as watched:
         for number in range(1, 12):
             await trio.sleep(2)
-            assert (seen.mirror.connected, seen.faults.counted["watch namespaces"]) == (True, number)
-            seen.faults.drop_watches()
+            assert (watched.mirror.connected, watched.faults.counted["watch namespaces"]) == (True, number)
+            watched.faults.drop_watches()
 
 
 async def test_a_watch_is_cancelled_at_once() -> None:
     """The watch's thread also ends, although it waits for data."""
     async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults)
+        watched = Watched(lab.connect(), lab.faults)
         async with trio.open_nursery() as nursery:
-            await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
-            await seen.make("a")
-            await seen.has("a")
+            await nursery.start(watch, watched.api, NAMESPACES, watched.mirror, watched.changed)
+            await watched.create("a")
+            await watched.until_has("a")
             assert is_watching()
             nursery.cancel_scope.cancel()
         await until(lambda: not is_watching())
@@ -306,41 +317,30 @@ async def test_a_malformed_object_keeps_its_last_good_state() -> None:
             raise DecodeError("it is bad")
         return found
 
-    async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults, Mirror(decode, keep_changes=True))
-        async with trio.open_nursery() as nursery:
-            await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
-            await seen.make("x", good="yes")
-            await seen.has("x")
-            await seen.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": "yes"}}})
-            await until(lambda: "x" in seen.mirror.errors)
-            assert seen.mirror.objects["x"].labels["good"] == "yes"
-            assert dict(seen.mirror.errors) == {"x": "it is bad"}
-            await seen.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": None}}})
-            await until(lambda: not seen.mirror.errors)
-            nursery.cancel_scope.cancel()
+    async with open_watched(Mirror(decode, keep_changes=True)) as watched:
+        await watched.create("x", good="yes")
+        await watched.until_has("x")
+        await watched.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": "yes"}}})
+        await until(lambda: "x" in watched.mirror.errors)
+        assert watched.mirror.objects["x"].labels["good"] == "yes"
+        assert dict(watched.mirror.errors) == {"x": "it is bad"}
+        await watched.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": None}}})
+        await until(lambda: not watched.mirror.errors)
 
 
 @on_virtual_clock
 async def test_selectors_reach_the_api() -> None:
     async with open_embedded() as lab:
-        seen = Seen(lab.connect(), lab.faults)
-        await seen.make("in", pick="me")
-        await seen.make("out")
+        watched = Watched(lab.connect(), lab.faults)
+        await watched.create("in", pick="me")
+        await watched.create("out")
         async with trio.open_nursery() as nursery:
-            start = lambda task_status: watch(  # noqa: E731
-                seen.api,
-                NAMESPACES,
-                seen.mirror,
-                seen.changed,
-                label_selector="pick=me",
-                task_status=task_status,
-            )
-            await nursery.start(start)
-            assert seen.mirror.objects.keys() == {"in"}
-            await seen.make("too", pick="me")
-            await seen.has("too")
-            assert seen.mirror.objects.keys() == {"in", "too"}
+            start = functools.partial(watch, label_selector="pick=me")
+            await nursery.start(start, watched.api, NAMESPACES, watched.mirror, watched.changed)
+            assert watched.mirror.objects.keys() == {"in"}
+            await watched.create("too", pick="me")
+            await watched.until_has("too")
+            assert watched.mirror.objects.keys() == {"in", "too"}
             nursery.cancel_scope.cancel()
 
 
@@ -359,7 +359,7 @@ def test_applying_the_same_state_again_is_no_change() -> None:
     assert mirror.apply(Change("a", None, "broken"))
     assert not mirror.apply(Change("a", None, "broken"))
     assert mirror.objects["a"].labels == {"x": "y"}
-    assert mirror.apply(Change("a", namespace("a", x="y"))), "the error is gone: that is news"
+    assert mirror.apply(Change("a", namespace("a", x="y"))), "the error is gone: that is a change"
     assert mirror.apply(Change("a", None))
     assert not mirror.apply(Change("a", None))
     with pytest.raises(RuntimeError):

@@ -1,4 +1,8 @@
-"""The packet filter: it passes frames about VIPs and few others."""
+"""Tests that the classic BPF filter of the packet sockets passes frames about VIPs, and few others.
+
+To stay short, the filter compares only the last 32 bits of an address with a few ranges, which consist of
+*blocks* of 8 addresses.  `lan` connects network namespaces by a bridge.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +34,13 @@ OURS6 = ["2001:db8::1", "fe80::ffff:ffff"]
 @given(st.sets(st.integers(0, 2**29 - 1), max_size=100))
 def test_few_separate_ranges_cover_all_blocks(blocks: set[int]) -> None:
     ranges = bpf.ranges(blocks)
-    assert all(any(a <= n * bpf.BLOCK and n * bpf.BLOCK + 7 <= z for a, z in ranges) for n in blocks)
-    assert all(a // bpf.BLOCK in blocks and z // bpf.BLOCK in blocks for a, z in ranges), (
+    assert all(
+        any(first <= n * bpf.BLOCK and n * bpf.BLOCK + 7 <= last for first, last in ranges) for n in blocks
+    )
+    assert all(first // bpf.BLOCK in blocks and last // bpf.BLOCK in blocks for first, last in ranges), (
         "no wider than needed"
     )
-    assert all(z + 1 < a for (_, z), (a, _) in itertools.pairwise(ranges))
+    assert all(last + 1 < first for (_, last), (first, _) in itertools.pairwise(ranges))
     apart = sum(n - 1 not in blocks for n in blocks)
     assert len(ranges) == min(apart, bpf.MAX_RANGES)
 
@@ -56,7 +62,7 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     narrow4 = bpf.ranges({bpf.block(pack(text)) for text in OURS4})
     ranges6 = bpf.ranges({bpf.block(pack(text)) for text in OURS6})
 
-    def question(target: str, sender: str = "10.9.9.9", op: int = 1) -> bytes:
+    def arp_frame(target: str, sender: str = "10.9.9.9", op: int = 1) -> bytes:
         return bytes(Ether(src=SENDER_MAC, dst="ff:ff:ff:ff:ff:ff") / ARP(op=op, psrc=sender, pdst=target))
 
     def solicitation(target: str, source: str = "fe80::9") -> bytes:
@@ -78,19 +84,19 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
         )
 
     wanted4 = [
-        *(question(text) for text in OURS4),
-        question("10.9.9.8", sender="10.77.0.103", op=2),  # another host claims a VIP
-        question("192.0.2.1", sender="0.0.0.0"),  # a probe
+        *(arp_frame(text) for text in OURS4),
+        arp_frame("10.9.9.8", sender="10.77.0.103", op=2),  # another host claims a VIP
+        arp_frame("192.0.2.1", sender="0.0.0.0"),  # a probe
     ]
     foreign4 = [
-        question("0.0.0.0"),
-        question("10.77.0.90"),
-        question("10.77.0.112"),
-        question("192.0.2.8"),
-        question("192.0.2.1", op=3),
-        question("192.0.2.1")[:40],
+        arp_frame("0.0.0.0"),
+        arp_frame("10.77.0.90"),
+        arp_frame("10.77.0.112"),
+        arp_frame("192.0.2.8"),
+        arp_frame("192.0.2.1", op=3),
+        arp_frame("192.0.2.1")[:40],
     ]
-    probe_reply = question("0.0.0.0", op=2)  # from any host
+    probe_reply = arp_frame("0.0.0.0", op=2)  # from any host
     wanted6 = [kind(text) for text in OURS6 for kind in (solicitation, advertisement)]
     wanted6.append(solicitation("2001:db8::8", source="2001:db8::1"))
     foreign6 = [

@@ -16,7 +16,8 @@ def test_the_function_runs_in_another_process() -> None:
         return calls
 
     (pid,) = call_in_fork(compute)
-    assert (pid != os.getpid(), calls) == (True, [])
+    assert pid != os.getpid()
+    assert calls == []
 
 
 def test_a_thread_gets_a_result_that_is_larger_than_a_pipe() -> None:

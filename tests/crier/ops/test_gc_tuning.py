@@ -1,3 +1,5 @@
+"""Tests the tuning of Python's garbage collector, which keeps its pauses short."""
+
 from __future__ import annotations
 
 import gc
@@ -12,7 +14,7 @@ from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
 
 
 @pytest.fixture(autouse=True)
-def _undone() -> Iterator[None]:
+def restore_collector() -> Iterator[None]:
     before = list(gc.callbacks)
     gc.unfreeze()
     yield
@@ -21,29 +23,29 @@ def _undone() -> Iterator[None]:
 
 
 def test_a_slow_collection_freezes_the_objects_that_survive_it() -> None:
-    note = freeze_after_slow_collections(limit=0.0)
+    callback = freeze_after_slow_collections(limit=0.0)
     kept = [[number] for number in range(1000)]
     gc.collect()
     assert gc.get_freeze_count() > len(kept)
-    gc.callbacks.remove(note)
+    gc.callbacks.remove(callback)
     gc.unfreeze()
     freeze_after_slow_collections(limit=60.0)
     gc.collect()
     assert gc.get_freeze_count() == 0
 
 
-class Knot:
+class Cycle:
     def __init__(self) -> None:
         self.self = self
 
 
 async def test_a_cycle_is_freed_at_the_next_interval(autojump_clock: trio.testing.MockClock) -> None:
     gc.collect(1)  # what is left of it counts as new
-    knot = weakref.ref(Knot())
+    cycle = weakref.ref(Cycle())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(collect_regularly, 2.0)
         await trio.sleep(3.0)
-        assert knot() is None
+        assert cycle() is None
         nursery.cancel_scope.cancel()
 
 

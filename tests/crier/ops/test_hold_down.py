@@ -1,4 +1,4 @@
-"""Tests the damping of results that flap."""
+"""Tests `HoldDown`: after repeated failures, a result counts as good only when it has lasted for a while."""
 
 from __future__ import annotations
 

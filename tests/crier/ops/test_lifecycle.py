@@ -1,3 +1,5 @@
+"""Tests that each signal that should end a program calls its stop function."""
+
 from __future__ import annotations
 
 import os

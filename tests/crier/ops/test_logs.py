@@ -1,3 +1,5 @@
+"""Tests the JSON log: MetalLB's fields, no secrets, bounded lines, and a full or closed pipe."""
+
 from __future__ import annotations
 
 import fcntl

@@ -1,3 +1,5 @@
+"""Tests the metrics in Prometheus's text format.  A metric's arguments are name, help and label names."""
+
 from __future__ import annotations
 
 import re

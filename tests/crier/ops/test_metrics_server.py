@@ -1,3 +1,8 @@
+"""Tests the HTTPS server of the metrics: bearer tokens, which the API reviews, and the TLS settings.
+
+`Reviewer.review` returns None if the request may pass, and otherwise the response that refuses it.
+"""
+
 from __future__ import annotations
 
 import datetime
@@ -35,7 +40,7 @@ ROUTES = {"/metrics": lambda: Response.text("a 1\n")}
 
 
 class FakeApi(Api):
-    """An API that accepts the tokens "good" and "poor". Only the user of "good" may read metrics."""
+    """An API that knows the tokens "good" and "unauthorized".  Only the first may read metrics."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -56,7 +61,7 @@ class FakeApi(Api):
             raise unavailable("away")
         spec = body["spec"]
         if resource is TOKEN_REVIEWS:
-            known = spec["token"] in ("good", "poor")
+            known = spec["token"] in ("good", "unauthorized")
             user = {"username": f"{spec['token']}-user", "groups": ["g"]} if known else {}
             return json.dumps({"status": {"authenticated": known, "user": user}}).encode()
         allowed = spec["user"] == "good-user" and spec["nonResourceAttributes"] == {
@@ -66,7 +71,7 @@ class FakeApi(Api):
         return json.dumps({"status": {"allowed": allowed}}).encode()
 
 
-def asking(token: str | None, client: str = "192.0.2.1") -> Request:
+def request_with(token: str | None, client: str = "192.0.2.1") -> Request:
     return Request("GET", "/metrics", {} if token is None else {"authorization": token}, client=client)
 
 
@@ -78,13 +83,13 @@ def asking(token: str | None, client: str = "192.0.2.1") -> Request:
         ("Basic Zm9v", 401),
         ("Bearer ", 401),
         ("Bearer bad", 401),
-        ("Bearer poor", 403),
+        ("Bearer unauthorized", 403),
         ("Bearer good", None),
         ("bearer  good", None),
     ],
 )
 async def test_accepted_and_refused_tokens(header: str | None, status: int | None) -> None:
-    answer = await Reviewer(FakeApi()).review(asking(header))
+    answer = await Reviewer(FakeApi()).review(request_with(header))
     assert (answer.status if answer else None) == status
 
 
@@ -92,10 +97,10 @@ async def test_answers_of_the_api_are_cached(autojump_clock: trio.testing.MockCl
     api = FakeApi()
     reviewer = Reviewer(api)
     for _ in range(5):
-        assert await reviewer.review(asking("Bearer good")) is None
+        assert await reviewer.review(request_with("Bearer good")) is None
     assert api.asked == ["TokenReview", "SubjectAccessReview"]
     await trio.sleep(metrics_server.DECISION_LIFETIME + 1)
-    await reviewer.review(asking("Bearer good"))
+    await reviewer.review(request_with("Bearer good"))
     assert len(api.asked) == 4
 
 
@@ -103,17 +108,17 @@ async def test_requests_are_refused_while_the_api_is_unavailable() -> None:
     api = FakeApi()
     api.away = True
     reviewer = Reviewer(api)
-    answer = await reviewer.review(asking("Bearer good"))
+    answer = await reviewer.review(request_with("Bearer good"))
     assert answer is not None
     assert answer.status == 503
     api.away = False
-    assert await reviewer.review(asking("Bearer good")) is None
+    assert await reviewer.review(request_with("Bearer good")) is None
 
 
 async def test_the_cache_is_limited() -> None:
     reviewer = Reviewer(FakeApi())
     for number in range(metrics_server.MAX_REMEMBERED + 50):
-        await reviewer.review(asking(f"Bearer {number}", f"client {number}"))
+        await reviewer.review(request_with(f"Bearer {number}", f"client {number}"))
     assert len(reviewer._decisions) == metrics_server.MAX_REMEMBERED
 
 
@@ -122,7 +127,7 @@ async def test_bad_tokens_cannot_flood_the_api(autojump_clock: trio.testing.Mock
     reviewer = Reviewer(api)
 
     async def guess(number: int) -> None:
-        answer = await reviewer.review(asking(f"Bearer {number}"))
+        answer = await reviewer.review(request_with(f"Bearer {number}"))
         assert answer is not None
         assert answer.status in (401, 429)
 
@@ -130,16 +135,16 @@ async def test_bad_tokens_cannot_flood_the_api(autojump_clock: trio.testing.Mock
         for number in range(2000):
             nursery.start_soon(guess, number)
     assert len(api.asked) == metrics_server.MAX_REFUSALS
-    assert await reviewer.review(asking("Bearer good", "192.0.2.2")) is None, "others are still served"
+    assert await reviewer.review(request_with("Bearer good", "192.0.2.2")) is None, "others are still served"
     await trio.sleep(metrics_server.REFUSAL_INTERVAL)
-    assert await reviewer.review(asking("Bearer good")) is None
+    assert await reviewer.review(request_with("Bearer good")) is None
 
 
 async def test_good_tokens_have_no_limit() -> None:
     reviewer = Reviewer(FakeApi())
     for number in range(3 * metrics_server.MAX_REFUSALS):
         reviewer._decisions.clear()
-        assert await reviewer.review(asking("Bearer good")) is None, number
+        assert await reviewer.review(request_with("Bearer good")) is None, number
 
 
 async def fetch(port: int, token: str, version: ssl.TLSVersion | None = None) -> tuple[bytes, bytes]:
@@ -163,12 +168,12 @@ async def test_serving_with_a_self_signed_certificate(nursery: trio.Nursery) -> 
     start = partial(metrics_server.serve, ROUTES, 0, Tls(name="iris1"), FakeApi(), host="127.0.0.1")
     port: int = await nursery.start(start)
     assert (await fetch(port, "good"))[0].endswith(b"\r\n\r\na 1\n")
-    assert b" 403 " in (await fetch(port, "poor"))[0]
+    assert b" 403 " in (await fetch(port, "unauthorized"))[0]
     with pytest.raises(trio.BrokenResourceError):
         await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
 
 
-def put(directory: Path, name: str) -> None:
+def write_certificate(directory: Path, name: str) -> None:
     pem = selfsigned.make(name, datetime.datetime.now(datetime.UTC))
     (directory / "tls.key").write_bytes(pem)
     (directory / "tls.crt").write_bytes(pem[pem.index(b"-----BEGIN CERT") :])
@@ -178,14 +183,14 @@ async def test_a_changed_certificate_is_loaded(
     nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(metrics_server, "RELOAD_INTERVAL", 0.01)
-    put(tmp_path, "one")
+    write_certificate(tmp_path, "one")
     tls = Tls(min_version="VersionTLS12", directory=str(tmp_path))
     port: int = await nursery.start(
         partial(metrics_server.serve, ROUTES, 0, tls, FakeApi(), host="127.0.0.1")
     )
     _, before = await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
     (tmp_path / "tls.crt").write_text("half written")
-    put(tmp_path, "two")
+    write_certificate(tmp_path, "two")
     await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
 
 

@@ -1,3 +1,5 @@
+"""Tests the metrics of a process's CPU time, memory and open files, which come from /proc."""
+
 from __future__ import annotations
 
 import gc

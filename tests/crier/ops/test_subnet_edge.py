@@ -1,3 +1,5 @@
+"""Tests the explanation for an address that no host can have, such as a subnet's broadcast address."""
+
 from __future__ import annotations
 
 from ipaddress import ip_address, ip_network

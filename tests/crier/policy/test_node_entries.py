@@ -1,4 +1,9 @@
-"""Tests which own addresses of nodes a pool may offer, and on which ports."""
+"""Tests which own addresses of nodes a pool may offer, and on which ports.
+
+A *node entry* is a pool entry that is exactly a node's address.  The node's speaker reports its gossip port,
+listening ports and gateways in its Lease (`NodeFacts`).  `obstacle` returns why a new Service with some ports
+may not use the address; "" if it may.
+"""
 
 from __future__ import annotations
 

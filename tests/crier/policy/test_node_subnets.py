@@ -1,4 +1,4 @@
-"""Tests whose published subnets count."""
+"""Tests for which nodes the subnets in their speakers' ConfigurationStates are used."""
 
 from __future__ import annotations
 

@@ -59,13 +59,13 @@ def workload(*arguments, component="speaker", tag="v0.16.1", env=(), container=N
     return decode_workload(json.dumps(document).encode())
 
 
-def metallb_workloads(*arguments, tag="v0.16.1", env=(), container=None, pod=None, **metadata):
+def metallb(*arguments, tag="v0.16.1", env=(), container=None, pod=None, **metadata):
     """Return both workloads.  Only the speaker has own settings."""
     speaker = workload(*arguments, tag=tag, env=env, container=container, pod=pod, **metadata)
     return {"controller": workload(component="controller", tag=tag, **metadata), "speaker": speaker}
 
 
-def installed_object(kind, name, namespace=SYSTEM, **annotations):
+def owned_object(kind, name, namespace=SYSTEM, **annotations):
     return Member(kind, Metadata(name, namespace, annotations=annotations))
 
 
@@ -79,7 +79,7 @@ def preflight(*services, running=None, crd=None, members=(), instances=None, rel
         ConfigObjects(**usual | objects),
         {each.key: each for each in services},
         {},
-        metallb_workloads() if running is None else running,
+        metallb() if running is None else running,
         crd,
         surroundings,
         {},

@@ -1,4 +1,8 @@
-"""`crier check` finds each mistake at its line, and accepts what is right."""
+"""Tests that `crier check` finds each mistake in a manifest at its line, and accepts what is right.
+
+The helpers return YAML documents of five lines: `---`, apiVersion, kind, metadata and spec.  So line 10 is
+the spec of the second one.  A row of a table has the text, the line, and a part of the message.
+"""
 
 from __future__ import annotations
 
@@ -18,29 +22,29 @@ from crier_cli.main import main
 ROOT = Path(__file__).parents[3]
 
 
-def ours(kind: str, spec: str, meta: str = "name: one", version: str = "metallb.io/v1beta1") -> str:
+def manifest(kind: str, spec: str, meta: str = "name: one", version: str = "metallb.io/v1beta1") -> str:
     """Return five lines; the fifth is the spec."""
     return f"---\napiVersion: {version}\nkind: {kind}\nmetadata: {{{meta}}}\nspec: {{{spec}}}\n"
 
 
 def service(name: str, spec: str = "", meta: str = "") -> str:
-    return ours(
+    return manifest(
         "Service", f"type: LoadBalancer, ports: [{{port: 80}}], {spec}", f"name: {name}, {meta}", "v1"
     )
 
 
 def peer(spec: str, version: str = "v1beta2") -> str:
     spec = f"myASN: 1, peerASN: 2, peerAddress: 192.0.2.254, {spec}"
-    return ours("BGPPeer", spec, version=f"metallb.io/{version}")
+    return manifest("BGPPeer", spec, version=f"metallb.io/{version}")
 
 
-def sender(name: str = "mail", annotations: str = "crier.dev/egress: 'true'", meta: str = "") -> str:
+def egress(name: str = "mail", annotations: str = "crier.dev/egress: 'true'", meta: str = "") -> str:
     return service(name, "selector: {app: mail, tier: out}", f"annotations: {{{annotations}}}, {meta}")
 
 
 def workload(spec: str = "", labels: str = "app: mail, tier: out, more: x", kind: str = "Deployment") -> str:
     template = f"template: {{metadata: {{labels: {{{labels}}}}}, spec: {{{spec}}}}}"
-    return ours(
+    return manifest(
         kind, f"jobTemplate: {{spec: {{{template}}}}}" if kind == "CronJob" else template, version="a/v1"
     )
 
@@ -51,46 +55,46 @@ def check(text: str | bytes) -> list[Finding]:
     return checker.finish()
 
 
-POOL = ours("IPAddressPool", "addresses: [192.0.2.0/28]", "name: lan")
-TYPO = ours("L2Advertisement", "ipAddressPools: [lna]")
-ONE = "loadBalancerIP: 192.0.2.1"
-SHOP = ours("IPAddressPool", "addresses: [192.0.2.0/28], serviceAllocation: {namespaces: [shop]}")
-BOMB = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * 10}]\n" for n in range(9))
-CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in range(200))
+POOL = manifest("IPAddressPool", "addresses: [192.0.2.0/28]", "name: lan")
+TYPO = manifest("L2Advertisement", "ipAddressPools: [lna]")
+REQUESTS_IP = "loadBalancerIP: 192.0.2.1"
+SHOP = manifest("IPAddressPool", "addresses: [192.0.2.0/28], serviceAllocation: {namespaces: [shop]}")
+ALIAS_BOMB = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * 10}]\n" for n in range(9))
+ALIAS_CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in range(200))
 OLD_CONFIG_MAP = (
     "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: config}\ndata: {config: 'address-pools: []'}\n"
 )
 MISTAKES = [
-    (POOL + ours("IPAddressPool", "addresses: [192.0.2.8/29]", "name: a"), 10, "here or at f:3"),
+    (POOL + manifest("IPAddressPool", "addresses: [192.0.2.8/29]", "name: a"), 10, "here or at f:3"),
     (POOL + TYPO, 10, "no IPAddressPool 'lna'"),
-    (peer("") + ours("BGPAdvertisement", "peers: [two]"), 10, "no BGPPeer"),
-    (ours("Community", "") + ours("BGPAdvertisement", "communities: [x]"), 10, "no Community"),
+    (peer("") + manifest("BGPAdvertisement", "peers: [two]"), 10, "no BGPPeer"),
+    (manifest("Community", "") + manifest("BGPAdvertisement", "communities: [x]"), 10, "no Community"),
     (
-        POOL + ours("BGPAdvertisement", "") + ours("BGPAdvertisement", "localPref: 5", "name: b"),
+        POOL + manifest("BGPAdvertisement", "") + manifest("BGPAdvertisement", "localPref: 5", "name: b"),
         15,
         "one has",
     ),
-    (ours("L2Advertisement", "", "name: a, namespace: default"), 4, "reads only metallb-system"),
-    (ours("L2Advertisement", "", "name: 'A: b'"), 4, "name is invalid"),
-    (ours("L2Advertisement", "", ""), 4, "name is missing"),
-    (ours("L2Advertisement", "ipAddressPool: [a]"), 5, "write ipAddressPools"),
-    (ours("L2Advertisement", "nodeSelectors: [{role: edge}]"), 5, "nodeSelectors[0].role"),
-    (ours("L2Advertisement", "nodeSelectors: [{matchLabels: {a: yes}}]"), 5, "in quotes"),
-    (ours("L2Advertisement", "interfaces: [a], interfaces: [b]"), 5, "twice"),
-    (ours("L2Advertisement", "", version="metallb.io/v1"), 2, "write metallb.io/v1beta1"),
-    (ours("AddressPool", ""), 3, "IPAddressPool"),
+    (manifest("L2Advertisement", "", "name: a, namespace: default"), 4, "reads only metallb-system"),
+    (manifest("L2Advertisement", "", "name: 'A: b'"), 4, "name is invalid"),
+    (manifest("L2Advertisement", "", ""), 4, "name is missing"),
+    (manifest("L2Advertisement", "ipAddressPool: [a]"), 5, "write ipAddressPools"),
+    (manifest("L2Advertisement", "nodeSelectors: [{role: edge}]"), 5, "nodeSelectors[0].role"),
+    (manifest("L2Advertisement", "nodeSelectors: [{matchLabels: {a: yes}}]"), 5, "in quotes"),
+    (manifest("L2Advertisement", "interfaces: [a], interfaces: [b]"), 5, "twice"),
+    (manifest("L2Advertisement", "", version="metallb.io/v1"), 2, "write metallb.io/v1beta1"),
+    (manifest("AddressPool", ""), 3, "IPAddressPool"),
     (POOL + TYPO.removeprefix("---\n"), 6, "---"),
     (POOL + POOL, 9, "f:3 defines the same"),
     (peer("vrf: red", "v1beta1"), 5, "use metallb.io/v1beta2"),
-    (peer("passwordSecret: {name: one}") + ours("Secret", "", version="v1"), 5, "basic-auth"),
+    (peer("passwordSecret: {name: one}") + manifest("Secret", "", version="v1"), 5, "basic-auth"),
     (peer("password:hunter2"), 5, "write password"),
     (peer("password: *hunter2"), 5, "quotes"),
     (peer("password: [hunter2]"), 5, "expected `str`"),
     (POOL + service("a", "loadBalancerIP: 192.0.2.99"), 10, "no pool offers it"),
     (POOL + service("a", meta="annotations: {metallb.io/address-pool: x}"), 9, "unknown pool"),
-    (POOL + service("a", f"{ONE}, ipFamilies: [IPv6]"), 10, "ipFamily"),
-    (SHOP + service("a", ONE, "namespace: other"), 10, "not for namespace"),
-    (service("a", ONE) + service("b", ONE), 10, "in use by default/a"),
+    (POOL + service("a", f"{REQUESTS_IP}, ipFamilies: [IPv6]"), 10, "ipFamily"),
+    (SHOP + service("a", REQUESTS_IP, "namespace: other"), 10, "not for namespace"),
+    (service("a", REQUESTS_IP) + service("b", REQUESTS_IP), 10, "in use by default/a"),
     (service("a", "loadBalancerIP: 192.0.2"), 5, "must be an IP address"),
     (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),
     (
@@ -98,13 +102,13 @@ MISTAKES = [
         4,
         "move it to metadata.annotations",
     ),
-    (sender(annotations="crier.dev/egress: true"), 4, "put the value in quotes"),
-    (sender(annotations="crier.dev/egress: 'on'"), 4, 'write "true" or "false"'),
-    (sender(annotations="crier.dev/egress: "), 4, "is no switch"),
-    (sender(annotations="crier.dev/egress: 'true',\n crier.dev/egress-to: a.example"), 5, "is no network"),
-    (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: [192.0.2.1]"), 4, "one text"),
-    (sender(annotations="crier.dev/egress-to: 192.0.2.1"), 4, "no effect alone"),
-    (sender(annotations="", meta="labels: {crier.dev/egress: 'true'}"), 4, "as a label"),
+    (egress(annotations="crier.dev/egress: true"), 4, "put the value in quotes"),
+    (egress(annotations="crier.dev/egress: 'on'"), 4, 'write "true" or "false"'),
+    (egress(annotations="crier.dev/egress: "), 4, "is no switch"),
+    (egress(annotations="crier.dev/egress: 'true',\n crier.dev/egress-to: a.example"), 5, "is no network"),
+    (egress(annotations="crier.dev/egress: 'true', crier.dev/egress-to: [192.0.2.1]"), 4, "one text"),
+    (egress(annotations="crier.dev/egress-to: 192.0.2.1"), 4, "no effect alone"),
+    (egress(annotations="", meta="labels: {crier.dev/egress: 'true'}"), 4, "as a label"),
     ("a: 1\nb: {{ .Values.b }}\n", 2, "helm template"),
     ("a:\n\tb: 1\n", 2, "tabs"),
     ("a:\xa01\nb: 1\n", 2, "no-break"),
@@ -113,8 +117,8 @@ MISTAKES = [
     ("a: 1\nb: \x01\n", 2, "control character"),
     (b"a: 1\n# \xe4\n", 2, "UTF-8"),
     ("[" * 5000, 1, "levels"),
-    (BOMB, 7, "aliases"),
-    (CHAIN, 100, "aliases"),
+    (ALIAS_BOMB, 7, "aliases"),
+    (ALIAS_CHAIN, 100, "aliases"),
 ]
 
 
@@ -130,26 +134,26 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
     "text",
     [
         "---\n# Source: chart/empty.yaml\n---\n" + POOL + "---\n",
-        ours("BGPPeer", "peerIP: 192.0.2.1", version="projectcalico.org/v3"),
-        ours("BGPAdvertisement", "communities: [64512:10]"),
-        ours(
+        manifest("BGPPeer", "peerIP: 192.0.2.1", version="projectcalico.org/v3"),
+        manifest("BGPAdvertisement", "communities: [64512:10]"),
+        manifest(
             "L2Advertisement", "nodeSelectors: [&a {matchLabels: {day: 2024-01-01}}], <<: {interfaces: [a]}"
         ),
         peer("passwordSecret: {name: elsewhere, namespace: x}, disableMP: true"),
         peer("peerPort: 0", "v1beta1"),
-        sender() + workload("hostNetwork: false") + sender("b", "crier.dev/egress: 'false'"),
-        sender() + workload("hostNetwork: true", "app: mail"),
-        "".join(sender(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
+        egress() + workload("hostNetwork: false") + egress("b", "crier.dev/egress: 'false'"),
+        egress() + workload("hostNetwork: true", "app: mail"),
+        "".join(egress(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
         + workload(),
-        sender(meta="namespace: other") + sender() + workload(),
-        sender() + workload("hostNetwork: true", "app: [mail]") + ours("Pod", "", "labels: 1", "v1"),
+        egress(meta="namespace: other") + egress() + workload(),
+        egress() + workload("hostNetwork: true", "app: [mail]") + manifest("Pod", "", "labels: 1", "v1"),
         service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),
         SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
         + service("a", meta="labels: {metallb.io/address-pool: a}"),
-        service("a", ONE, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
+        service("a", REQUESTS_IP, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
         service("a", "loadBalancerIP: '2001:db8::1'"),
         POOL + service("a", "loadBalancerIP: 203.0.113.1, loadBalancerClass: other"),
-        POOL + service("a", meta="annotations: {metallb.io/address-pool: lan}") + service("b", ONE),
+        POOL + service("a", meta="annotations: {metallb.io/address-pool: lan}") + service("b", REQUESTS_IP),
     ],
     ids=lambda _: "",
 )
@@ -158,7 +162,9 @@ def test_what_is_right_is_accepted(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", [TYPO, SHOP + service("a", ONE), service("a") * 2], ids=["pools", "namespace", "same name"]
+    "text",
+    [TYPO, SHOP + service("a", REQUESTS_IP), service("a") * 2],
+    ids=["pools", "namespace", "same name"],
 )
 def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
     assert [finding.severity for finding in check(text)] == ["warning"]
@@ -176,17 +182,21 @@ def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
         (service("a", meta="annotations: {metallb.io/allow-shared-ip: '${KEY}'}"), 4, "${KEY}"),
         (service("a", meta="annotations: {metallb.io/address-pool: '${POOL}'}"), 4, "the variable"),
         (service("a", "externalIPs: ['${IP}']"), 5, "spec.externalIPs[0]: nothing has replaced"),
-        (sender(annotations="crier.dev/egres: 'true'"), 4, 'did you mean "crier.dev/egress"'),
-        (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: '${TO}'"), 4, "the variable"),
+        (egress(annotations="crier.dev/egres: 'true'"), 4, 'did you mean "crier.dev/egress"'),
+        (egress(annotations="crier.dev/egress: 'true', crier.dev/egress-to: '${TO}'"), 4, "the variable"),
         (service("a", meta="annotations: {crier.dev/egress: 'true'}"), 4, "needs it to find the pods"),
-        (sender().replace("LoadBalancer", "NodePort"), 4, "is not LoadBalancer"),
-        (sender() + workload("\n hostNetwork: true"), 11, "not from that of Service mail"),
-        (workload("hostNetwork: true", kind="CronJob") + sender(), 5, "remove hostNetwork"),
-        (sender() + sender("b") + workload(), 15, "the Services b, mail have crier.dev/egress"),
+        (egress().replace("LoadBalancer", "NodePort"), 4, "is not LoadBalancer"),
+        (egress() + workload("\n hostNetwork: true"), 11, "not from that of Service mail"),
+        (workload("hostNetwork: true", kind="CronJob") + egress(), 5, "remove hostNetwork"),
+        (egress() + egress("b") + workload(), 15, "the Services b, mail have crier.dev/egress"),
         (peer("password: 'hunter2${X}'"), 5, "spec.password: nothing has replaced"),
-        (ours("Service", "", "name: a, annotations: {crier.dev/node: n}", "v1"), 4, "is not LoadBalancer"),
         (
-            ours(
+            manifest("Service", "", "name: a, annotations: {crier.dev/node: n}", "v1"),
+            4,
+            "is not LoadBalancer",
+        ),
+        (
+            manifest(
                 "Deployment",
                 "template: {metadata: {annotations: {metallb.io/address-pool: a}}}",
                 version="apps/v1",
@@ -222,7 +232,9 @@ def test_input_without_effect_gets_a_warning(text: str, line: int, words: str) -
 )
 def test_each_annotation_of_another_load_balancer_gets_a_warning(key: str, is_foreign: bool) -> None:
     findings = check(service("a", meta=f"annotations: {{{key}: x}}"))
-    assert [f'"{key}" is for another load balancer' in each.cause for each in findings] == [True] * is_foreign
+    assert [f'"{key}" is for another load balancer' in each.cause for each in findings] == (
+        [True] if is_foreign else []
+    )
 
 
 @pytest.mark.parametrize(
@@ -238,7 +250,7 @@ def test_each_annotation_of_another_load_balancer_gets_a_warning(key: str, is_fo
     ],
 )
 def test_a_misspelled_kind_is_not_skipped_silently(version: str, kind: str, meant: list[str]) -> None:
-    assert [each.fix.split()[-1] for each in check(ours(kind, "", version=version))] == meant
+    assert [each.fix.split()[-1] for each in check(manifest(kind, "", version=version))] == meant
 
 
 def test_each_form_of_a_file_gives_the_same_finding() -> None:
@@ -283,7 +295,9 @@ def test_every_field_of_the_crds_is_known() -> None:
             # Some decoders refuse null.
             text = json.dumps(spec).replace("[null]", "[]").replace('"weight": null', '"weight": 1')
             text = re.sub(r'("(?:key|operator|name|value)": )null', r'\1"a"', text)
-            findings = check(ours(crd["names"]["kind"], text[1:-1], version=f"metallb.io/{version['name']}"))
+            findings = check(
+                manifest(crd["names"]["kind"], text[1:-1], version=f"metallb.io/{version['name']}")
+            )
             assert [each for each in findings if re.search("no such|expected `", each.cause)] == []
 
 
@@ -340,7 +354,7 @@ SPECS = {
 def annotated(kind: str, key: str, value: str = "x", field: str = "annotations") -> list[str]:
     """Return the findings about the metadata of an object, each with its fix."""
     version, spec = SPECS[kind]
-    findings = check(ours(kind, spec, f"name: a, {field}: {{{key}: '{value}'}}", version))
+    findings = check(manifest(kind, spec, f"name: a, {field}: {{{key}: '{value}'}}", version))
     return [f"{each.cause} {each.fix}" for each in findings if each.line == 4]
 
 
@@ -374,25 +388,27 @@ def test_each_annotation_is_known_on_each_kind(name: str) -> None:
     ],
 )
 def test_an_annotation_without_effect_is_named(kind: str, key: str, value: str, has_effect: bool) -> None:
-    assert len(annotated(kind, key, value)) == (not has_effect)
+    assert len(annotated(kind, key, value)) == (0 if has_effect else 1)
 
 
 def test_a_request_for_a_lease_needs_a_pool_with_dhcp() -> None:
     web = service("web", "loadBalancerIP: 0.0.0.0")
-    advertisement = ours("L2Advertisement", "")
+    advertisement = manifest("L2Advertisement", "")
     assert not check(web)
-    assert not check(ours("IPAddressPool", "addresses: [0.0.0.0/32]") + advertisement + web)
+    assert not check(manifest("IPAddressPool", "addresses: [0.0.0.0/32]") + advertisement + web)
     (finding,) = check(POOL + advertisement + web)
     assert "by DHCP, which no pool uses" in finding.cause
 
 
 def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
-    node = ours("Node", "", version="v1") + "status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}\n"
-    files = node + ours("IPAddressPool", "addresses: [192.0.2.1/32]") + ours("L2Advertisement", "")
-    assert not check(files + service("web", ONE))
-    (finding,) = check(files + service("git", ONE).replace("port: 80", "port: 22"))
+    node = (
+        manifest("Node", "", version="v1") + "status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}\n"
+    )
+    files = node + manifest("IPAddressPool", "addresses: [192.0.2.1/32]") + manifest("L2Advertisement", "")
+    assert not check(files + service("web", REQUESTS_IP))
+    (finding,) = check(files + service("git", REQUESTS_IP).replace("port: 80", "port: 22"))
     assert "needs port TCP/22 for SSH" in finding.cause
-    (finding,) = check(files + service("web", ONE, "annotations: {crier.dev/node: other}"))
+    (finding,) = check(files + service("web", REQUESTS_IP, "annotations: {crier.dev/node: other}"))
     assert "192.0.2.1 is the own address of node" in finding.cause
 
 
@@ -414,9 +430,9 @@ def test_a_pool_entry_that_is_a_node_protects_its_ports() -> None:
 def test_egress_destinations_that_match_no_packet_are_named(annotations: str, spec: str, words: str) -> None:
     meta = f"annotations: {{crier.dev/egress: 'true', {annotations}}}"
     findings = check(
-        POOL + ours("L2Advertisement", "") + service("mail", f"selector: {{a: b}}, {spec}", meta)
+        POOL + manifest("L2Advertisement", "") + service("mail", f"selector: {{a: b}}, {spec}", meta)
     )
-    assert [words in each.cause for each in findings] == [True] * bool(words)
+    assert [words in each.cause for each in findings] == ([True] if words else [])
 
 
 @pytest.mark.parametrize(
@@ -430,7 +446,7 @@ def test_egress_destinations_that_match_no_packet_are_named(annotations: str, sp
 )
 def test_failover_by_gossip_without_effect(value: str, mode: str, words: str) -> None:
     meta = f"name: one, annotations: {{crier.dev/gossip-failover: '{value}'}}"
-    router = ours("BGPPeer", "myASN: 1, peerASN: 2, peerAddress: 192.0.2.254", meta, "metallb.io/v1beta2")
+    router = manifest("BGPPeer", "myASN: 1, peerASN: 2, peerAddress: 192.0.2.254", meta, "metallb.io/v1beta2")
     speakers = workload(
         f"containers: [{{env: [{{name: METALLB_BGP_TYPE, value: {mode}}}]}}]", kind="DaemonSet"
     )

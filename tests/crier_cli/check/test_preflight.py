@@ -1,4 +1,11 @@
-"""Tests `crier check --cluster`.  tests/e2e/differential compares it with real programs."""
+"""Tests `crier check --cluster`, which predicts what a migration from MetalLB changes, and prints its steps.
+
+`preflight(*services)` judges a cluster with the nodes n1 and n2, the pool `LAN` (192.0.2.1 to .9) and a stock
+MetalLB 0.16.1.  `metallb(*flags, ...)` builds its workloads with other settings of the speaker; the
+annotations `HELM` mark a Helm release.  `members` are the objects of that installation, `instances` those of
+its CRDs, and `written_file` is the values or kustomization file that the steps write. tests/e2e/differential
+compares the predictions with real programs.
+"""
 
 import json
 import shlex
@@ -24,9 +31,9 @@ from tests.crier_cli.check.preflight_builders import (
     LAN,
     SYSTEM,
     errors,
-    installed_object,
-    metallb_workloads,
+    metallb,
     node,
+    owned_object,
     preflight,
     printed_steps,
     service,
@@ -107,9 +114,7 @@ def test_a_stock_installation_keeps_its_nodes_and_sessions():
 
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
-    result = preflight(
-        WEB, running=metallb_workloads(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),)
-    )
+    result = preflight(WEB, running=metallb(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
     (error,) = errors(result)
     assert EXCLUDE_LABEL in error
     assert result.announcements[0].after.layer2 == ("n1",)
@@ -120,21 +125,19 @@ def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
 
 
 def test_a_newer_metallb_reads_the_exclude_label_already():
-    result = preflight(
-        WEB, running=metallb_workloads(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2"))
-    )
+    result = preflight(WEB, running=metallb(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2")))
     assert (result.findings, result.announcements[0].before.layer2) == ((), ("n2",))
     assert "exclude" not in printed_steps(result)
 
 
 def test_the_charts_value_for_the_exclude_label_needs_no_addition():
-    running = metallb_workloads("--ignore-exclude-lb", annotations=HELM)
+    running = metallb("--ignore-exclude-lb", annotations=HELM)
     result = preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),))
     assert (result.findings, result.announcements[0].after.layer2) == ((), ("n1",))
 
 
 def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
-    running = metallb_workloads(tag="latest")
+    running = metallb(tag="latest")
     assert errors(preflight(WEB, running=running)) == []
     assert "unknown" in errors(preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),)))[0]
 
@@ -143,7 +146,7 @@ def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
     ("cluster", "words"),
     [
         (
-            {"running": metallb_workloads(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
+            {"running": metallb(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
             "n1: its condition NetworkUnavailable",
         ),
         ({"nodes": (replace(node("n1"), labels={}),)}, "n1: no speaker"),
@@ -174,8 +177,8 @@ def test_a_service_that_no_node_would_answer_for_is_a_change(cluster, words):
 @pytest.mark.parametrize(("tag", "is_lost"), [("v0.14.9", True), ("v0.15.2", False)])
 def test_frr_sent_ipv6_routes_over_ipv4_sessions_before_0_15(tag, is_lost):
     web = service("web", "2001:db8::1", cluster_ips=("fd00::9",))
-    result = preflight(web, running=metallb_workloads(tag=tag, env=mode("frr")), **BGP)
-    assert ["dualStackAddressFamily" in each.why for each in result.changes] == [True] * is_lost
+    result = preflight(web, running=metallb(tag=tag, env=mode("frr")), **BGP)
+    assert ["dualStackAddressFamily" in each.why for each in result.changes] == ([True] if is_lost else [])
 
 
 def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_one_is_lost():
@@ -202,7 +205,7 @@ def test_local_services_whose_only_common_node_is_excluded_are_reported():
 
 def test_a_node_that_stops_announcing_a_served_service_is_listed():
     nodes = node("n1", network_unavailable=True), node("n2")
-    result = preflight(WEB, running=metallb_workloads(tag="v0.13.9"), nodes=nodes, **BGP)
+    result = preflight(WEB, running=metallb(tag="v0.13.9"), nodes=nodes, **BGP)
     assert (result.changes, errors(result)) == ((), [])
     causes = [each.cause for each in result.findings if each.object == "Node n1"]
     assert [each.partition(":")[0] for each in causes] == [
@@ -215,7 +218,7 @@ def test_a_node_that_stops_announcing_a_served_service_is_listed():
 
 
 def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
-    result = preflight(WEB, running=metallb_workloads(pod={"tolerations": [TOLERATION]}), **ON_EDGE)
+    result = preflight(WEB, running=metallb(pod={"tolerations": [TOLERATION]}), **ON_EDGE)
     (error,) = errors(result)
     assert error == (
         "Service default/web: after the guide's plain commands, no node would answer in layer 2 "
@@ -229,9 +232,7 @@ def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
 def test_an_affinity_for_a_nodes_name_holds_before_and_after():
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}]
     required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
-    (web,) = preflight(
-        WEB, running=metallb_workloads(pod={"affinity": {"nodeAffinity": required}})
-    ).announcements
+    (web,) = preflight(WEB, running=metallb(pod={"affinity": {"nodeAffinity": required}})).announcements
     assert web.before.layer2 == web.after.layer2 == ("n2",)
 
 
@@ -239,34 +240,32 @@ def test_an_affinity_for_a_nodes_name_holds_before_and_after():
 def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
     fields = [INSTALLER, *[editor("kubectl-edit", "tolerations")] * is_edited]
     pod = {"tolerations": [*CONTROL_PLANE_TOLERATIONS, TOLERATION]}
-    result = preflight(
-        WEB, running=metallb_workloads(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE
-    )
-    assert len(errors(result)) == is_edited
+    result = preflight(WEB, running=metallb(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE)
+    assert len(errors(result)) == (1 if is_edited else 0)
     assert written_file(result) == {"speaker": {"tolerateMaster": True, "tolerations": [TOLERATION]}}
 
 
 @pytest.mark.parametrize("place", ["pod", "container"])
 def test_an_unknown_field_is_carried_over_or_an_error(place):
     own = {place: {"fieldOfTheFuture": {"size": 1}}}
-    result = preflight(running=metallb_workloads(**own))
+    result = preflight(running=metallb(**own))
     assert "fieldOfTheFuture" in result.findings[0].cause
     assert "fieldOfTheFuture" in written_file(result)["patches"][0]["patch"]
-    assert errors(preflight(running=metallb_workloads(annotations=HELM, **own))) == [
+    assert errors(preflight(running=metallb(annotations=HELM, **own))) == [
         "DaemonSet speaker: fieldOfTheFuture: Crier's chart has no value for it"
     ]
 
 
 def test_tight_limits_are_reported_and_relaxed():
     container = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
-    result = preflight(running=metallb_workloads(container=container, annotations=HELM))
+    result = preflight(running=metallb(container=container, annotations=HELM))
     assert [(each.severity, each.cause.partition(":")[0]) for each in result.findings] == [
         ("error", "resources[limits.memory]"),
         ("warning", "resources[limits.cpu]"),
     ]
     assert written_file(result) == {"speaker": {"resources": {"limits": {"cpu": None, "memory": "512Mi"}}}}
     enough = {"resources": {"limits": {"memory": "0.5Gi"}}}
-    assert preflight(running=metallb_workloads(container=enough, annotations=HELM)).findings == ()
+    assert preflight(running=metallb(container=enough, annotations=HELM)).findings == ()
 
 
 @pytest.mark.parametrize(
@@ -280,7 +279,7 @@ def test_tight_limits_are_reported_and_relaxed():
 )
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM, "managedFields": [editor("kubectl", "env")]}])
 def test_a_secret_in_a_setting_is_not_printed(own, metadata):
-    result = preflight(running=metallb_workloads(**own, **metadata))
+    result = preflight(running=metallb(**own, **metadata))
     assert "hunter2" not in repr(result)
     is_in_values = metadata and "pod" in own
     assert is_in_values or any(each.object == "DaemonSet speaker" for each in result.findings)
@@ -288,7 +287,7 @@ def test_a_secret_in_a_setting_is_not_printed(own, metadata):
 
 def test_a_text_cannot_end_the_here_document():
     env = [{"name": "NOTE", "value": "\nEOF\nrm -r ~\n\x1b[2J"}]
-    result = preflight(running=metallb_workloads(env=env))
+    result = preflight(running=metallb(env=env))
     assert result.installation.steps.count("EOF") == 1
     assert all(each.isprintable() for each in result.installation.steps)
     patch = yaml.safe_load(written_file(result)["patches"][0]["patch"])
@@ -298,31 +297,19 @@ def test_a_text_cannot_end_the_here_document():
 @pytest.mark.parametrize(
     ("cluster", "severity", "words"),
     [
-        (
-            {"running": metallb_workloads("--enable-pprof")},
-            "warning",
-            "would refuse --enable-pprof: unknown flag",
-        ),
-        ({"running": metallb_workloads("--help")}, "warning", "would exit"),
-        ({"running": metallb_workloads("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
-        ({"running": metallb_workloads("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
-        (
-            {"running": metallb_workloads(container={"command": ["/wrap"]})},
-            "warning",
-            "command: Crier needs its own",
-        ),
-        ({"running": metallb_workloads(container={"env": []})}, "warning", "no gossip"),
-        ({"running": metallb_workloads(tag="v0.13.12")}, "warning", "cannot gossip"),
-        ({"running": metallb_workloads(tag="v0.12.1")}, "error", "too old"),
-        ({"running": metallb_workloads(name="lb")}, "error", "both would run"),
+        ({"running": metallb("--enable-pprof")}, "warning", "would refuse --enable-pprof: unknown flag"),
+        ({"running": metallb("--help")}, "warning", "would exit"),
+        ({"running": metallb("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
+        ({"running": metallb("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
+        ({"running": metallb(container={"command": ["/wrap"]})}, "warning", "command: Crier needs its own"),
+        ({"running": metallb(container={"env": []})}, "warning", "no gossip"),
+        ({"running": metallb(tag="v0.13.12")}, "warning", "cannot gossip"),
+        ({"running": metallb(tag="v0.12.1")}, "error", "too old"),
+        ({"running": metallb(name="lb")}, "error", "both would run"),
         ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),
         ({"related": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
         ({"related": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
-        (
-            {"running": metallb_workloads(env=mode("frr")), "related": {"has_bgp_extras": True}},
-            "error",
-            "no effect",
-        ),
+        ({"running": metallb(env=mode("frr")), "related": {"has_bgp_extras": True}}, "error", "no effect"),
         ({"related": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}, "warning", "interfaces"),
     ],
 )
@@ -336,18 +323,16 @@ def test_other_differences_are_listed(cluster, severity, words):
 
 FRR_CRD = "frrconfigurations.frrk8s.metallb.io"
 WITH_FRR_K8S = {
-    "running": metallb_workloads(env=mode("frr-k8s"), annotations=HELM),
+    "running": metallb(env=mode("frr-k8s"), annotations=HELM),
     "members": (
-        installed_object("DaemonSet", "lb-frr-k8s"),
-        installed_object("CustomResourceDefinition", FRR_CRD, ""),
+        owned_object("DaemonSet", "lb-frr-k8s"),
+        owned_object("CustomResourceDefinition", FRR_CRD, ""),
     ),
 }
 
 
 def test_an_unused_frr_k8s_is_deleted():
-    result = preflight(
-        **WITH_FRR_K8S, instances={FRR_CRD: [installed_object("FRRConfiguration", "metallb-n1")]}
-    )
+    result = preflight(**WITH_FRR_K8S, instances={FRR_CRD: [owned_object("FRRConfiguration", "metallb-n1")]})
     assert ([each.origin for each in result.deletions], result.findings) == (["frr-k8s"] * 3, ())
 
 
@@ -355,7 +340,7 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
     result = preflight(
         **WITH_FRR_K8S,
         **BGP,
-        instances={FRR_CRD: [installed_object("FRRConfiguration", "mine")]},
+        instances={FRR_CRD: [owned_object("FRRConfiguration", "mine")]},
         related={"own_frr_configurations": ("metallb-system/mine",)},
     )
     (error,) = errors(result)
@@ -369,21 +354,19 @@ def test_the_steps_keep_an_frr_k8s_that_is_in_use():
 
 
 def test_manifests_get_the_component_for_frr_k8s():
-    result = preflight(
-        running=metallb_workloads(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP
-    )
+    result = preflight(running=metallb(env=mode("frr-k8s")), related={"has_admission_policies": False}, **BGP)
     components = [each.rpartition("/")[2] for each in written_file(result)["components"]]
     assert components == ["frr-k8s", "no-admission-policies"]
 
 
 def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
-    kept = installed_object("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
+    kept = owned_object("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
     members = (
-        installed_object("IPAddressPool", "lan"),
-        installed_object("Deployment", "controller", "ingress"),
+        owned_object("IPAddressPool", "lan"),
+        owned_object("Deployment", "controller", "ingress"),
         kept,
     )
-    result = preflight(running=metallb_workloads(annotations=HELM), members=members)
+    result = preflight(running=metallb(annotations=HELM), members=members)
     deleted = ["Deployment ingress/controller", "IPAddressPool metallb-system/lan"]
     assert (
         [each.title for each in result.deletions]
@@ -402,15 +385,13 @@ def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
     ],
 )
 def test_argo_cd_keeps_an_object_with_prune_false_among_its_sync_options(sync_options, deleted):
-    running = metallb_workloads(
-        annotations={"argocd.argoproj.io/tracking-id": "lb:apps/Deployment:controller"}
-    )
-    pool = installed_object("IPAddressPool", "lan", **{"argocd.argoproj.io/sync-options": sync_options})
+    running = metallb(annotations={"argocd.argoproj.io/tracking-id": "lb:apps/Deployment:controller"})
+    pool = owned_object("IPAddressPool", "lan", **{"argocd.argoproj.io/sync-options": sync_options})
     assert [each.title for each in preflight(running=running, members=[pool]).deletions] == deleted
 
 
 def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
-    running = metallb_workloads(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
+    running = metallb(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
     result = preflight(running=running, related={"flux_chart": "platform"})
     assert "Flux uninstalls" in errors(result)[0]
     assert "spec.chart" not in printed_steps(result)
@@ -444,7 +425,7 @@ K3S = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
     ],
 )
 def test_the_steps_match_the_installation(metadata, tool, words):
-    result = preflight(running=metallb_workloads(**metadata))
+    result = preflight(running=metallb(**metadata))
     assert (result.installation.tool, result.installation.version) == (tool, "v0.16.1")
     assert words in printed_steps(result)
     assert ("spec.upgrade.crds: Skip" in printed_steps(result)) == (tool == "flux-helmrelease")
@@ -462,12 +443,12 @@ def test_the_steps_match_the_installation(metadata, tool, words):
     ],
 )
 def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, related, words):
-    assert words in errors(preflight(running=metallb_workloads(**metadata), related=related))[0]
+    assert words in errors(preflight(running=metallb(**metadata), related=related))[0]
 
 
 def test_an_unknown_program_that_edits_the_pods_is_a_warning():
     fields = [INSTALLER, editor("kubectl-rollout", "annotations"), editor("Reloader", "annotations")]
-    result = preflight(running=metallb_workloads(managedFields=fields))
+    result = preflight(running=metallb(managedFields=fields))
     assert {(each.severity, each.cause.split()[0]) for each in result.findings} == {("warning", "Reloader")}
 
 
@@ -484,7 +465,7 @@ def test_a_server_side_installation_first_releases_the_ca_bundle():
         "managedFields": [{"manager": "helm", "operation": "Apply"}, writer],
     }
     crd = decode_metadata(json.dumps({"metadata": metadata}).encode())
-    first = preflight(running=metallb_workloads(annotations=HELM), crd=crd).installation.steps[0]
+    first = preflight(running=metallb(annotations=HELM), crd=crd).installation.steps[0]
     guard, removal = json.loads(shlex.split(first)[-1])
     assert (guard["value"], removal["path"]) == ("it's; rm", "/metadata/managedFields/1")
 
@@ -492,11 +473,12 @@ def test_a_server_side_installation_first_releases_the_ca_bundle():
 @pytest.mark.parametrize("arguments", [(), ("--cluster", "a.yaml"), ("--context=prod", "a.yaml")])
 def test_it_checks_either_files_or_the_cluster(arguments):
     finished = crier("/nonexistent", "check", *arguments)
-    assert (finished.returncode, "--cluster" in finished.stderr) == (2, True)
+    assert finished.returncode == 2
+    assert "--cluster" in finished.stderr
 
 
 def test_argo_cd_stops_syncing_before_any_other_step():
-    result = preflight(running=metallb_workloads(managedFields=[{"manager": "argocd-controller"}]))
+    result = preflight(running=metallb(managedFields=[{"manager": "argocd-controller"}]))
     assert "turn off automated sync" in result.installation.steps[0]
 
 
@@ -508,9 +490,7 @@ DELETE_HOOK = "kubectl delete validatingwebhookconfiguration any-name --ignore-n
 @pytest.mark.parametrize("services", [(), (HOOK_SERVICE,)])
 @pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
 def test_the_steps_delete_the_webhooks_of_metallb_under_any_name(services, metadata):
-    result = preflight(
-        *services, running=metallb_workloads(**metadata), surroundings=Surroundings(webhooks=(HOOK,))
-    )
+    result = preflight(*services, running=metallb(**metadata), surroundings=Surroundings(webhooks=(HOOK,)))
     assert DELETE_HOOK in result.installation.steps
     assert [(each.name, each.origin) for each in result.deletions] == [("any-name", "metallb")]
     assert [(each.severity, each.object) for each in result.findings] == [("warning", HOOK.title)]
@@ -518,11 +498,13 @@ def test_the_steps_delete_the_webhooks_of_metallb_under_any_name(services, metad
 
 def test_helm_deletes_the_webhooks_of_its_release_itself():
     result = preflight(
-        running=metallb_workloads(annotations=HELM),
-        members=[installed_object(HOOK.kind, HOOK.name, "")],
+        running=metallb(annotations=HELM),
+        members=[owned_object(HOOK.kind, HOOK.name, "")],
         surroundings=Surroundings(webhooks=(HOOK,)),
     )
-    assert (errors(result), len(result.deletions), DELETE_HOOK in printed_steps(result)) == ([], 1, False)
+    assert errors(result) == []
+    assert len(result.deletions) == 1
+    assert DELETE_HOOK not in printed_steps(result)
 
 
 @pytest.mark.parametrize(
@@ -538,7 +520,8 @@ def test_another_webhook_without_a_server_is_an_error_but_is_not_deleted(webhook
         replace(HOOK_SERVICE, selector=selector), surroundings=Surroundings(webhooks=(webhook,))
     )
     assert [each.partition(":")[0] for each in errors(result)] == [HOOK.title]
-    assert (result.deletions, "delete" in printed_steps(result)) == ((), False)
+    assert result.deletions == ()
+    assert "delete" not in printed_steps(result)
 
 
 def test_unread_webhooks_make_the_result_incomplete():
@@ -556,4 +539,5 @@ def test_unread_webhooks_make_the_result_incomplete():
 )
 def test_an_addon_that_can_remove_crier_is_named(distribution, words):
     (found,) = preflight(nodes=(node("n1", distribution=distribution),)).findings
-    assert (found.severity, words in found.cause) == ("warning", True)
+    assert found.severity == "warning"
+    assert words in found.cause

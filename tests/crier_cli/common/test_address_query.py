@@ -1,4 +1,4 @@
-"""Tests `crier.net.lan_client`.  test_lan.py runs it on a LAN."""
+"""Tests that the wait for an ARP reply can time out on a busy LAN. ../test_lan.py uses a real one."""
 
 from __future__ import annotations
 

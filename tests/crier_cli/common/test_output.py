@@ -1,4 +1,9 @@
-"""Tests `crier_cli.common.output` with hostile text, closed pipes and full disks."""
+"""Tests the output of `crier` with hostile text, closed pipes and full disks.
+
+The fixture `stage` is an API server, embedded or real, without a running controller or speaker.  It has the
+nodes iris1 and iris2, the pool `one`, and the Services `web` (192.0.2.1) and `waits` (no address).  `crier`
+runs the command in this process.
+"""
 
 from __future__ import annotations
 
@@ -87,13 +92,13 @@ def hostile(stage: Stage) -> Iterator[Stage]:
 
 @pytest.mark.system
 @EMBEDDED
-@pytest.mark.parametrize("verb", CLUSTER_SUBCOMMANDS)
-def test_no_verb_lets_hostile_text_through(hostile: Stage, verb: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("subcommand", CLUSTER_SUBCOMMANDS)
+def test_no_subcommand_lets_hostile_text_through(hostile: Stage, subcommand: str, tmp_path: Path) -> None:
     arguments = {**ARGUMENTS, "why": ["waits"], "support-bundle": ["--output", str(tmp_path / "bundle")]}
-    done = crier(hostile.kubeconfig, verb, *arguments.get(verb, []), "--timeout", TIMEOUT)
+    done = crier(hostile.kubeconfig, subcommand, *arguments.get(subcommand, []), "--timeout", TIMEOUT)
     assert done.returncode in (Exit.OK, Exit.WRONG, Exit.PARTIAL)
     assert all(char.isprintable() or char == "\n" for char in done.stdout + done.stderr)
-    if verb in ("status", "events", "why"):
+    if subcommand in ("status", "events", "why"):
         assert "[/x]" in done.stdout
 
 
@@ -114,7 +119,7 @@ def run_shell(script: str, stage: Stage) -> subprocess.CompletedProcess[str]:
     "arguments", ["status", "status --json", "doctor", "events", "why web", "status --help", "--help"]
 )
 def test_a_reader_that_stops_causes_no_error(stage: Stage, arguments: str) -> None:
-    """The verb finishes and keeps its exit status, as if everything had been read."""
+    """The subcommand finishes and keeps its exit status, as if everything had been read."""
     done = run_shell(f"crier {arguments} | true; echo ${{PIPESTATUS[0]}}", stage)
     assert done.stderr == ""
     assert int(done.stdout) in (Exit.OK, Exit.WRONG, Exit.PARTIAL)

@@ -1,4 +1,9 @@
-"""Tests `crier_cli.drain.routes`."""
+"""Tests how `crier drain` and `undrain` wait for the BGP routes of node a to leave and return.
+
+A drain first adds the community GRACEFUL_SHUTDOWN, so that the peers x and y prefer node b, and then
+withdraws the routes.  The speakers' documents are stubs.  A check returns the nodes or peers that it has
+found, its fault ("" after a success), and the seconds.  Routes are not `visible` if FRR runs the sessions.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +40,11 @@ Reply = RoutesDocument | str
 """An answer of a speaker, or the error message if it does not answer."""
 
 
-def document(node: str, *routes: SpeakerRoute) -> RoutesDocument:
+def announcing(node: str, *routes: SpeakerRoute) -> RoutesDocument:
     return RoutesDocument(node, visible=True, routes=routes)
 
 
-def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ...]]:
+def stub_speakers(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ...]]:
     """Return a command and its speakers, which give these answers one after the other and repeat the last."""
 
     async def fetch(pod: str, path: str, form: type, timeout: float) -> RoutesDocument:
@@ -58,8 +63,8 @@ def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ..
 @pytest.mark.parametrize("prefix", [f"{WEB}/32", "198.51.100.0/24", "0.0.0.0/0"])
 async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
     route = SpeakerRoute(prefix, peers=("x", "y"), graceful_shutdown=("y",))
-    client, speakers = command({"a": [document("a", route)], "b": [document("b")]})
-    state = await routes.read_announcements(client, speakers, (WEB, WEB6))
+    command, speakers = stub_speakers({"a": [announcing("a", route)], "b": [announcing("b")]})
+    state = await routes.read_announcements(command, speakers, (WEB, WEB6))
     assert state.at(WEB, "a").peers == frozenset({"x", "y"})
     assert state.at(WEB, "a").normal_peers == frozenset({"x"})
     assert state.list_other_nodes(GROUP, "b") == ("a",)
@@ -68,88 +73,88 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
 
 
 async def test_nodes_with_unknown_routes_have_the_reason() -> None:
-    client, speakers = command({"a": [RoutesDocument("a", visible=False)], "b": ["no answer"]})
-    state = await routes.read_announcements(client, speakers, (WEB,))
+    command, speakers = stub_speakers({"a": [RoutesDocument("a", visible=False)], "b": ["no answer"]})
+    state = await routes.read_announcements(command, speakers, (WEB,))
     assert state.errors == {"a": ROUTES_UNKNOWN, "b": "no answer"}
 
 
-async def wait_for_others(client: Command, speakers: tuple[Speaker, ...], timeout: float) -> CheckResult:
+async def wait_for_others(command: Command, speakers: tuple[Speaker, ...], timeout: float) -> CheckResult:
     """Wait until all BGP peers prefer other nodes to the node `a`."""
     return await wait_for_check(
-        partial(routes.check_other_nodes_preferred, client, speakers, GROUP, "a"), timeout
+        partial(routes.check_other_nodes_preferred, command, speakers, GROUP, "a"), timeout
     )
 
 
-async def wait_for_withdrawal(client: Command, speakers: tuple[Speaker, ...], timeout: float) -> str:
+async def wait_for_withdrawal(command: Command, speakers: tuple[Speaker, ...], timeout: float) -> str:
     return (
-        await wait_for_check(partial(routes.check_withdrawn, client, speakers, (WEB,), "a"), timeout)
+        await wait_for_check(partial(routes.check_withdrawn, command, speakers, (WEB,), "a"), timeout)
     ).fault
 
 
-async def test_it_waits_until_all_peers_prefer_other_nodes(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_it_waits_until_all_peers_prefer_other_nodes(autojump_clock: trio.testing.MockClock) -> None:
     web = f"{WEB}/32"
-    client, speakers = command(
+    command, speakers = stub_speakers(
         {
             "a": [
-                document("a", SpeakerRoute(web, peers=("x", "y"))),
-                document("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x",))),
-                document("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x", "y"))),
+                announcing("a", SpeakerRoute(web, peers=("x", "y"))),
+                announcing("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x",))),
+                announcing("a", SpeakerRoute(web, peers=("x", "y"), graceful_shutdown=("x", "y"))),
             ],
             "b": [
-                document("b"),
-                document("b"),
-                document("b"),
-                document("b", SpeakerRoute(web, peers=("x",))),
+                announcing("b"),
+                announcing("b"),
+                announcing("b"),
+                announcing("b", SpeakerRoute(web, peers=("x",))),
             ],
         }
     )
-    assert await wait_for_others(client, speakers, 10) == ("b", "", pytest.approx(3 * POLL_INTERVAL))
+    assert await wait_for_others(command, speakers, 10) == ("b", "", pytest.approx(3 * POLL_INTERVAL))
 
 
 @pytest.mark.parametrize(
     ("mine", "theirs", "why"),
     [
         (
-            document("a", SpeakerRoute(f"{WEB}/32", peers=("x",))),
-            document("b"),
+            announcing("a", SpeakerRoute(f"{WEB}/32", peers=("x",))),
+            announcing("b"),
             "x was not yet asked to prefer other nodes",
         ),
         (
-            document("a"),
-            document("b", SpeakerRoute(f"{WEB}/32", peers=("x",), graceful_shutdown=("x",))),
+            announcing("a"),
+            announcing("b", SpeakerRoute(f"{WEB}/32", peers=("x",), graceful_shutdown=("x",))),
             "no other node announces",
         ),
-        (document("a"), "gone", "no other node announces 198.51.100.1; no answer from b"),
-        ("gone", document("b", SpeakerRoute(f"{WEB}/32", peers=("x",))), "a: gone"),
+        (announcing("a"), "gone", "no other node announces 198.51.100.1; no answer from b"),
+        ("gone", announcing("b", SpeakerRoute(f"{WEB}/32", peers=("x",))), "a: gone"),
     ],
 )
 async def test_the_reason_after_the_timeout(
     mine: Reply, theirs: Reply, why: str, autojump_clock: trio.testing.MockClock
 ) -> None:
-    client, speakers = command({"a": [mine], "b": [theirs]})
-    result = await wait_for_others(client, speakers, 3)
+    command, speakers = stub_speakers({"a": [mine], "b": [theirs]})
+    result = await wait_for_others(command, speakers, 3)
     assert why in result.fault
     assert result.seconds == pytest.approx(3, abs=POLL_INTERVAL)
 
 
 async def test_it_does_not_wait_for_invisible_routes(autojump_clock: trio.testing.MockClock) -> None:
     began = trio.current_time()
-    client, speakers = command(
+    command, speakers = stub_speakers(
         {"a": [RoutesDocument("a", visible=False)], "b": [RoutesDocument("b", visible=False)]}
     )
-    assert (await wait_for_others(client, speakers, 30)).fault == ROUTES_UNKNOWN
-    assert await wait_for_withdrawal(client, speakers, 30) == ROUTES_UNKNOWN
+    assert (await wait_for_others(command, speakers, 30)).fault == ROUTES_UNKNOWN
+    assert await wait_for_withdrawal(command, speakers, 30) == ROUTES_UNKNOWN
     assert trio.current_time() - began < 1
 
 
 async def test_it_waits_until_no_peer_has_the_route(autojump_clock: trio.testing.MockClock) -> None:
     route = SpeakerRoute(f"{WEB}/32", peers=("x",), graceful_shutdown=("x",))
-    client, speakers = command({"a": [document("a", route), document("a")], "b": [document("b", route)]})
-    assert await wait_for_withdrawal(client, speakers, 3) == ""
-    client, speakers = command({"a": [document("a", route)]})
-    assert await wait_for_withdrawal(client, speakers, 1) == f"a still announces {WEB} to x"
+    command, speakers = stub_speakers(
+        {"a": [announcing("a", route), announcing("a")], "b": [announcing("b", route)]}
+    )
+    assert await wait_for_withdrawal(command, speakers, 3) == ""
+    command, speakers = stub_speakers({"a": [announcing("a", route)]})
+    assert await wait_for_withdrawal(command, speakers, 1) == f"a still announces {WEB} to x"
 
 
 # ------------------------------------------------------------------------------------------ coming back
@@ -161,7 +166,7 @@ UP = SpeakerDocument(
 DOWN = SpeakerDocument("a", bgp=(SpeakerBgpSession("x", state="Idle"),))
 
 
-def node_a(
+def stub_node_a(
     *turns: tuple[BgpPlacement, SpeakerDocument, RoutesDocument] | str,
 ) -> tuple[Command, tuple[Speaker, ...]]:
     """Return a command and the speaker `a`.  Each turn has its answers to /why, /status and /routes."""
@@ -185,11 +190,11 @@ def node_a(
 
 
 async def wait_for_return(
-    client: Command, speakers: tuple[Speaker, ...], timeout: float, drained: tuple[str, ...] = ()
+    command: Command, speakers: tuple[Speaker, ...], timeout: float, drained: tuple[str, ...] = ()
 ) -> CheckResult:
     """Wait until the node `a` announces the group as before a drain."""
     return await wait_for_check(
-        partial(routes.check_announced, client, speakers, GROUP, "a", drained), timeout
+        partial(routes.check_announced, command, speakers, GROUP, "a", drained), timeout
     )
 
 
@@ -198,35 +203,35 @@ async def test_it_waits_until_all_established_sessions_announce_it_normally(
 ) -> None:
     """A session that is not established does not count."""
     web = f"{WEB}/32"
-    client, speakers = node_a(
-        (BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")),
-        (PLACED, UP, document("a")),
-        (PLACED, UP, document("a", SpeakerRoute(web, peers=("x",), graceful_shutdown=("x",)))),
-        (PLACED, UP, document("a", SpeakerRoute(web, peers=("x",)))),
+    command, speakers = stub_node_a(
+        (BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, announcing("a")),
+        (PLACED, UP, announcing("a")),
+        (PLACED, UP, announcing("a", SpeakerRoute(web, peers=("x",), graceful_shutdown=("x",)))),
+        (PLACED, UP, announcing("a", SpeakerRoute(web, peers=("x",)))),
     )
-    assert await wait_for_return(client, speakers, 10) == ("x, y", "", pytest.approx(3 * POLL_INTERVAL))
+    assert await wait_for_return(command, speakers, 10) == ("x, y", "", pytest.approx(3 * POLL_INTERVAL))
 
 
 async def test_an_aggregate_is_normal_after_its_last_address() -> None:
-    shutdown = document("a", SpeakerRoute("198.51.100.0/24", peers=("x",), graceful_shutdown=("x",)))
-    client, speakers = node_a((PLACED, UP, shutdown))
-    assert (await wait_for_return(client, speakers, 10, ("198.51.100.7",))).fault == ""
-    result = await wait_for_return(client, speakers, 0, ("198.51.101.7",))
+    shutdown = announcing("a", SpeakerRoute("198.51.100.0/24", peers=("x",), graceful_shutdown=("x",)))
+    command, speakers = stub_node_a((PLACED, UP, shutdown))
+    assert (await wait_for_return(command, speakers, 10, ("198.51.100.7",))).fault == ""
+    result = await wait_for_return(command, speakers, 0, ("198.51.101.7",))
     assert result.fault == f"x is still asked to prefer other nodes for {WEB}"
 
 
 @pytest.mark.parametrize("objection", [None, NotRouted.NO_LOCAL_ENDPOINT.text])
 async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None) -> None:
-    client, speakers = node_a((BgpPlacement(objection=objection), UP, document("a")))
-    assert (await wait_for_return(client, speakers, 10))[:2] == ("", "")
+    command, speakers = stub_node_a((BgpPlacement(objection=objection), UP, announcing("a")))
+    assert (await wait_for_return(command, speakers, 10))[:2] == ("", "")
 
 
 @pytest.mark.parametrize(
     ("turn", "why", "waited"),
     [
-        ((PLACED, UP, document("a")), f"{WEB} is not yet announced to x", True),
-        ((PLACED, DOWN, document("a")), "a has no established session with x, y", True),
-        ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")), "does not know yet", True),
+        ((PLACED, UP, announcing("a")), f"{WEB} is not yet announced to x", True),
+        ((PLACED, DOWN, announcing("a")), "a has no established session with x, y", True),
+        ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, announcing("a")), "does not know yet", True),
         ((PLACED, UP, RoutesDocument("a", visible=False)), ROUTES_UNKNOWN, False),
         ("refused", "the speaker on a does not answer: refused", False),
     ],
@@ -237,7 +242,7 @@ async def test_the_reason_why_it_is_not_announced(
     waited: bool,
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    client, speakers = node_a(turn)
-    result = await wait_for_return(client, speakers, 30)
+    command, speakers = stub_node_a(turn)
+    result = await wait_for_return(command, speakers, 30)
     assert why in result.fault
     assert (result.seconds >= 30) == waited

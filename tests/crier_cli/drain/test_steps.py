@@ -1,4 +1,4 @@
-"""Tests `crier_cli.drain.steps`: it waits until a VIP has moved."""
+"""Tests that `crier drain` waits until another node responds for a VIP.  `pod(node)` is a speaker's pod."""
 
 from __future__ import annotations
 

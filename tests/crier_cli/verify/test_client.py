@@ -1,10 +1,14 @@
-"""Runs the client of `crier verify` on a LAN with another host that has a VIP."""
+"""Runs the test client of `crier verify` on a LAN of network namespaces, against a host that has the VIPs.
+
+The client prints a `Report` every 0.1 s: which MAC addresses replied to ARP or NDP, and whether it connected.
+"""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import IO
 
 import msgspec
@@ -30,28 +34,20 @@ def test_a_client_sees_who_answers_and_if_the_service_does() -> None:
     with lan(("client", "server")) as (client, server):
         for address, bits in zip(VIPS, (24, 64), strict=True):
             server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
-        backend = _start(server, "crier.cli._verify.backend", "80")
-        process = _start(client, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
-        assert process.stdout is not None
-        try:
-            report = wait_for(process.stdout, lambda vip: not vip.error and vip.connected)
+        with running(client, server) as (log, backend):
+            report = wait_for(log, lambda vip: not vip.error and vip.connected)
             assert report.macs == (client.mac(),)
             assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
             assert {vip.served_by for vip in report.vips.values()} == {(server.mac(),)}
 
             backend.kill()
-            report = wait_for(process.stdout, lambda vip: vip.error and vip.queries and not vip.connected)
+            report = wait_for(log, lambda vip: vip.error and vip.queries and not vip.connected)
             assert "refused" in report.vips[VIPS[0]].error
             assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
 
             server.ip("link", "set", "eth0", "down")
-            report = wait_for(process.stdout, lambda vip: vip.queries and not vip.macs)
+            report = wait_for(log, lambda vip: vip.queries and not vip.macs)
             assert min(vip.gap for vip in report.vips.values()) > 0.1
-        finally:
-            process.kill()
-            process.stdout.close()
-            process.wait()
-            backend.wait()
 
 
 def test_kube_proxy_may_have_given_the_vips_to_the_clients_node() -> None:
@@ -60,20 +56,19 @@ def test_kube_proxy_may_have_given_the_vips_to_the_clients_node() -> None:
         for address, bits in zip(VIPS, (24, 64), strict=True):
             server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
             client.ip("address", "add", address, "dev", "lo")
-        backend = _start(server, "crier.cli._verify.backend", "80")
-        process = _start(client, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
-        assert process.stdout is not None
-        try:
-            report = wait_for(process.stdout, lambda vip: vip.connected)
+        with running(client, server) as (log, _):
+            report = wait_for(log, lambda vip: vip.connected)
             assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
+
+
+@contextmanager
+def running(client: Station, server: Station) -> Iterator[tuple[IO[bytes], subprocess.Popen[bytes]]]:
+    """Run the backend on the server and the test client on the client.  Yield its log, and the backend."""
+    serve = server.command(*PYTHON, "crier.cli._verify.backend", "80")
+    test = client.command(*PYTHON, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
+    with subprocess.Popen(serve) as backend, subprocess.Popen(test, stdout=subprocess.PIPE) as process:
+        try:
+            yield process.stdout, backend
         finally:
             process.kill()
-            process.stdout.close()
-            process.wait()
             backend.kill()
-            backend.wait()
-
-
-def _start(station: Station, module: str, *arguments: str) -> subprocess.Popen[bytes]:
-    command = station.command(*PYTHON, module, *arguments)
-    return subprocess.Popen(command, stdout=subprocess.PIPE if "client" in module else None)

@@ -1,4 +1,9 @@
-"""Tests the plan and the conclusions of `crier verify`.  tests/e2e/cluster runs it on a real cluster."""
+"""Tests the plan and the conclusions of `crier verify`. tests/e2e/cluster runs it on a real cluster.
+
+The command creates a namespace with a backend, a Service for each pool and address family (`Target`), and a
+client pod on each node.  A client's `VipReport` counts its ARP queries and connections, and lists the MAC
+addresses that replied.  `cluster()` is a healthy cluster with the nodes iris1 to iris3.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +35,7 @@ ADDRESS = "10.20.30.1"
 VIP = CheckedVip(Target("lan", "IPv4"), ADDRESS, 0.2)
 MACS = {name: f"02:00:00:00:00:0{number}" for number, name in enumerate(NODES, 1)}
 OWNER = NODES[0]
-GOOD = VipReport(error="", macs=(MACS[OWNER],), queries=10, connected=10, gap=0.1)
+GOOD = VipReport(macs=(MACS[OWNER],), queries=10, connected=10, gap=0.1)
 OTHER_HOST = "02:99:99:99:99:99"
 
 
@@ -48,12 +53,12 @@ def clients(*reports: VipReport, lan_error: str = "") -> list[Client]:
         ((VipReport(), GOOD, GOOD), "ok", "iris1 answers and accepts connections, asked from iris2, iris3"),
         ((VipReport(), VipReport(queries=9), GOOD), "fail", "no host answers ARP queries from iris2"),
         (
-            (GOOD, VipReport(error="", macs=(MACS[OWNER], OTHER_HOST), queries=9, connected=9), GOOD),
+            (GOOD, VipReport(macs=(MACS[OWNER], OTHER_HOST), queries=9, connected=9), GOOD),
             "fail",
             f"{OTHER_HOST}, iris1",
         ),
         (
-            (GOOD, GOOD, VipReport(error="", macs=(MACS[OWNER],), queries=9, connected=0)),
+            (GOOD, GOOD, VipReport(macs=(MACS[OWNER],), queries=9, connected=0)),
             "fail",
             "accepts no connection from iris3",
         ),
@@ -93,7 +98,8 @@ def test_a_cluster_that_refuses_packet_sockets_is_no_failure() -> None:
 def test_a_node_from_which_the_service_does_not_answer_is_named() -> None:
     assert findings.check_service(VIP, clients(GOOD, GOOD)).state == "ok"
     check = findings.check_service(VIP, clients(GOOD, VipReport(error="Connection refused")))
-    assert (check.state, "no connection from iris2: Connection refused" in check.text) == ("fail", True)
+    assert check.state == "fail"
+    assert "no connection from iris2: Connection refused" in check.text
 
 
 def test_speakers_that_do_not_answer_or_do_not_reach_each_other() -> None:
@@ -147,7 +153,8 @@ def test_routes_are_compared_with_the_plan() -> None:
     assert findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {})).state == "ok"
     del sent["iris3"]
     check = findings.check_bgp(VIP, state, Announcements({ADDRESS: sent}, {}))
-    assert (check.state, "iris3 should announce it to tor, and has not" in check.text) == ("fail", True)
+    assert check.state == "fail"
+    assert "iris3 should announce it to tor, and has not" in check.text
 
 
 def test_the_gap_is_that_of_a_client_that_can_see_all_owners() -> None:
@@ -175,7 +182,8 @@ def test_one_target_for_each_pool_and_address_family() -> None:
     pools["red"] = pool_object("red", "10.0.0.0/24")
     targets, (check,) = objects.choose_targets(cluster(pools=pools), ())
     assert targets == [Target("both", "IPv4"), Target("both", "IPv6"), Target("red", "IPv4")]
-    assert (check.state, "overlaps" in check.text) == ("fail", True)
+    assert check.state == "fail"
+    assert "overlaps" in check.text
 
 
 def test_other_lines_in_the_log_explain_why_there_is_no_report() -> None:

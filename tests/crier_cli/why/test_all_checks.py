@@ -90,7 +90,6 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
         LocalProbe(
             each,
             ClientLocation("10.20.30.9", "eth0"),
-            answer=None,
             connections=(LanConnection("", each, 80, sent=3, accepted=3),),
         )
         for each in service.ingress_ips

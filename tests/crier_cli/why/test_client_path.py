@@ -1,4 +1,8 @@
-"""Tests that the conclusion of `crier why` says what was tested, and from where."""
+"""Tests that the conclusion of `crier why` says what was tested, and from where.
+
+iris1 has the VIP of `web`, and iris2 and iris3 send SYNs to it over the LAN. *This machine* is the one on
+which `crier` runs.  `with_host` changes what a speaker reports about its node.  `with_packet_loss` drops 20%.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +14,7 @@ from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import ClientLocation, LocalProbe
 from crier_cli.why.client_path import ClientPath
 from crier_cli.why.command import Explanation, explain
-from tests.crier.diagnosis.builders import (
-    TWO_NETWORKS,
-    cluster_with_duplicate_mac,
-    with_host,
-    with_packet_loss,
-)
+from tests.crier.diagnosis.builders import TWO_NETWORKS, cloned_nodes, with_host, with_packet_loss
 from tests.crier_cli.builders import cluster
 
 VIP = "10.20.30.1"
@@ -24,51 +23,41 @@ NO_FORWARDING = {"all": {"forwarding": 0}}
 
 
 def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) -> Explanation:
-    """Explain `web`, after iris1 has accepted so many of the 3 SYNs of iris2, and of iris3."""
+    """Explain `web`.  `accepted`: of the 3 SYNs of iris2, and of iris3.  `here`: of this machine's 12."""
     tests = {
-        f"iris{n}": [LanConnection("iris1", VIP, 80, sent=3, accepted=count)]
-        for n, count in enumerate(accepted, 2)
+        sender: [LanConnection("iris1", VIP, 80, sent=3, accepted=count)]
+        for sender, count in zip(("iris2", "iris3"), accepted, strict=True)
     }
-    own = (
-        []
-        if here is None
-        else [
-            LocalProbe(
-                VIP,
-                ClientLocation(),
-                answer=None,
-                connections=(LanConnection("", VIP, 80, sent=12, accepted=here),),
-            )
-        ]
-    )
+    syns = LanConnection("", VIP, 80, sent=12, accepted=here or 0)
+    own = [] if here is None else [LocalProbe(VIP, ClientLocation(), connections=(syns,))]
     return explain(state, state.services["default/web"], tests, own)
 
 
 def test_the_verdict_names_the_limit_of_the_test() -> None:
-    explanation = why(3, 3)
+    result = why(3, 3)
     assert (
-        explanation.conclusion
+        result.conclusion
         == "Not confirmed: other nodes connect to it over the LAN, but no client has tested 10.20.30.1"
     )
-    assert explanation.untested == (
+    assert result.untested == (
         "requests (the test only opens connections)",
         "no client has tested 10.20.30.1",
     )
-    assert explanation.command == "crier why default/web"
-    assert explanation.steps[-1].text.endswith(
+    assert result.command == "crier why default/web"
+    assert result.steps[-1].text.endswith(
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )
     assert why(3, 3, here=12).conclusion == "It works from this machine, as far as a handshake shows."
-    assert why(0, 3).conclusion == explanation.conclusion, "the fault is that of the sender"
+    assert why(0, 3).conclusion == result.conclusion, "the fault is that of the sender"
 
 
 def test_each_node_that_serves_must_be_tested() -> None:
     (vip,) = vip_lines(STATE)
     vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
     tests = {"iris2": [LanConnection("iris1", VIP, 80, sent=3, accepted=3), LanConnection("far", VIP, 80)]}
-    well, open_ = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
-    assert (well.state, open_.state) == ("ok", "skipped")
-    assert "no connection went to far, iris2 " in open_.text
+    tested, untested = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests, None, {}).steps
+    assert (tested.state, untested.state) == ("ok", "skipped")
+    assert "no connection went to far, iris2 " in untested.text
 
 
 def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
@@ -79,17 +68,15 @@ def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
         with_packet_loss(STATE, "iris1"),
         with_host(STATE, "iris2", sysctls=NO_FORWARDING),
     ):
-        explanation = why(0, 0, state=state)
-        assert explanation.conclusion.startswith(
-            f"It does not work: {VIP} port 80: iris1 answers no connections"
-        )
-        assert (explanation.grade, explanation.command.split()[0]) == ("possible", "tcpdump")
-        assert not explanation.healthy
+        result = why(0, 0, state=state)
+        assert result.conclusion.startswith(f"It does not work: {VIP} port 80: iris1 answers no connections")
+        assert (result.grade, result.command.split()[0]) == ("possible", "tcpdump")
+        assert not result.healthy
 
 
 def test_a_known_cause_is_named() -> None:
-    explanation = why(0, 0, state=with_host(STATE, "iris1", sysctls=NO_FORWARDING))
-    assert explanation.command == "sysctl net.ipv4.ip_forward=1"
+    result = why(0, 0, state=with_host(STATE, "iris1", sysctls=NO_FORWARDING))
+    assert result.command == "sysctl net.ipv4.ip_forward=1"
     assert why(2, 1).conclusion.startswith(f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6")
     assert "perhaps related: 20% of" in why(2, 1, state=with_packet_loss(STATE, "iris1")).conclusion
     (vip,) = vip_lines(STATE)
@@ -99,25 +86,23 @@ def test_a_known_cause_is_named() -> None:
 
 
 def test_a_failed_test_has_the_remedy_of_its_cause() -> None:
-    explanation = why(2, 1, state=cluster_with_duplicate_mac("eth0", cluster(placed={"web": "iris1"})))
-    assert "same MAC address" in explanation.conclusion
-    assert {step.remedy for step in explanation.steps if step.remedy} == {explanation.remedy}
+    result = why(2, 1, state=cloned_nodes("eth0", cluster(placed={"web": "iris1"})))
+    assert "same MAC address" in result.conclusion
+    assert {step.remedy for step in result.steps if step.remedy} == {result.remedy}
 
 
 def test_a_service_that_works_only_in_part_is_a_problem() -> None:
     assert not why(2, 1).healthy
     assert not why(3, 3, here=7).healthy
-    assert why(3, 3, state=with_packet_loss(STATE, "iris1")).healthy, (
-        "a warning, but all connections were accepted"
-    )
+    assert why(3, 3, state=with_packet_loss(STATE, "iris1")).healthy, "a warning, but every SYN passed"
 
 
 def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
-    explanation = why(3, 3, here=0)
-    assert explanation.conclusion.startswith(
+    result = why(3, 3, here=0)
+    assert result.conclusion.startswith(
         f"It does not work: {VIP} port 80: it answers no connections from this"
     )
-    assert "other nodes get replies" in explanation.conclusion
+    assert "other nodes get replies" in result.conclusion
 
 
 def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> None:
@@ -128,14 +113,14 @@ def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> Non
 def test_source_ranges_may_keep_the_nodes_out() -> None:
     web = replace(STATE.services["default/web"], source_ranges=("10.0.0.0/8",), has_source_ranges=True)
     for accepted in (0, 3):
-        explanation = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
-        assert explanation.healthy
-        assert "loadBalancerSourceRanges" in explanation.untested[1]
-        assert explanation.conclusion.startswith("Not confirmed: other nodes connect") == bool(accepted)
+        result = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
+        assert result.healthy
+        assert "loadBalancerSourceRanges" in result.untested[1]
+        assert result.conclusion.startswith("Not confirmed: other nodes connect") == bool(accepted)
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
     (vip,) = vip_lines(STATE)
-    way = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))
-    (refused,) = way.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps
+    path = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))
+    (refused,) = path.judge({"iris2": [LanConnection("iris1", VIP, 80, sent=3, refused=3)]}, None, {}).steps
     assert refused.state == "skipped"

@@ -1,4 +1,10 @@
-"""Tests that the tests of `crier why`, and not its faults alone, say whether a Service works."""
+"""Tests that `crier why` judges a Service by its test connections, and not only by the faults it finds.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`placed` sets a Service's node.  `answering` sets the nodes that respond to ARP for it.  A `LanConnection`
+counts the SYNs that were sent to a node, and those that it accepted; a `LocalProbe` has those from *this
+machine*, on which `crier` runs.  A `Connection` is a test by the VIP's own node.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +15,10 @@ from msgspec.structs import replace as change
 
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement, WhyDocument
+from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import with_host
-from tests.crier_cli.builders import cluster
+from tests.crier_cli.builders import cluster, with_why
 
 VIP = "10.20.30.1"
 HEALTHY = cluster(placed={"web": "iris1"})
@@ -42,9 +48,10 @@ def from_here(*accepted: int, answer: Answer | None = None) -> list[LocalProbe]:
 
 
 def verdict(state, own=(), tests=None) -> str:
-    explanation = explain(state, state.services["default/web"], tests or {}, own)
-    assert not explanation.healthy
-    return explanation.conclusion.partition(":")[0]
+    """Return the first words of the conclusion about `web`, which must have a fault."""
+    result = explain(state, state.services["default/web"], tests or {}, own)
+    assert not result.healthy
+    return result.conclusion.partition(":")[0]
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -54,7 +61,7 @@ def test_a_fault_does_not_hide_that_clients_get_through(fault: str) -> None:
     assert explain(state, state.services["default/web"], {}, from_here(3)).verdict == "partial"
 
 
-def test_a_failed_connection_does() -> None:
+def test_a_fault_with_a_failed_connection_is_broken() -> None:
     assert verdict(cluster(l2_advertisements=()), from_here(0)) == "It does not work"
 
 
@@ -63,7 +70,7 @@ def test_a_connection_proves_nothing_if_another_host_answers() -> None:
     assert verdict(cluster(l2_advertisements=()), from_here(3, answer=stranger)) == "It does not work"
 
 
-def test_one_closed_port_of_two_is_a_part() -> None:
+def test_with_one_closed_port_of_two_it_works_in_part() -> None:
     assert verdict(HEALTHY, from_here(3, 0)) == "It works only in part"
     ports = [
         LanConnection("iris1", VIP, 80, sent=3, accepted=3),
@@ -79,41 +86,34 @@ def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
     assert verdict(split, from_here(0), tests) == "It does not work"
 
 
-def with_master(state):
+def with_node_without_speaker(state):
     return replace(state, nodes={**state.nodes, "master": replace(state.nodes["iris1"], name="master")})
 
 
 def test_a_node_without_a_speaker_is_no_fault() -> None:
-    state = with_master(HEALTHY)
-    explanation = explain(state, WEB)
-    assert {step.state for step in explanation.steps} == {"ok"}
-    assert (explanation.nodes[-1].node, explanation.nodes[-1].objection) == (
-        "master",
-        "no speaker is meant to run there",
-    )
+    state = with_node_without_speaker(HEALTHY)
+    result = explain(state, WEB)
+    assert {step.state for step in result.steps} == {"ok"}
+    assert result.nodes[-1].node == "master"
+    assert result.nodes[-1].objection == "no speaker is meant to run there"
 
 
-def test_a_service_whose_only_pod_is_on_such_a_node_is_not_announced() -> None:
-    state = with_master(cluster(local={"web": "master"}))
-    explanation = explain(state, state.services["default/web"])
-    assert explanation.conclusion.startswith("It does not work")
-    assert "master: no speaker is meant to run there" in explanation.conclusion
+def test_a_local_service_whose_only_pod_has_no_speaker_is_not_announced() -> None:
+    state = with_node_without_speaker(cluster(local={"web": "master"}))
+    result = explain(state, state.services["default/web"])
+    assert result.conclusion.startswith("It does not work")
+    assert "master: no speaker is meant to run there" in result.conclusion
 
 
-def test_some_connections_that_work_make_a_part_whatever_else_fails() -> None:
+def test_with_some_accepted_connections_it_works_in_part_whatever_else_fails() -> None:
     split = cluster(answering={VIP: ("iris1", "iris2")}, placed={"web": "iris1"})
     assert verdict(split, from_here(2)) == "It works only in part"
-
-
-def with_why(state, node, **fields):
-    speakers = (replace(s, why=WhyDocument(node, **fields)) if s.node == node else s for s in state.speakers)
-    return replace(state, speakers=tuple(speakers))
 
 
 @pytest.mark.parametrize(
     ("error", "expected"), [("", "It works only in part"), ("timeout", "It does not work")]
 )
-def test_pods_of_which_only_some_answer_make_a_part(error: str, expected: str) -> None:
+def test_if_only_some_pods_reply_it_works_in_part(error: str, expected: str) -> None:
     pods = (
         Connection(address="10.244.1.2", port=80, error=error, node="iris1"),
         Connection(address="10.244.2.2", port=80, error="timeout", node="iris2"),
@@ -138,8 +138,8 @@ def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) ->
     state = with_host(HEALTHY, "iris1", routes=routes, gossip=(other_node,))
     claimed = tuple(change(vip, claimed_by=router) for vip in state.documents["iris1"].vips)
     state = with_why(state, "iris1", vips=claimed)
-    explanation = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
-    assert explanation.conclusion.startswith(
+    result = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
+    assert result.conclusion.startswith(
         "It works from this machine" if answers_for_nodes else "It does not work"
     )
 
@@ -152,9 +152,9 @@ def test_only_a_routed_client_tests_an_asymmetric_return_path(
     default: str, subnet: str, is_limited: bool
 ) -> None:
     routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
-    explanation = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
-    assert explanation.healthy
-    assert ("Not tested: clients behind a router" in explanation.conclusion) == is_limited
+    result = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
+    assert result.healthy
+    assert ("Not tested: clients behind a router" in result.conclusion) == is_limited
     untested = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {})
     assert untested.verdict == "unconfirmed"
     assert ("Not tested: clients behind a router" in untested.conclusion) == (default == "eth1")

@@ -1,4 +1,8 @@
-"""Tests what `crier why` says about a VIP that should leave its node."""
+"""Tests what `crier why` says about a VIP that should leave its node.
+
+The VIP of `web` is on iris1, one of three nodes; `endpoint(node)` is a pod.  `CASES` maps a part of the
+expected text to the cluster.  `keeping` is connection persistence, without which a move waits.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from tests.crier_cli.builders import (
     cluster,
     cordon,
     with_avoided_node,
-    with_failed_test_connections,
+    with_failed_tests,
 )
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
@@ -32,7 +36,7 @@ def on_iris1(*pods: Endpoint, policy: str = "Cluster") -> ClusterState:
 ELSEWHERE, SPREAD = on_iris1(endpoint("iris2")), on_iris1(endpoint("iris1"), endpoint("iris3"))
 CASES = {
     "the node is cordoned, and the addresses move to iris3 as soon as": cordon(SPREAD, "iris1"),
-    "move to iris2 as soon as": with_failed_test_connections(cordon(SPREAD, "iris1"), "iris3"),
+    "move to iris2 as soon as": with_failed_tests(cordon(SPREAD, "iris1"), "iris3"),
     "but no other node can take over (iris2: it is cordoned, iris3: it is cordoned)": cordon(SPREAD, *NODES),
     "but the addresses stay until its pods terminate": cordon(on_iris1(endpoint("iris1")), "iris1"),
     "stay until a pod is ready elsewhere": cordon(on_iris1(TERMINATING, policy="Local"), "iris1"),
@@ -40,7 +44,7 @@ CASES = {
         TERMINATING, endpoint("iris2"), policy="Local"
     ),
     "on iris2, but it is cordoned": cordon(ELSEWHERE, "iris2"),
-    "on iris2, but test connections through it fail": with_failed_test_connections(ELSEWHERE, "iris2"),
+    "on iris2, but test connections through it fail": with_failed_tests(ELSEWHERE, "iris2"),
     "on iris2, but a move there was undone, and it is avoided until 2027-": with_avoided_node(
         ELSEWHERE, "iris2"
     ),

@@ -1,4 +1,9 @@
-"""Tests that the verdict of `crier why` covers each port from each place, and explains its exit status."""
+"""Tests that the verdict of `crier why` covers each port from each place, and explains its exit status.
+
+iris1 has the address `WEB` of the Service.  The places are this machine (`here`), the real clients, whose
+flows are in a node's conntrack (`ClientFlows`), other nodes, and the serving node.  They are the columns of
+the table of ports, in this order.  Only the first two can prove that a port works.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +19,18 @@ from crier.diagnosis.scales import Outcome
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import MAX_PORTS, ClientFlows, LanConnection
 from crier.inspect.local_probe import Answer, ClientLocation, LocalProbe
-from crier.inspect.speaker_documents import Connection, WhyDocument
+from crier.inspect.speaker_documents import Connection
 from crier.kube.model.endpoints import Endpoint, EndpointPort
 from crier.kube.model.service import ServicePort
 from crier_cli.common.command import Exit
 from crier_cli.why.command import Explanation, explain, render_all
 from crier_cli.why.port_table import PortRow, proves_all_ports
 from tests.crier.diagnosis.builders import WEB, with_same_address, with_service_ports
-from tests.crier_cli.builders import NODES, cluster
+from tests.crier_cli.builders import NODES, cluster, with_why
 from tests.crier_cli.why.rendering import printed_lines
 
 KEY = "default/web"
-BESIDE = ClientLocation("10.20.30.9", "eth0")
+ON_LAN = ClientLocation("10.20.30.9", "eth0")
 FAR = ClientLocation("192.0.2.2", doubt="it may have no route there", gateway="192.0.2.1")
 
 
@@ -40,16 +45,12 @@ def why(
     state: ClusterState,
     here: Mapping[int, int],
     *flows: ClientFlows,
-    location: ClientLocation = BESIDE,
+    location: ClientLocation = ON_LAN,
     nodes: int = 3,
 ) -> Explanation:
     """Explain `web`.  `here` has the accepted connections of 3 for each port, and `nodes` those of a node."""
-    own = LocalProbe(
-        WEB,
-        location,
-        answer=None,
-        connections=tuple(LanConnection("", WEB, p, sent=3, accepted=n) for p, n in here.items()),
-    )
+    syns = tuple(LanConnection("", WEB, port, sent=3, accepted=count) for port, count in here.items())
+    own = LocalProbe(WEB, location, connections=syns)
     tests = {"iris2": [LanConnection("iris1", WEB, port, sent=3, accepted=nodes) for port in here]}
     return explain(state, state.services[KEY], tests, [own], {"iris1": flows})
 
@@ -58,13 +59,13 @@ def replies(protocol: str, port: int) -> ClientFlows:
     return ClientFlows(WEB, protocol, port, replied=2)
 
 
-def table_of(found: Explanation) -> list[str]:
+def table_of(result: Explanation) -> list[str]:
     return [
-        " ".join(line.split()[1:]) for line in printed_lines(found) if line.lstrip().startswith(f"{WEB}  ")
+        " ".join(line.split()[1:]) for line in printed_lines(result) if line.lstrip().startswith(f"{WEB}  ")
     ]
 
 
-def test_only_a_table_with_proof_in_each_row_reaches_clients() -> None:
+def test_a_service_is_proven_only_with_proof_in_each_row() -> None:
     good = PortRow(WEB, "TCP", 80, "ok")
     for here, clients, others, own in product(get_args(Outcome), repeat=4):
         is_proven = proves_all_ports([good, PortRow(WEB, "TCP", 81, here, clients, others, own)])
@@ -74,20 +75,18 @@ def test_only_a_table_with_proof_in_each_row_reaches_clients() -> None:
 
 def test_one_udp_port_does_not_vouch_for_another() -> None:
     state = serving([80], [3478, 10001])
-    explanation = why(state, {80: 3}, replies("UDP", 10001))
-    assert explanation.conclusion.startswith(
-        "Not confirmed: this machine connects to it, but no recent reply"
-    )
-    assert explanation.conclusion.endswith("UDP port 3478")
-    assert table_of(explanation) == [
+    result = why(state, {80: 3}, replies("UDP", 10001))
+    assert result.conclusion.startswith("Not confirmed: this machine connects to it, but no recent reply")
+    assert result.conclusion.endswith("UDP port 3478")
+    assert table_of(result) == [
         "TCP 80 ok - ok -",
         "UDP 3478 not tested - - -",
         "UDP 10001 not tested ok - -",
     ]
-    explanation = why(state, {80: 3}, replies("UDP", 10001), ClientFlows(WEB, "UDP", 3478, unreplied=2))
-    assert explanation.conclusion.endswith(f"clients of {WEB} have got no reply on UDP port 3478")
-    explanation = why(state, {80: 3}, replies("UDP", 10001), replies("UDP", 3478))
-    assert (explanation.verdict, table_of(explanation)) == ("works", [])
+    result = why(state, {80: 3}, replies("UDP", 10001), ClientFlows(WEB, "UDP", 3478, unreplied=2))
+    assert result.conclusion.endswith(f"clients of {WEB} have got no reply on UDP port 3478")
+    result = why(state, {80: 3}, replies("UDP", 10001), replies("UDP", 3478))
+    assert (result.verdict, table_of(result)) == ("works", [])
 
 
 def test_the_replies_on_one_tcp_port_do_not_vouch_for_another() -> None:
@@ -96,16 +95,14 @@ def test_the_replies_on_one_tcp_port_do_not_vouch_for_another() -> None:
 
 
 def test_the_ports_beyond_the_limit_are_named() -> None:
-    explanation = why(serving(range(1, 201)), dict.fromkeys(range(1, MAX_PORTS + 1), 3))
-    assert explanation.verdict == "unconfirmed"
-    assert f"port {MAX_PORTS + 1}-200 of {WEB} was not tested" in explanation.conclusion
+    result = why(serving(range(1, 201)), dict.fromkeys(range(1, MAX_PORTS + 1), 3))
+    assert result.verdict == "unconfirmed"
+    assert f"port {MAX_PORTS + 1}-200 of {WEB} was not tested" in result.conclusion
 
 
 def test_the_first_line_names_each_kind_of_port_without_proof() -> None:
-    explanation = why(
-        serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR
-    )
-    assert re.findall(r"port (\d+)", explanation.conclusion) == ["80", "54", "53"]
+    result = why(serving([80], [53, 54]), {80: 0}, ClientFlows(WEB, "UDP", 54, unreplied=1), location=FAR)
+    assert re.findall(r"port (\d+)", result.conclusion) == ["80", "54", "53"]
 
 
 def test_many_ports_with_one_result_take_few_lines() -> None:
@@ -116,59 +113,52 @@ def test_many_ports_with_one_result_take_few_lines() -> None:
     assert sum(step.state == "fail" for step in broken.steps) == 2
 
 
-@pytest.mark.parametrize("location", [BESIDE, FAR])
+@pytest.mark.parametrize("location", [ON_LAN, FAR])
 def test_the_replies_to_others_do_not_cancel_a_failure_of_this_machine(location: ClientLocation) -> None:
-    explanation = why(serving([80, 8080]), {80: 0, 8080: 3}, replies("TCP", 80), location=location)
-    assert explanation.conclusion.startswith(
-        f"It works only in part: {WEB} port 80: it answers no connections"
-    )
+    result = why(serving([80, 8080]), {80: 0, 8080: 3}, replies("TCP", 80), location=location)
+    assert result.conclusion.startswith(f"It works only in part: {WEB} port 80: it answers no connections")
     assert (
-        "other clients get replies, so the fault lies between this machine and the LAN"
-        in explanation.conclusion
+        "other clients get replies, so the fault lies between this machine and the LAN" in result.conclusion
     )
-    assert table_of(explanation) == ["TCP 80 fail ok ok -", "TCP 8080 ok - ok -"]
-    explanation = why(serving([80]), {80: 0}, replies("TCP", 80), location=location)
-    assert explanation.conclusion.startswith(
-        f"Other clients get through, but not this machine: {WEB} port 80"
-    )
-    assert explanation.exit_status is Exit.WRONG
+    assert table_of(result) == ["TCP 80 fail ok ok -", "TCP 8080 ok - ok -"]
+    result = why(serving([80]), {80: 0}, replies("TCP", 80), location=location)
+    assert result.conclusion.startswith(f"Other clients get through, but not this machine: {WEB} port 80")
+    assert result.exit_status is Exit.WRONG
 
 
 def test_a_connection_to_one_port_shows_that_this_machine_has_a_route() -> None:
     assert why(serving([80, 8080]), {80: 0, 8080: 3}, location=FAR).verdict == "partial"
-    explanation = why(serving([80, 8080]), {80: 0, 8080: 0}, location=FAR)
-    assert explanation.verdict == "unconfirmed"
-    assert "port 80, 8080: this machine gets no connection; other nodes get replies" in explanation.conclusion
+    result = why(serving([80, 8080]), {80: 0, 8080: 0}, location=FAR)
+    assert result.verdict == "unconfirmed"
+    assert "port 80, 8080: this machine gets no connection; other nodes get replies" in result.conclusion
 
 
 def test_replies_are_too_old_if_the_nodes_fail_now() -> None:
-    explanation = why(serving([80]), {80: 0}, replies("TCP", 80), nodes=0)
-    assert (explanation.verdict, "between this machine" in str(explanation.steps)) == ("broken", False)
+    result = why(serving([80]), {80: 0}, replies("TCP", 80), nodes=0)
+    assert result.verdict == "broken"
+    assert "between this machine" not in str(result.steps)
 
 
 def test_a_failure_that_the_source_ranges_explain_is_shown_but_no_fault() -> None:
     state = serving([80], has_source_ranges=True, source_ranges=("198.51.100.0/24",))
-    explanation = why(state, {80: 0}, replies("TCP", 80))
-    assert (explanation.verdict, explanation.exit_status) == ("unconfirmed", Exit.OK)
-    assert explanation.conclusion.endswith(
+    result = why(state, {80: 0}, replies("TCP", 80))
+    assert (result.verdict, result.exit_status) == ("unconfirmed", Exit.OK)
+    assert result.conclusion.endswith(
         "this machine gets no connection; loadBalancerSourceRanges may block it"
     )
 
 
 def test_pods_that_refuse_connections_are_named_with_the_port_that_was_tested() -> None:
-    state = serving([80], [53])
-    refused = WhyDocument(
-        "iris1", connections=(Connection(WEB, 80), Connection("10.1.0.1", 9, node="iris1", error="refused"))
-    )
-    state = replace(state, speakers=(replace(state.speakers[0], why=refused), *state.speakers[1:]))
+    connections = Connection(WEB, 80), Connection("10.1.0.1", 9, node="iris1", error="refused")
+    state = with_why(serving([80], [53]), "iris1", connections=connections)
     assert f"{WEB} port 80: the address reaches iris1, but pods on iris1" in why(state, {}).conclusion
 
 
 def test_exit_status_6_has_its_reason() -> None:
     state = with_service_ports(cluster(silent=["iris3"], local={"web": "iris1"}), ServicePort("TCP", 80))
-    explanation = why(replace(state, read_errors={"events": "forbidden"}), {80: 3})
-    assert (explanation.verdict, explanation.exit_status) == ("works", Exit.PARTIAL)
-    for lines in (printed_lines(explanation), printed_lines(explanation, render_all)):
+    result = why(replace(state, read_errors={"events": "forbidden"}), {80: 3})
+    assert (result.verdict, result.exit_status) == ("works", Exit.PARTIAL)
+    for lines in (printed_lines(result), printed_lines(result, render_all)):
         assert " ".join(lines[1:3]).startswith(
             "Incomplete (exit status 6): cannot read events: forbidden, the speaker on iris3 did not respond"
         )
@@ -178,25 +168,25 @@ def test_a_target_port_that_no_pod_has_comes_before_any_guess() -> None:
     state = serving([80], selector={"app": "web"})
     web = state.services[KEY]
     web = replace(web, ports=(*web.ports, ServicePort("TCP", 443, "tls", target="https")))
-    explanation = why(replace(state, services={KEY: web}), {80: 3, 443: 0}, nodes=0)
-    assert explanation.conclusion.endswith(
+    result = why(replace(state, services={KEY: web}), {80: 3, 443: 0}, nodes=0)
+    assert result.conclusion.endswith(
         "port 443 has no endpoint: no ready pod has a port with the name of its targetPort, https"
     )
-    assert explanation.grade == "follows"
+    assert result.grade == "follows"
 
 
 @pytest.mark.parametrize("port", [EndpointPort("other", "TCP", 8080), EndpointPort("port-80", "UDP", 8080)])
-def test_so_does_an_endpoint_slice_with_another_name_or_protocol(port: EndpointPort) -> None:
+def test_an_endpoint_slice_with_another_port_name_or_protocol_is_named(port: EndpointPort) -> None:
     state = serving([80])
-    explanation = why(replace(state, slices=(replace(state.slices[0], ports=(port,)),)), {80: 0}, nodes=0)
-    assert explanation.conclusion.endswith('its EndpointSlices lack the port "port-80" (TCP)')
+    result = why(replace(state, slices=(replace(state.slices[0], ports=(port,)),)), {80: 0}, nodes=0)
+    assert result.conclusion.endswith('its EndpointSlices lack the port "port-80" (TCP)')
 
 
-def test_so_do_pods_without_an_address_of_the_family() -> None:
+def test_pods_without_an_address_of_the_family_are_named() -> None:
     state = serving([80])
     only_ipv6 = replace(state.slices[0], endpoints=(Endpoint(("fd00::1",), "iris1"),))
-    explanation = why(replace(state, slices=(only_ipv6,)), {80: 0}, nodes=0)
-    assert "none of its endpoints has an IPv4 address" in explanation.conclusion
+    result = why(replace(state, slices=(only_ipv6,)), {80: 0}, nodes=0)
+    assert "none of its endpoints has an IPv4 address" in result.conclusion
 
 
 @pytest.mark.parametrize("policy", ["Cluster", "Local"])
@@ -204,28 +194,26 @@ def test_with_the_policy_local_the_pods_of_the_serving_node_need_the_port(policy
     state = serving([80], external_traffic_policy=policy)
     (whole,) = state.slices
     old = replace(whole, name="old", endpoints=whole.endpoints[:1], ports=())
-    explanation = why(replace(state, slices=(old, replace(whole, endpoints=whole.endpoints[1:]))), {80: 3})
-    assert ("port 80 has no endpoint on iris1" in explanation.conclusion) == (policy == "Local")
+    result = why(replace(state, slices=(old, replace(whole, endpoints=whole.endpoints[1:]))), {80: 3})
+    assert ("port 80 has no endpoint on iris1" in result.conclusion) == (policy == "Local")
 
 
 @pytest.mark.parametrize("silent", [(), NODES[1:]])
 def test_nodes_with_one_address_are_an_error_although_this_machine_connects(silent: tuple[str, ...]) -> None:
     state = with_same_address(cluster(answering={WEB: NODES}, silent=silent, placed={"web": "iris2"}))
-    explanation = why(state, {80: 3})
-    assert "iris1, iris2, iris3 report the same InternalIP, 10.0.2.15" in explanation.conclusion
-    assert explanation.exit_status is Exit.WRONG
+    result = why(state, {80: 3})
+    assert "iris1, iris2, iris3 report the same InternalIP, 10.0.2.15" in result.conclusion
+    assert result.exit_status is Exit.WRONG
 
 
 def test_several_hosts_that_answer_are_an_error_although_their_names_are_unknown() -> None:
     state, macs = cluster(silent=NODES), ("02:00:00:00:00:01", "02:00:00:00:00:02")
     own = LocalProbe(
         WEB,
-        BESIDE,
+        ON_LAN,
         answer=Answer(WEB, macs, nodes=("", "")),
         connections=(LanConnection("", WEB, 80, sent=3, accepted=3),),
     )
-    explanation = explain(state, state.services[KEY], {}, [own])
-    assert ("several hosts answer this machine" in explanation.conclusion, explanation.healthy) == (
-        True,
-        False,
-    )
+    result = explain(state, state.services[KEY], {}, [own])
+    assert "several hosts answer this machine" in result.conclusion
+    assert not result.healthy

@@ -1,4 +1,9 @@
-"""Tests that `crier why` says "It works" only with proof, and which finding its first line names."""
+"""Tests that `crier why` says "It works" only with proof, and which finding its first line names.
+
+iris1, one of three nodes, has the address `WEB` of the Service.  Proof is a connection from this machine
+(`from_here`), or replies to real clients in a node's conntrack (`ClientFlows`).  The SYNs of other nodes,
+which always succeed here, prove nothing.  `with_host` changes what a speaker reports about its node.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +31,11 @@ from tests.crier.diagnosis.builders import (
     with_service_ports,
     with_sessions,
 )
-from tests.crier_cli.admission_states import cluster_with_policies
-from tests.crier_cli.builders import NODES, change_documents, cluster
+from tests.crier_cli.admission_states import restricted_cluster
+from tests.crier_cli.builders import NODES, change_documents, cluster, with_why
 
 KEY, SECOND = "default/web", "10.20.30.2"
-BESIDE = ClientLocation("10.20.30.9", "eth0")
+ON_LAN = ClientLocation("10.20.30.9", "eth0")
 NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, sent=3, accepted=3)]}
 UDP_REPLIES, TCP_REPLIES = (ClientFlows(WEB, protocol, 80, replied=3) for protocol in ("UDP", "TCP"))
 ASYMMETRIC = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth1", "10.9.9.1")
@@ -42,10 +47,8 @@ def serving(*protocols: str, addresses: tuple[str, ...] = (WEB,)) -> ClusterStat
     return with_service_ports(state, *ports)
 
 
-def from_here(accepted: int, location: ClientLocation = BESIDE) -> LocalProbe:
-    return LocalProbe(
-        WEB, location, answer=None, connections=(LanConnection("", WEB, 80, sent=3, accepted=accepted),)
-    )
+def from_here(accepted: int, location: ClientLocation = ON_LAN) -> LocalProbe:
+    return LocalProbe(WEB, location, connections=(LanConnection("", WEB, 80, sent=3, accepted=accepted),))
 
 
 def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explanation:
@@ -81,37 +84,32 @@ def test_only_proof_without_a_fault_works() -> None:
 def test_each_protocol_needs_proof(
     protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
 ) -> None:
-    explanation = why(serving(*protocols.split()), *own, **clients)
-    assert (explanation.verdict, explanation.conclusion.startswith("It works")) == (
-        verdict,
-        verdict == "works",
-    )
+    result = why(serving(*protocols.split()), *own, **clients)
+    assert (result.verdict, result.conclusion.startswith("It works")) == (verdict, verdict == "works")
 
 
 def test_each_address_needs_proof() -> None:
-    explanation = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
+    result = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
     assert (
-        explanation.conclusion
-        == f"Not confirmed: this machine connects to it, but no client has tested {SECOND}"
+        result.conclusion == f"Not confirmed: this machine connects to it, but no client has tested {SECOND}"
     )
 
 
 def test_only_its_own_client_can_test_udp() -> None:
-    assert why(serving("UDP"), LocalProbe(WEB, BESIDE)).remedy.startswith("only the application's own client")
+    assert why(serving("UDP"), LocalProbe(WEB, ON_LAN)).remedy.startswith("only the application's own client")
 
 
 @pytest.mark.parametrize("is_routed", [False, True])
 def test_a_udp_reply_on_an_asymmetric_return_path_is_no_proof(is_routed: bool) -> None:
     state = with_host(serving("UDP"), "iris1", routes=ASYMMETRIC)
-    explanation = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed=is_routed, replied=3))
-    assert explanation.verdict == ("unconfirmed" if is_routed else "works")
+    result = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed=is_routed, replied=3))
+    assert result.verdict == ("unconfirmed" if is_routed else "works")
 
 
 def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
-    state, routes = (
-        cluster_with_policies(),
-        (KernelRoute("10.20.31.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.31.1")),
-    )
+    """Return a cluster whose nodes are in another subnet than the VIP, and their routes."""
+    state = restricted_cluster()
+    routes = KernelRoute("10.20.31.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.31.1")
     for node in NODES:
         state = with_host(state, node, routes=routes)
     return state, routes
@@ -120,8 +118,8 @@ def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
 def test_a_pool_in_no_subnet_is_the_first_line() -> None:
     state, routes = off_subnet()
     location = find_location(state, Machine(routes=routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
-    explanation = why(state, from_here(0, location))
-    assert explanation.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
+    result = why(state, from_here(0, location))
+    assert result.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
     assert f"over the LAN, but {WEB} is in no subnet" in why(state).conclusion
     assert why(state, from_here(3, location)).verdict == "works", "a router has a route for it"
 
@@ -136,17 +134,16 @@ def test_a_gateway_gives_the_nodes_its_subnet() -> None:
 @pytest.mark.parametrize("to_pod", [(), (Connection("10.1.0.1", 80, node="iris3", error="no answer"),)])
 def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Connection, ...]) -> None:
     state = with_dead_node("iris3", placed={"web": "iris1"})
-    owner, *others = state.speakers
-    state = replace(state, speakers=(replace(owner, why=WhyDocument("iris1", connections=to_pod)), *others))
-    explanation = why(state, from_here(2))
-    assert explanation.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
-    assert explanation.command == "kubectl describe node iris3"
-    assert not any("tcpdump" in step.remedy for step in explanation.steps)
+    state = with_why(state, "iris1", connections=to_pod)
+    result = why(state, from_here(2))
+    assert result.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
+    assert result.command == "kubectl describe node iris3"
+    assert not any("tcpdump" in step.remedy for step in result.steps)
 
 
 def test_a_dead_node_without_its_pods_does_not_appear() -> None:
-    explanation = why(with_dead_node("iris3", local={"web": "iris1"}), from_here(3))
-    assert (explanation.verdict, {step.state for step in explanation.steps}) == ("works", {"ok"})
+    result = why(with_dead_node("iris3", local={"web": "iris1"}), from_here(3))
+    assert (result.verdict, {step.state for step in result.steps}) == ("works", {"ok"})
 
 
 def test_the_return_path_of_another_service_does_not_appear() -> None:
@@ -170,10 +167,8 @@ def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
 
 
 def test_replies_may_be_older_than_an_error_of_their_node() -> None:
-    explanation = why(
-        with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES
-    )
-    assert explanation.conclusion.startswith(
+    result = why(with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES)
+    assert result.conclusion.startswith(
         "Not confirmed: some clients get replies, but iris1: net.ipv4.ip_forward"
     )
 

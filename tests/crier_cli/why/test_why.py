@@ -1,4 +1,10 @@
-"""Tests `crier why`."""
+"""Tests the steps, the table of nodes and the conclusion that `crier why` shows for a Service.
+
+`cluster()` is a healthy cluster with the nodes iris1 to iris3 and the Service default/web with 10.20.30.1.
+`placed` sets a Service's node.  `local` gives it the policy Local and a pod on only that node, `drains`
+drains nodes, and `dead` stops speakers.  `with_host` changes what a speaker reports about its node.  A
+`WhyDocument` is a speaker's own view, with its test connections.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +31,20 @@ from crier.inspect.speaker_documents import (
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.service import Service
-from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
+from crier.kube.model.states import ConfigurationState
 from crier_cli.common.command import CliError, Exit
 from crier_cli.why.command import Explanation, explain, find_service, render_all
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import TWO_NETWORKS, network_policy, with_host
-from tests.crier_cli.builders import AT, assigned_event, change_documents, cluster, pod
+from tests.crier_cli.builders import (
+    AT,
+    assigned_event,
+    bgp_statuses,
+    change_documents,
+    change_vips,
+    cluster,
+    pod,
+)
 from tests.crier_cli.why.rendering import printed_lines
 from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, service, slice_of
 
@@ -58,9 +72,7 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
 def test_the_share_of_each_node_is_shown() -> None:
     state = cluster()
     shares = {"iris1": 0.25, "iris3": 0.75}
-    documents = {
-        "default/web": msgspec.structs.replace(ServicePlacement(), shares=shares),
-    }
+    documents = {"default/web": ServicePlacement(shares=shares)}
     speakers = tuple(
         replace(speaker, why=WhyDocument(speaker.node, services=documents)) for speaker in state.speakers
     )
@@ -71,7 +83,7 @@ def test_the_share_of_each_node_is_shown() -> None:
     assert "iris3 75%" in text
 
 
-def test_a_reported_node_is_named() -> None:
+def test_a_node_that_the_controller_reports_as_down_is_named() -> None:
     document = ControllerDocument(leading=True, synced=True, down_nodes={"iris3": "its pods are out"})
     state = cluster(controllers=(Controller(pod("c", "controller"), document),), placed={"web": "iris3"})
     steps = explain(state, state.services["default/web"]).steps
@@ -141,12 +153,7 @@ def test_a_subnet_that_only_another_node_reports_is_a_warning() -> None:
     steps = {}
     for placed in ("iris1", "iris2"):
         state = cluster(states=states, placed={"web": placed}, answering={"10.20.30.1": (placed,)})
-        speakers = []
-        for each in state.speakers:
-            assert each.document
-            vips = tuple(msgspec.structs.replace(vip, owner=placed) for vip in each.document.vips)
-            speakers.append(replace(each, document=msgspec.structs.replace(each.document, vips=vips)))
-        state = replace(state, speakers=tuple(speakers))
+        state = change_vips(state, lambda *_, owner=placed: {"owner": owner})
         found = explain(state, state.services["default/web"]).steps
         steps[placed] = [step.text for step in found if step.step == "subnet"]
     assert steps["iris2"] == []
@@ -187,7 +194,7 @@ def test_the_reason_names_the_node_of_the_pods() -> None:
     assert "all ready pods are on iris2, but a user has set the annotation crier.dev/node" in str(steps)
 
 
-def test_the_end_is_a_remedy_for_what_clients_see() -> None:
+def test_a_failed_connection_gets_the_remedy_of_its_cause() -> None:
     state = with_host(cluster(), "iris1", kube_proxy="iptables")
     key = "default/web"
     web = replace(state.services[key], selector={"app": "web"})
@@ -195,18 +202,14 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
 
     def tried(error: str, proxy: str, *policies: NetworkPolicy) -> Explanation:
         connections = (Connection("10.20.30.1", 80, error=error),)
-        speakers = []
-        for speaker in state.speakers:
-            assert speaker.document
-            here = speaker.node == owner
-            status = KubeProxyStatus(proxy if here else "works", at=AT)  # type: ignore[arg-type]
-            document = msgspec.structs.replace(speaker.document, kube_proxy=status)
-            why = WhyDocument(speaker.node, connections=connections if here else ())
-            speakers.append(replace(speaker, document=document, why=why))
-        around = Surroundings(policies=policies)
-        return explain(
-            replace(state, speakers=tuple(speakers), services={key: web}, surroundings=around), web
+        status, works = KubeProxyStatus(proxy, AT), KubeProxyStatus("works", AT)  # type: ignore[arg-type]
+        tested = change_documents(state, kube_proxy=lambda node: status if node == owner else works)
+        speakers = tuple(
+            replace(each, why=WhyDocument(each.node, connections=connections if each.node == owner else ()))
+            for each in tested.speakers
         )
+        around = Surroundings(policies=policies)
+        return explain(replace(state, speakers=speakers, services={key: web}, surroundings=around), web)
 
     well = tried("", "works")
     assert well.conclusion.startswith("Not confirmed: its node accepts its packets, but no client")
@@ -258,7 +261,8 @@ def test_a_fault_of_50_nodes_is_named_for_each(monkeypatch: pytest.MonkeyPatch) 
         )
     for node in nodes:
         explanation = explain(state, state.services[f"default/{node}"])
-        assert (explanation.owner, "the kernel drops packets" in explanation.conclusion) == (node, True)
+        assert explanation.owner == node
+        assert "the kernel drops packets" in explanation.conclusion
 
 
 def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> None:
@@ -273,17 +277,8 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
 def test_an_address_that_routers_have_needs_no_layer_2() -> None:
     state = cluster(l2_advertisements=())
     up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
-    statuses = (
-        ServiceBgpStatus(
-            namespace="m", name="iris1", node="iris1", status_service_key="default/web", peers=("tor",)
-        ),
-    )
-    speakers = tuple(
-        replace(each, document=msgspec.structs.replace(each.document, vips=(), bgp=(up,)))
-        for each in state.speakers
-        if each.document
-    )
-    routed = replace(state, speakers=speakers, bgp_statuses=statuses)
+    statuses = bgp_statuses("iris1")
+    routed = replace(change_documents(state, vips=(), bgp=(up,)), bgp_statuses=statuses)
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
@@ -304,12 +299,7 @@ def test_the_routes_that_no_router_has_are_named() -> None:
     down = SpeakerBgpSession("tor", state="Active", last_error="cannot connect")
     up = SpeakerBgpSession("tor", state="Established", wanted=1, sent=1)
     state = cluster(l2_advertisements=())
-    statuses = tuple(
-        ServiceBgpStatus(
-            namespace="m", name=name, node=name, status_service_key="default/web", peers=("tor",)
-        )
-        for name in ("iris1", "iris2")
-    )
+    statuses = bgp_statuses("iris1", "iris2")
     for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
         speakers = tuple(
             replace(speaker, document=msgspec.structs.replace(speaker.document, vips=(), bgp=(session,)))
@@ -343,7 +333,7 @@ def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None
     services = {
         key: replace(each, annotations={**each.annotations, **wrong}) for key, each in state.services.items()
     }
-    state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", at=AT))
+    state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", AT))
     state = with_host(state, "iris1", kube_proxy="iptables")
     remedies = {step.step: step.remedy for step in explain(state, services["default/b"]).steps}
     assert remedies["annotations"].endswith("edit service b")
@@ -358,7 +348,7 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
     tests = {"iris2": [LanConnection("iris1", each, 80, sent=3, accepted=3) for each in addresses]}
     here = ClientLocation("10.20.30.9", "eth0")
     own = [
-        LocalProbe(each, here, answer=None, connections=(LanConnection("", each, 80, sent=3, accepted=3),))
+        LocalProbe(each, here, connections=(LanConnection("", each, 80, sent=3, accepted=3),))
         for each in addresses
     ]
     hinted = change_documents(

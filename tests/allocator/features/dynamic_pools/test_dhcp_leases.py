@@ -1,4 +1,9 @@
-"""Runs the allocator and the controller's list of DHCP leases against a simulated speaker."""
+"""Tests pools whose addresses come from DHCP; such a pool has the entry 0.0.0.0/32.
+
+The controller lists a lease for each Service.  A speaker, played by the tests, reports what the DHCP server
+grants.  A new address is *untried* until its *trial* ends: if a host replies to the ARP probe meanwhile, the
+controller declines the address.  `add`, `report` and `run_passes` return each Service's addresses.
+"""
 
 from __future__ import annotations
 
@@ -28,20 +33,23 @@ from crier.policy.node_addresses import NodeAddress
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
 
 SERVER = IPv4Address("192.0.2.1")
+LEASE_SECONDS = 3600
 HOME = pool("home", "0.0.0.0/32")
 
 
 class DhcpCluster(SimulatedCluster):
+    """The allocator with a simulated API server, and the controller's list of leases."""
+
     def __init__(self, *objects):
         super().__init__()
         self.pools, self.dhcp, self.prefixes, self.results = pools(*objects or [HOME]), DhcpLeases(()), {}, []
-        self.rounds()
+        self.run_passes()
 
     @property
     def leases(self):
         return {lease.service: lease for lease in self.dhcp.leases.values()}
 
-    def rounds(self):
+    def run_passes(self):
         """Run the controller's passes until the leases and their problems are published."""
         for _ in range(3):
             state = DynamicState(self.prefixes, tuple(self.dhcp.leases.values()))
@@ -53,11 +61,12 @@ class DhcpCluster(SimulatedCluster):
         return {each.name: each.ingress_ips for each in self.services.values()}
 
     def report(self, name, address=None, problem=""):
-        grant = Grant(IPv4Address(address), SERVER, 3600) if address else None
+        """Report the address that the server has granted to a Service, or the speaker's problem."""
+        grant = Grant(IPv4Address(address), SERVER, LEASE_SECONDS) if address else None
         self.results.append(
             LeaseResult(self.leases[f"default/{name}"].revision, len(self.results), grant, problem)
         )
-        return self.rounds()
+        return self.run_passes()
 
     def reply_to_probe(self, address, mac="02:00:00:00:00:09"):
         """Let a host reply to the ARP probe for an address.  Return False if no speaker sends one."""
@@ -65,7 +74,7 @@ class DhcpCluster(SimulatedCluster):
         if is_probed:
             taken = {**self.allocator.table.taken, IPv4Address(address): Taken(mac, self.now)}
             self.allocator.set_suspect_addresses({}, {}, taken)
-            self.rounds()
+            self.run_passes()
         return is_probed
 
     def untried(self, name):
@@ -75,10 +84,10 @@ class DhcpCluster(SimulatedCluster):
         trials = self.allocator.trials
         trials.set_ends(self.services, lambda _: 0.0, self.now)
         list(trials.take_ended(100, self.now))
-        self.rounds()
+        self.run_passes()
 
     def count_declines(self, name, numbers, mac=lambda _: "02:00:00:00:00:09"):
-        """Grant addresses for which hosts reply, until one is not declined."""
+        """Grant 192.0.2.N for each number, and let a host reply.  Return how many are declined."""
         for count, number in enumerate(numbers):
             self.report(name, f"192.0.2.{number}")
             assert self.reply_to_probe(f"192.0.2.{number}", mac(number))
@@ -87,12 +96,12 @@ class DhcpCluster(SimulatedCluster):
         return len(numbers)
 
     def add(self, *services):
-        return self.put(*services).rounds()
+        return self.put(*services).run_passes()
 
     def remove(self, key):
         del self.services[key]
         self.allocator.reconcile(self.services, [key], now=self.now)
-        self.rounds()
+        self.run_passes()
 
     def warnings(self):
         return " ".join(f"{each.reason}: {each.message}" for each in self.allocator.reported.warnings)
@@ -119,7 +128,7 @@ def test_two_services_swap_their_addresses_if_the_server_does():
         "default/a": "192.0.2.60",
         "default/b": "192.0.2.50",
     }
-    assert cluster.rounds() == {"a": ("192.0.2.60",), "b": ("192.0.2.50",)}
+    assert cluster.run_passes() == {"a": ("192.0.2.60",), "b": ("192.0.2.50",)}
 
 
 def test_the_identity_never_changes_because_users_reserve_addresses_for_it():
@@ -135,7 +144,7 @@ def test_a_restarted_controller_changes_nothing():
     cluster.report("web", "192.0.2.50")
     before = cluster.leases
     cluster.allocator, cluster.dhcp = Allocator(), DhcpLeases(before.values())
-    assert (cluster.rounds(), cluster.leases) == ({"web": ("192.0.2.50",)}, before)
+    assert (cluster.run_passes(), cluster.leases) == ({"web": ("192.0.2.50",)}, before)
 
 
 def test_problems_are_warnings_and_take_no_address():
@@ -143,7 +152,7 @@ def test_problems_are_warnings_and_take_no_address():
     cluster.add(service("old"), service("new"))
     cluster.report("old", "192.0.2.50")
     cluster.now += REPORT_TIMEOUT + 1
-    cluster.rounds()
+    cluster.run_passes()
     assert NO_CLIENT in cluster.warnings()
     cluster.report("new", problem="silence")
     assert cluster.report("old", "192.0.2.50", "silence") == {"old": ("192.0.2.50",), "new": ()}
@@ -174,7 +183,7 @@ def test_a_tenant_gets_no_more_than_its_limit_even_by_deleting_services():
     assert "limit of 2 DHCP leases" in cluster.warnings()
     assert "limit of 3 DHCP leases" in cluster.warnings()
     cluster.now += RELEASE_DURATION + 1
-    cluster.rounds()
+    cluster.run_passes()
     assert len(cluster.leases) == 3
     assert "tenant/s0" not in cluster.leases
 
@@ -203,7 +212,7 @@ def test_an_address_for_which_a_host_replies_to_the_first_probe_is_declined():
     cluster.allocator.set_suspect_addresses(
         {}, {}, {IPv4Address("192.0.2.50"): Taken("02:00:00:00:00:09", cluster.now)}
     )
-    cluster.rounds()
+    cluster.run_passes()
     assert cluster.leases["default/web"].declined is not None
     assert cluster.report("web", "192.0.2.51") == {"web": ("192.0.2.51",)}
 
@@ -249,7 +258,7 @@ def test_after_ten_conflicts_the_address_of_yet_another_host_is_declined_once_a_
     assert cluster.count_declines("web", range(50, 99), "02:00:00:00:00:{}".format) == MAX_CONFLICTS
     assert cluster.dhcp.next_at == int(cluster.now) + RATE_LIMIT_INTERVAL
     cluster.now += RATE_LIMIT_INTERVAL
-    cluster.rounds()
+    cluster.run_passes()
     assert str(cluster.leases["default/web"].declined.address) == "192.0.2.60"
 
 
@@ -258,10 +267,7 @@ def test_a_service_keeps_a_declined_address_that_the_server_grants_again():
     cluster.add(service("web"))
     cluster.count_declines("web", [50])
     assert cluster.report("web", "192.0.2.50") == {"web": ("192.0.2.50",)}
-    assert (cluster.leases["default/web"].declined, cluster.untried("web")) == (
-        None,
-        (),
-    )
+    assert (cluster.leases["default/web"].declined, cluster.untried("web")) == (None, ())
 
 
 def test_a_new_service_does_not_decline_the_address_that_it_shares():

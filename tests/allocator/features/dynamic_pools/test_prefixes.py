@@ -1,4 +1,8 @@
-"""Tests pools of IPv6 suffixes in the controller: the choice of the prefix, and the Services' addresses."""
+"""Tests pools of IPv6 suffixes in the controller: the choice of the prefix, and the Services' addresses.
+
+The entry `::200-::250` means these suffixes in the /64 that the speakers see on the LAN.  `service(name,
+family)` is a LoadBalancer, and `SimulatedCluster` gives the allocator a simulated API server.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,14 @@ from crier.policy.dynamic_pools import resolve_pools
 from crier_cli.check.checker import Checker
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service
 
-ONE, TWO, LOCAL = (IPv6Network(f"{each}::/64") for each in ("2001:db8:1", "2001:db8:2", "fd00:1"))
+GLOBAL_1, GLOBAL_2, UNIQUE_LOCAL = (
+    IPv6Network(f"{each}::/64") for each in ("2001:db8:1", "2001:db8:2", "fd00:1")
+)
 HOME = pools(pool("home", "::200-::250", "192.0.2.0/28"))
 
 
 def use_prefix(cluster, prefix):
+    """Give the pool `home` this prefix, and return the addresses of each Service afterwards."""
     cluster.allocator.configure(
         resolve_pools(DynamicState({"home": prefix} if prefix else {}), HOME), cluster.now
     )
@@ -34,12 +41,12 @@ def requesting(name, address):
 @pytest.mark.parametrize("restarts", [False, True])
 def test_each_service_keeps_its_suffix(restarts):
     cluster = SimulatedCluster().put(service("a", "v6"), service("b", "dual"), service("c", "v6"))
-    use_prefix(cluster.put(requesting("suffix", "::240"), requesting("whole", "2001:db8:1::241")), ONE)
+    use_prefix(cluster.put(requesting("suffix", "::240"), requesting("whole", "2001:db8:1::241")), GLOBAL_1)
     del cluster.services["default/a"]
     if restarts:
         cluster.allocator = Allocator()
         assert use_prefix(cluster, None)["c"] == ("2001:db8:1::202",)
-    assert use_prefix(cluster, TWO) == {
+    assert use_prefix(cluster, GLOBAL_2) == {
         "b": ("192.0.2.0", "2001:db8:2::201"),
         "c": ("2001:db8:2::202",),
         "suffix": ("2001:db8:2::240",),
@@ -55,7 +62,7 @@ def test_without_a_prefix_services_are_pending_with_that_reason():
 
 def test_a_fixed_pool_keeps_its_addresses_in_the_prefix():
     both = pools(pool("fixed", "2001:db8:1::200/128"), pool("home", "::200-::201"))
-    _, home = resolve_pools(DynamicState({"home": ONE}), both)
+    _, home = resolve_pools(DynamicState({"home": GLOBAL_1}), both)
     assert home.networks == (IPv6Network("2001:db8:1::201/128"),)
 
 
@@ -64,20 +71,23 @@ def test_two_pools_may_not_have_the_same_suffix():
 
 
 @pytest.mark.parametrize(
-    ("present", "reported", "chosen"),
+    ("present", "reported_by_nodes", "chosen"),
     [
-        (None, [[ONE], [TWO], [ONE]], ONE),
-        (ONE, [[ONE, TWO], [ONE, TWO]], ONE),
-        (ONE, [[ONE], [TWO], [TWO]], TWO),
-        (ONE, [[], []], ONE),
-        (ONE, [[LOCAL], [LOCAL]], ONE),
-        (LOCAL, [[LOCAL, ONE], [LOCAL]], ONE),
+        (None, [[GLOBAL_1], [GLOBAL_2], [GLOBAL_1]], GLOBAL_1),
+        (GLOBAL_1, [[GLOBAL_1, GLOBAL_2], [GLOBAL_1, GLOBAL_2]], GLOBAL_1),
+        (GLOBAL_1, [[GLOBAL_1], [GLOBAL_2], [GLOBAL_2]], GLOBAL_2),
+        (GLOBAL_1, [[], []], GLOBAL_1),
+        (GLOBAL_1, [[UNIQUE_LOCAL], [UNIQUE_LOCAL]], GLOBAL_1),
+        (UNIQUE_LOCAL, [[UNIQUE_LOCAL, GLOBAL_1], [UNIQUE_LOCAL]], GLOBAL_1),
         (None, [[]], None),
     ],
 )
-def test_the_choice_of_the_prefix(present, reported, chosen):
+def test_the_pool_keeps_its_prefix_unless_a_global_or_more_common_one_is_reported(
+    present, reported_by_nodes, chosen
+):
     reports = [
-        decode_report(encode(LanReport({"home": PoolReport("eth0", tuple(each))}))) for each in reported
+        decode_report(encode(LanReport({"home": PoolReport("eth0", tuple(each))})))
+        for each in reported_by_nodes
     ]
     assert choose_prefixes(HOME, {"home": present} if present else {}, reports).get("home") == chosen
 

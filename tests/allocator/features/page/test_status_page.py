@@ -1,4 +1,9 @@
-"""Tests of allocator/features/page/: text from the cluster is escaped, and the page is accessible."""
+"""Tests the controller's status page: its content, escaping and accessibility, and how it reads the API.
+
+`overview_with_a_move()` summarizes the nodes iris1 to iris3, of which iris2 is dead, at 08:00 (Unix time
+1,800,000,000).  The VIP 10.20.30.1 of default/web came to iris1 at 07:50, and to its present node at 07:55.
+`html.page(overview, version)` renders it.  `open_cluster` starts an in-process API server.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +116,7 @@ def test_the_policy_allows_only_the_own_style_and_script() -> None:
     parsed_page = Reader(html.page(overview_with_a_move(), "0.1.0"))
     policy = dict(html.headers())["content-security-policy"]
     for tag in ("style", "script"):
-        (text,) = ("".join(parsed_page.raw[tag]),)
+        text = "".join(parsed_page.raw[tag])
         digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
         assert f"{tag}-src 'sha256-{digest}'" in policy
     assert "default-src 'none'" in policy
@@ -142,15 +147,16 @@ HOSTILE = st.text(max_size=30) | st.sampled_from(
 @given(HOSTILE, HOSTILE, HOSTILE)
 def test_text_from_the_cluster_is_escaped(one: str, two: str, three: str) -> None:
     usual = overview_with_a_move()
-    tame = [tag for tag, _ in Reader(html.page(named(usual, "a", "b", "c"), "1")).elements]
-    page = html.page(named(usual, one, two, three), "1")
+    usual_tags = [tag for tag, _ in Reader(html.page(with_texts(usual, "a", "b", "c"), "1")).elements]
+    page = html.page(with_texts(usual, one, two, three), "1")
     assert "\u202e" not in page
-    wild = Reader(page)
-    assert [tag for tag, _ in wild.elements] == tame
-    assert not wild.inside
+    parsed = Reader(page)
+    assert [tag for tag, _ in parsed.elements] == usual_tags
+    assert not parsed.inside
 
 
-def named(usual: Overview, one: str, two: str, three: str) -> Overview:
+def with_texts(usual: Overview, one: str, two: str, three: str) -> Overview:
+    """Return the overview with one of these texts in each field that comes from the cluster."""
     vip = VipLine(
         one, (two,), three, (two,), one, (two,), (three,), (three,), (one,), (two,), "conflict", f"!{three}",
         {f"{one}1": 0.5, f"{two}2": 0.5},
@@ -179,7 +185,7 @@ def luminance(colour: str) -> float:
 
 
 @pytest.mark.parametrize("mode", ["light", "dark"])
-def test_contrast(mode: str) -> None:
+def test_all_text_has_enough_contrast(mode: str) -> None:
     """WCAG 2.2 AA requires 4.5 to 1 for text, also for the white names in the timeline's bars."""
     found = colours("light") | colours(mode)  # the dark one says what is different
     pairs = [(text, ground) for text in ("ink", "soft", "accent") for ground in ("ground", "card")]
@@ -207,15 +213,16 @@ def test_the_timeline_shows_when_no_node_served() -> None:
     summary = overview_with_a_move()
     now = 1_800_000_000.0
 
-    def row(begin: str, end: str) -> list[tuple[str, float]]:
+    def minutes_per_node(begin: str, end: str) -> list[tuple[str, float]]:
+        """Return the timeline with an outage between these minutes after 07:00; "" is no node, or no end."""
         outage = Outage("default/web", f"2027-01-15T07:{begin}:00Z", end and f"2027-01-15T07:{end}:00Z", "")
         (announcements,) = find_announcements(replace(summary, outages=(outage,)), now).values()
         return [(each.node, (each.end - each.begin) / 60) for each in announcements]
 
-    last = summary.moves[0].node
-    assert row("52", "55") == [("iris1", 2), ("", 3), (last, 5)]
-    assert row("57", "58") == [("iris1", 5), (last, 2), ("", 1), (last, 2)]
-    assert row("58", "") == [("iris1", 5), (last, 3), ("", 2)]
+    owner = summary.moves[0].node
+    assert minutes_per_node("52", "55") == [("iris1", 2), ("", 3), (owner, 5)]
+    assert minutes_per_node("57", "58") == [("iris1", 5), (owner, 2), ("", 1), (owner, 2)]
+    assert minutes_per_node("58", "") == [("iris1", 5), (owner, 3), ("", 2)]
     still = replace(summary, moves=(), outages=(Outage("default/web", "2027-01-15T07:59:00Z", "", ""),))
     (announcements,) = find_announcements(still, now).values()
     assert [each.node for each in announcements] == [summary.vips[0].owner, ""]
@@ -334,7 +341,7 @@ async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_i
 
 
 async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every user can create Events about his Services, of a MiB each, and under any name."""
+    """Every user can create Events about their Services, of a MiB each, and under any name."""
     monkeypatch.setattr(reader, "MAX_EVENTS", 300_000)
     async with open_cluster() as cluster:
         await cluster.make(resources.SERVICE_ACCOUNTS, "crier-viewer", "metallb-system")

@@ -1,4 +1,9 @@
-"""The timeline of the status page with changes within one second.  Events have no finer times."""
+"""Tests the status page's timeline with changes within one second, the resolution of Events.
+
+`overview_with_a_move()` summarizes the nodes iris1 to iris3, of which iris2 is dead, at 08:00 (Unix time
+1,800,000,000).  The VIP 10.20.30.1 of default/web came to iris1 at 07:50, and to its present node at 07:55.
+Its `moves` have the newest first.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +25,10 @@ def row(overview: Overview) -> list[tuple[str, float]]:
 
 
 def test_an_outage_ends_in_the_second_in_which_it_began() -> None:
-    found, at = overview_with_a_move(), format_time(NOW - 100)
-    last = found.moves[0].node
+    overview, at = overview_with_a_move(), format_time(NOW - 100)
+    owner = overview.moves[0].node
     outages = (Outage("default/web", at, at, ""),)
-    assert row(replace(found, outages=outages)) == [("iris1", 300), (last, 200), (NONE, 0), (last, 100)]
+    assert row(replace(overview, outages=outages)) == [("iris1", 300), (owner, 200), (NONE, 0), (owner, 100)]
 
 
 def test_two_moves_in_one_second_are_both_shown() -> None:

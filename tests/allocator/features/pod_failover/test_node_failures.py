@@ -1,5 +1,9 @@
-"""Tests allocator/features/pod_failover/node_failures.py: each rule, and simulated histories of a whole
-cluster."""
+"""Tests for which failed nodes the controller makes the pods unready: each rule, and simulated histories.
+
+Each speaker reports the nodes that it finds to be down, and a majority of all speakers must agree.  In a
+large cluster only 30 speakers are *chosen* to report each node.  `handled` are the nodes whose pods are
+already unready.  By default the nodes are a to f, and the reports say that f is down.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,8 @@ from speaker.features.pod_failover.lost_nodes import ConnectResult, LostNodes, P
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9
+MAX_DOWN: Final = 3
+"""The value of `--max-nodes-down`."""
 NAMES: Final = ("a", "b", "c", "d", "e", "f")
 
 
@@ -34,23 +40,25 @@ def evidence(*reporters: str, down: tuple[str, ...] = ("f",), at: float = NOW, *
     return replace(reported, **changes)
 
 
-def failed(found: Evidence, max_nodes_down: int = 3, now: float = NOW) -> tuple[str, ...]:
-    return tuple(decide(found, max_nodes_down, now).make_unready)
+def unready_nodes(reported: Evidence, max_nodes_down: int = MAX_DOWN, now: float = NOW) -> tuple[str, ...]:
+    return tuple(decide(reported, max_nodes_down, now).make_unready)
 
 
 def test_a_majority_of_all_speakers_must_report_the_node() -> None:
-    assert failed(evidence("a", "b", "c")) == ()
-    assert failed(evidence("a", "b", "c", "d")) == ("f",)
-    assert failed(evidence("a", "b", "c", "d", speakers=8)) == (), "speakers that do not run count, too"
+    assert unready_nodes(evidence("a", "b", "c")) == ()
+    assert unready_nodes(evidence("a", "b", "c", "d")) == ("f",)
+    assert unready_nodes(evidence("a", "b", "c", "d", speakers=8)) == (), (
+        "speakers that do not run count, too"
+    )
 
 
-def cut_off(count: int, side: set[str], *, are_old: bool = False) -> Evidence:
+def cut_off(count: int, side: set[str], *, are_older_speakers: bool = False) -> Evidence:
     """Return the reports of the speakers on one side of a partition about the nodes on the other."""
     names = frozenset(f"n{number}" for number in range(count))
-    watched = {name: names if are_old else choose_nodes(name, names) or names for name in side}
+    watched = {name: names if are_older_speakers else choose_nodes(name, names) or names for name in side}
     return Evidence(
         reports={name: dict.fromkeys(nodes - side, NOW) for name, nodes in watched.items()},
-        chosen=frozenset() if are_old else side,
+        chosen=frozenset() if are_older_speakers else side,
         speakers=count,
         nodes=dict.fromkeys(names, True),
     )
@@ -59,59 +67,59 @@ def cut_off(count: int, side: set[str], *, are_old: bool = False) -> Evidence:
 def test_in_a_large_cluster_few_speakers_report_a_node_until_it_returns() -> None:
     reported = cut_off(200, {f"n{number}" for number in range(1, 200)})
     assert sum(map(len, reported.reports.values())) == 30
-    assert failed(reported) == ("n0",)
-    assert decide(replace(reported, handled={"n0"}), 3, NOW + 100) == Decision()
-    assert decide(replace(reported, handled={"n0"}, reports={}), 3, NOW).make_ready == ("n0",)
+    assert unready_nodes(reported) == ("n0",)
+    assert decide(replace(reported, handled={"n0"}), MAX_DOWN, NOW + 100) == Decision()
+    assert decide(replace(reported, handled={"n0"}, reports={}), MAX_DOWN, NOW).make_ready == ("n0",)
 
 
-@pytest.mark.parametrize("are_old", [False, True])
+@pytest.mark.parametrize("are_older_speakers", [False, True])
 def test_the_smaller_side_of_a_partition_decides_nothing_even_with_all_reporters_of_a_node(
-    are_old: bool,
+    are_older_speakers: bool,
 ) -> None:
     reporters = cut_off(200, {f"n{number}" for number in range(1, 200)}).reports
     side = {name for name, down in reporters.items() if down}
-    assert decide(cut_off(200, side, are_old=are_old), 60, NOW) == Decision()
+    assert decide(cut_off(200, side, are_older_speakers=are_older_speakers), 60, NOW) == Decision()
 
 
 def test_one_speaker_is_never_enough() -> None:
-    assert failed(evidence("a", speakers=1)) == ()
-    assert failed(evidence("a", "b", speakers=2)) == ("f",)
+    assert unready_nodes(evidence("a", speakers=1)) == ()
+    assert unready_nodes(evidence("a", "b", speakers=2)) == ("f",)
 
 
 def test_without_the_number_of_speakers_there_is_no_majority() -> None:
-    decision = decide(evidence("a", "b", "c", "d", speakers=0), 3, NOW)
+    decision = decide(evidence("a", "b", "c", "d", speakers=0), MAX_DOWN, NOW)
     assert decision.make_unready == {}
     assert "--speaker-daemonset" in decision.refused["f"]
 
 
 def test_a_speaker_has_no_vote_about_its_own_node_or_without_a_node() -> None:
-    assert failed(evidence("a", "b", "c", "f")) == ()
-    assert failed(evidence("a", "b", "c", "deleted")) == ()
+    assert unready_nodes(evidence("a", "b", "c", "f")) == ()
+    assert unready_nodes(evidence("a", "b", "c", "deleted")) == ()
 
 
 def test_old_reports_and_reports_from_the_future_do_not_count() -> None:
     reporters = ("a", "b", "c", "d")
-    assert failed(evidence(*reporters, at=NOW - REPORT_LIFETIME)) == ("f",)
-    assert failed(evidence(*reporters, at=NOW - REPORT_LIFETIME - 1)) == ()
-    assert failed(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE)) == ("f",)
-    assert failed(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE + 1)) == ()
+    assert unready_nodes(evidence(*reporters, at=NOW - REPORT_LIFETIME)) == ("f",)
+    assert unready_nodes(evidence(*reporters, at=NOW - REPORT_LIFETIME - 1)) == ()
+    assert unready_nodes(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE)) == ("f",)
+    assert unready_nodes(evidence(*reporters, at=NOW + MAX_TIME_DIFFERENCE + 1)) == ()
 
 
 def test_reports_about_different_failures_are_not_added() -> None:
     reported = evidence("a", "b", "c", "d")
     stale = {"f": NOW - MAX_TIME_DIFFERENCE - 1}
-    assert failed(replace(reported, reports={**reported.reports, "d": stale})) == ()
+    assert unready_nodes(replace(reported, reports={**reported.reports, "d": stale})) == ()
 
 
 def test_nodes_that_kubernetes_knows_to_be_down_are_left_to_kubernetes() -> None:
-    assert failed(evidence("a", "b", "c", "d", nodes={**dict.fromkeys(NAMES, True), "f": False})) == ()
-    assert failed(evidence("a", "b", "c", "d", nodes=dict.fromkeys(NAMES[:5], True))) == ()
+    assert unready_nodes(evidence("a", "b", "c", "d", nodes={**dict.fromkeys(NAMES, True), "f": False})) == ()
+    assert unready_nodes(evidence("a", "b", "c", "d", nodes=dict.fromkeys(NAMES[:5], True))) == ()
 
 
-def test_at_most_a_third_of_the_nodes() -> None:
+def test_at_most_a_third_of_the_nodes_may_be_down() -> None:
     reporters = ("a", "b", "c", "d")
-    assert failed(evidence(*reporters, down=("e", "f"))) == ("e", "f")
-    decision = decide(evidence(*reporters, down=("c", "e", "f"), speakers=5), 3, NOW)
+    assert unready_nodes(evidence(*reporters, down=("e", "f"))) == ("e", "f")
+    decision = decide(evidence(*reporters, down=("c", "e", "f"), speakers=5), MAX_DOWN, NOW)
     assert decision.make_unready == {}
     assert decision.refused.keys() == {"c", "e", "f"}
     assert "3 of 6 nodes are down, and the limit is 2" in decision.refused["c"]
@@ -120,33 +128,35 @@ def test_at_most_a_third_of_the_nodes() -> None:
 def test_nodes_that_failed_earlier_count_for_the_limit() -> None:
     reporters = ("a", "b", "c", "d")
     both = evidence(*reporters, down=("e", "f"), handled=frozenset({"e"}))
-    assert failed(both) == ("f",)
-    assert decide(both, 1, NOW).refused.keys() == {"f"}
+    assert unready_nodes(both) == ("f",)
+    assert decide(both, max_nodes_down=1, now=NOW).refused.keys() == {"f"}
     known = {**both.nodes, "e": False}
-    assert failed(replace(both, nodes=known), 1) == ("f",), "Kubernetes has noticed the first failure itself"
+    assert unready_nodes(replace(both, nodes=known), max_nodes_down=1) == ("f",), (
+        "Kubernetes has noticed the first failure itself"
+    )
 
 
-def test_no_nodes_at_all_with_the_limit_0() -> None:
-    assert decide(evidence("a", "b", "c", "d"), 0, NOW).refused.keys() == {"f"}
+def test_the_limit_0_refuses_every_node() -> None:
+    assert decide(evidence("a", "b", "c", "d"), max_nodes_down=0, now=NOW).refused.keys() == {"f"}
 
 
 def test_an_api_server_that_was_away_must_answer_for_a_while() -> None:
     reports = evidence("a", "b", "c", "d", api_failed_at=NOW - 1)
-    assert decide(reports, 3, NOW) == Decision(again_at=NOW - 1 + API_RECOVERY_DELAY)
-    assert failed(reports, now=NOW - 1 + API_RECOVERY_DELAY) == ("f",)
-    assert failed(replace(reports, api_failed_at=NOW + 3600)) == ("f",), "the clock was set back"
+    assert decide(reports, MAX_DOWN, NOW) == Decision(again_at=NOW - 1 + API_RECOVERY_DELAY)
+    assert unready_nodes(reports, now=NOW - 1 + API_RECOVERY_DELAY) == ("f",)
+    assert unready_nodes(replace(reports, api_failed_at=NOW + 3600)) == ("f",), "the clock was set back"
 
 
 def test_one_action_for_each_outage() -> None:
     """If the kubelet makes the pods ready again, it knows better, and the controller does not repeat it."""
-    assert decide(evidence("a", "b", "c", "d", handled=frozenset({"f"})), 3, NOW) == Decision()
+    assert decide(evidence("a", "b", "c", "d", handled=frozenset({"f"})), MAX_DOWN, NOW) == Decision()
 
 
 def test_pods_return_when_most_speakers_reach_the_node() -> None:
     handled = frozenset({"f"})
-    assert decide(evidence("a", "b", "c", handled=handled), 3, NOW).make_ready == ("f",)
+    assert decide(evidence("a", "b", "c", handled=handled), MAX_DOWN, NOW).make_ready == ("f",)
     old = evidence("a", "b", "c", "d", at=NOW - 1e6, handled=handled)
-    assert decide(old, 3, NOW).make_ready == (), "an old report is not a sign of life"
+    assert decide(old, MAX_DOWN, NOW).make_ready == (), "an old report is not a sign of life"
 
 
 # ----------------------------------------------------------------------------------- whole histories
@@ -191,7 +201,7 @@ class Cluster:
             nodes=dict.fromkeys(self.names, True),
             handled=frozenset(self.handled),
         )
-        decision = decide(reported, 3, self.now)
+        decision = decide(reported, MAX_DOWN, self.now)
         self.failed += decision.make_unready
         self.handled = self.handled.union(decision.make_unready) - set(decision.make_ready)
 

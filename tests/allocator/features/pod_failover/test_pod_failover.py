@@ -1,4 +1,11 @@
-"""Tests allocator/features/pod_failover/driver.py with the embedded API."""
+"""Tests that the controller makes the pods of a dead node unready, and ready again when the node returns.
+
+The API server runs in this process, with the nodes a to d and two pods on d (`DEAD`).  No speaker runs:
+`world.report(speakers, *down)` writes their reports, so three of them are a majority, and a call without
+nodes withdraws the reports.  `until_ready` waits for the condition Ready of each pod on d.  `cluster.rest()`
+waits until the controller has nothing left to do.  `DyingTransport` simulates a kill at its N-th request,
+which still takes effect if `applied`.  `FixedElection` says whether this replica leads.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +72,7 @@ class World:
     def ready(self, node: str) -> list[str]:
         return readiness([pod for _, pod in sorted(self.pods.objects.items())], node)
 
-    async def stored(self, node: str) -> list[str]:
+    async def read_ready(self, node: str) -> list[str]:
         """Do the same as `ready`, but ask the API, because the watch may be late."""
         listed = msgspec.json.decode(await self.cluster.api.fetch(PODS.path(None), headers={}))
         return readiness(listed["items"], node)
@@ -130,7 +137,7 @@ async def open_world() -> AsyncIterator[World]:
 
 
 @asynccontextmanager
-async def running(
+async def run_failover(
     world: World, leads: FixedElection | None = None, api: Api | None = None
 ) -> AsyncIterator[PodFailover]:
     failover = PodFailover(api or Api(world.cluster.api.transport), SETTINGS)
@@ -142,11 +149,11 @@ async def running(
 
 @on_virtual_clock
 async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
         await world.report(("a", "b"), DEAD)
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
-        assert await world.stored("a") == ["True"]
+        assert await world.read_ready("a") == ["True"]
         await until(lambda: world.cluster.events_with("NodeDown"))
         ((node, message, _),) = world.cluster.events_with("NodeDown")
         assert node == DEAD
@@ -162,7 +169,7 @@ async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
 
 @on_virtual_clock
 async def test_pods_that_the_kubelet_has_changed_stay_as_they_are() -> None:
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
         await world.set_ready("web-1", "False")
         await world.report(("a", "b", "c"), DEAD)
         await until(lambda: world.cluster.events_with("NodeDown"))
@@ -171,14 +178,14 @@ async def test_pods_that_the_kubelet_has_changed_stay_as_they_are() -> None:
         await world.report(("b", "c"))
         await until(lambda: not failover.handled)
         await world.cluster.rest()
-        assert await world.stored(DEAD) == ["True", "False"]
+        assert await world.read_ready(DEAD) == ["True", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
 @on_virtual_clock
 async def test_pods_of_a_deleted_node_stay_unready() -> None:
     """The speakers withdraw their reports, but the node is still dead."""
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
         await world.report(("a", "b", "c"), DEAD)
         await until(lambda: failover.handled)
         await world.cluster.api.delete(NODES, DEAD)
@@ -186,25 +193,25 @@ async def test_pods_of_a_deleted_node_stay_unready() -> None:
         await world.report(("a", "b", "c"))
         await until(lambda: not failover.handled)
         await world.cluster.rest()
-        assert await world.stored(DEAD) == ["False", "False"]
+        assert await world.read_ready(DEAD) == ["False", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
 @on_virtual_clock
 async def test_too_many_dead_nodes_are_only_reported() -> None:
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
         await world.report(("d",), "c")
         await world.report(("c",), DEAD)
         await world.report(("a", "b"), "c", DEAD)  # the last report makes a majority for both at once
         await until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
         await world.cluster.rest()
-        assert await world.stored(DEAD) == ["True", "True"]
+        assert await world.read_ready(DEAD) == ["True", "True"]
         assert "the limit is 1" in failover.document()[DEAD]
 
 
 @on_virtual_clock
 async def test_a_standby_acts_if_the_leader_does_not() -> None:
-    async with open_world() as world, running(world, FixedElection(leading=False, leader="other")):
+    async with open_world() as world, run_failover(world, FixedElection(leading=False, leader="other")):
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
 
@@ -218,7 +225,7 @@ async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch
         conditions = [{"type": "Ready", "status": "True"}]
         status = {"status": {"conditions": conditions}}
         await world.cluster.api.patch(PODS, "leader", status, namespace=SYSTEM, subresource="status")
-        async with running(world, FixedElection(leading=False, leader="leader")):
+        async with run_failover(world, FixedElection(leading=False, leader="leader")):
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False", "False")
 
@@ -229,13 +236,13 @@ class Refusing(Transport):
     def __init__(self, access: Access, refusal: ApiError) -> None:
         super().__init__(access)
         self.refusal = refusal
-        self.is_changed = True
+        self.has_conflict = True
 
     def request(self, method: str, path: str, **options: Any) -> bytes:
         if method == "PATCH" and path.endswith("/pods/web-0/status"):
             raise self.refusal
-        if method == "PATCH" and path.endswith("/pods/web-1/status") and self.is_changed:
-            self.is_changed = False
+        if method == "PATCH" and path.endswith("/pods/web-1/status") and self.has_conflict:
+            self.has_conflict = False
             raise Invalid(422, "Invalid", "the pod has changed since it was read")
         return super().request(method, path, **options)
 
@@ -249,7 +256,7 @@ async def test_a_pod_that_may_not_be_changed_does_not_stop_the_others(
     async with open_world() as world:
         refusal = kind(status, kind.__name__, "policy labels denied the request")
         api = Api(Refusing(world.cluster.access, refusal))
-        async with running(world, api=api) as failover:
+        async with run_failover(world, api=api) as failover:
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("True", "False")
             await until(lambda: failover.handled)
@@ -265,16 +272,16 @@ async def test_a_pod_that_may_not_be_changed_does_not_stop_the_others(
 async def test_another_controller_finishes_the_work_of_a_killed_one(applied: bool) -> None:
     """The first controller is killed at each of its requests in turn, and the second one does the rest."""
     async with open_world() as world:
-        lives = 1
+        fatal_request = 1
         while True:
             for name in ("web-0", "web-1"):
                 await world.set_ready(name, "True")
             await world.report(NAMES)
-            transport = DyingTransport(world.cluster.access, lives, applied=applied)
-            async with running(world, api=Api(transport)) as first:
+            transport = DyingTransport(world.cluster.access, fatal_request, applied=applied)
+            async with run_failover(world, api=Api(transport)) as first:
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: transport.died.is_set() or first.handled)  # noqa: B023
-            async with running(world):
+            async with run_failover(world):
                 await world.report(("a", "b", "c"), DEAD)
                 await world.until_ready("False", "False")
                 reasons = {
@@ -283,11 +290,11 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
                     if pod["spec"]["nodeName"] == DEAD
                 }
                 assert reasons == {REASON}
-                assert await world.stored("a") == ["True"]
+                assert await world.read_ready("a") == ["True"]
             if not transport.died.is_set():
                 break
-            lives += 1
-        assert lives > 8
+            fatal_request += 1
+        assert fatal_request > 8
 
 
 @pytest.mark.parametrize("applied", [True, False])
@@ -300,15 +307,15 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies
     """
     async with open_world() as world:
         left_unready = 0
-        for lives in itertools.count(1):
-            transport = DyingTransport(world.cluster.access, lives, applied=applied)
-            async with running(world, api=Api(transport)) as first:
+        for fatal_request in itertools.count(1):
+            transport = DyingTransport(world.cluster.access, fatal_request, applied=applied)
+            async with run_failover(world, api=Api(transport)) as first:
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: transport.died.is_set() or first.handled)  # noqa: B023
                 await world.report(NAMES)
                 await until(lambda: transport.died.is_set() or not first.handled)  # noqa: B023
-            left_unready += "False" in await world.stored(DEAD)
-            async with running(world):
+            left_unready += "False" in await world.read_ready(DEAD)
+            async with run_failover(world):
                 await world.cluster.rest()
                 await world.until_ready("True", "True")
             if not transport.died.is_set():
@@ -318,7 +325,7 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies
 
 async def leave_pods_unready(world: World) -> None:
     """Let a controller take the pods out of their Services, and end it."""
-    async with running(world):
+    async with run_failover(world):
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
 
@@ -328,9 +335,9 @@ async def test_a_new_controller_waits_for_the_node_however_old_the_reports_are()
     async with open_world() as world:
         await leave_pods_unready(world)
         await world.report(("a", "b", "c"), DEAD, age=REPORT_LIFETIME + 1)
-        async with running(world):
+        async with run_failover(world):
             await world.cluster.rest()
-            assert await world.stored(DEAD) == ["False", "False"]
+            assert await world.read_ready(DEAD) == ["False", "False"]
             await world.report(NAMES)
             await world.until_ready("True", "True")
             await until(lambda: world.cluster.events_with("NodeReturned"))
@@ -348,20 +355,23 @@ async def test_a_new_controller_respects_the_decisions_of_kubernetes_and_the_kub
             await world.cluster.api.patch(NODES, DEAD, status, subresource="status")
 
         await set_node("Unknown")
-        async with running(world):
+        async with run_failover(world):
             await world.cluster.rest()
-            assert await world.stored(DEAD) == ["False", "False"]
+            assert await world.read_ready(DEAD) == ["False", "False"]
             await set_node("True")
             await world.until_ready("True", "False")
             await world.cluster.rest()
-            assert await world.stored(DEAD) == ["True", "False"]
+            assert await world.read_ready(DEAD) == ["True", "False"]
 
 
 @on_virtual_clock
 async def test_a_standby_undoes_the_work_of_a_leader_that_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node returns while the standby still leaves the work to the leader."""
     monkeypatch.setattr(pod_failover, "STANDBY_DELAY", 10.0)
-    async with open_world() as world, running(world, FixedElection(leading=False, leader="other")) as standby:
+    async with (
+        open_world() as world,
+        run_failover(world, FixedElection(leading=False, leader="other")) as standby,
+    ):
         await world.cluster.rest()
         await leave_pods_unready(world)
         await until(lambda: standby._decide().make_unready)
@@ -381,13 +391,16 @@ class WithoutReports(Transport):
 
 @on_virtual_clock
 async def test_a_controller_with_a_late_watch_does_not_undo_the_work_of_another() -> None:
-    async with open_world() as world, running(world, api=Api(WithoutReports(world.cluster.access))) as late:
+    async with (
+        open_world() as world,
+        run_failover(world, api=Api(WithoutReports(world.cluster.access))) as late,
+    ):
         await world.cluster.rest()
         await leave_pods_unready(world)
         assert not late._reports.objects
         late._forgotten.check_later(DEAD)  # as at its start
         await world.cluster.rest()
-        assert await world.stored(DEAD) == ["False", "False"]
+        assert await world.read_ready(DEAD) == ["False", "False"]
 
 
 class LosingAnswers(Transport):
@@ -405,7 +418,7 @@ async def test_all_pods_are_back_after_a_hiccup_during_which_the_api_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pod_failover, "backoff", lambda _: 10.0)
-    async with open_world() as world, running(world, api=Api(LosingAnswers(world.cluster.access))):
+    async with open_world() as world, run_failover(world, api=Api(LosingAnswers(world.cluster.access))):
         await world.cluster.rest()
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
@@ -421,19 +434,19 @@ async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone() -> No
         await world.report(("c",), DEAD, age=MAX_TIME_DIFFERENCE + 1)
         await world.report(("a", "b", "c"), "a", age=REPORT_LIFETIME + 1)
         before = dict(world.pods.objects)
-        for lives in itertools.count(1):
-            transport = DyingTransport(world.cluster.access, lives, applied=True)
-            async with running(world, api=Api(transport)) as failover:
+        for fatal_request in itertools.count(1):
+            transport = DyingTransport(world.cluster.access, fatal_request, applied=True)
+            async with run_failover(world, api=Api(transport)) as failover:
                 mirrors = (failover._nodes, failover._reports, failover._speakers)
                 await until(lambda: transport.died.is_set() or all(one.connected for one in mirrors))  # noqa: B023
                 await world.cluster.rest()
             if not transport.died.is_set():
                 break
-        assert lives > 8
+        assert fatal_request > 8
         await world.report(("a", "b", "c"), DEAD)
         await world.cluster.rest()
         assert world.pods.objects == before
-        async with running(world):
+        async with run_failover(world):
             await world.until_ready("False", "False")
 
 
@@ -446,7 +459,7 @@ async def test_pods_that_run_again_after_a_short_failure_stay_ready() -> None:
         await world.cluster.api.patch(
             PODS, "web-1", [old], namespace="default", subresource="status", kind=PatchType.JSON
         )
-        async with running(world) as failover:
+        async with run_failover(world) as failover:
             await until(lambda: failover.handled)
             await world.until_ready("True", "False")
 
@@ -469,7 +482,7 @@ class Interrupted(Transport):
 async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
     async with open_world() as world:
         transport = Interrupted(world.cluster.access, 1)
-        async with running(world, api=Api(transport)):
+        async with run_failover(world, api=Api(transport)):
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False")
             await until(lambda: world.cluster.events_with("NodeDown"))
@@ -515,7 +528,7 @@ async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
         await world.report(("a", "b"))
         await until(lambda: "2 of 4 speakers write reports" in failover.problem)
         await world.report(("c",))
@@ -530,7 +543,7 @@ async def test_it_is_inactive_until_the_cluster_has_three_nodes(
     monkeypatch: pytest.MonkeyPatch, speakers: int
 ) -> None:
     monkeypatch.setattr(pod_failover, "REPORT_GRACE_PERIOD", 0.0)
-    async with open_world() as world, running(world) as failover:
+    async with open_world() as world, run_failover(world) as failover:
 
         async def set_speakers(count: int) -> None:
             body = {"status": {"desiredNumberScheduled": count}}
@@ -543,7 +556,7 @@ async def test_it_is_inactive_until_the_cluster_has_three_nodes(
         await world.report(("a",), DEAD)
         await world.cluster.rest()
         assert failover.problem == ""
-        assert await world.stored(DEAD) == ["True", "True"]
+        assert await world.read_ready(DEAD) == ["True", "True"]
         await set_speakers(3)
         await until(lambda: not failover.inactive)
         await world.report(("a", "b"), DEAD)
@@ -573,12 +586,12 @@ async def test_it_is_inactive_until_kubernetes_has_admission_policies(
 ) -> None:
     async with open_world() as world:
         transport = BeforePolicies(world.cluster.access, kind(status, kind.__name__, "no policies"))
-        async with running(world, api=Api(transport)) as failover:
+        async with run_failover(world, api=Api(transport)) as failover:
             await until(lambda: "Kubernetes 1.30" in failover.inactive)
             await world.report(("a", "b", "c"), DEAD)
             await world.cluster.rest()
             assert failover.problem == ""
-            assert await world.stored(DEAD) == ["True", "True"]
+            assert await world.read_ready(DEAD) == ["True", "True"]
             transport.is_old = False
             await until(lambda: not failover.inactive)
             await world.report(("a", "b", "c"), DEAD)
@@ -590,13 +603,13 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
     monkeypatch.setattr(pod_policies, "POLICY_GRACE_PERIOD", -1.0)
     async with open_world() as world:
         await world.cluster.api.delete(ADMISSION_POLICY_BINDINGS, f"{POLICIES[1]}.{SYSTEM}")
-        async with running(world) as failover:
+        async with run_failover(world) as failover:
             await until(lambda: failover.problem)
             assert "Binding crier-speaker.metallb-system" in failover.problem
             assert "Kubernetes 1.30" in failover.problem
             await world.report(("a", "b", "c"), DEAD)
             await world.cluster.rest()
-            assert await world.stored(DEAD) == ["True", "True"]
+            assert await world.read_ready(DEAD) == ["True", "True"]
             body = {"metadata": {"name": f"{POLICIES[1]}.{SYSTEM}"}, "spec": {}}
             await world.cluster.api.create(ADMISSION_POLICY_BINDINGS, body)
             await world.until_ready("False", "False")
@@ -614,7 +627,7 @@ async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pyt
         for policy in POLICIES:
             name = f"{policy}.{SYSTEM}"
             await api.patch(ADMISSION_POLICY_BINDINGS, name, only_audits)
-            async with running(world) as failover:
+            async with run_failover(world) as failover:
                 await until(lambda: name in failover.problem)  # noqa: B023
                 assert "must be [Deny]" in failover.problem
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, {"spec": {"validationActions": ["Deny"]}})
@@ -624,7 +637,7 @@ async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pyt
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: failover._decide().make_unready)
                 await world.cluster.rest()
-                assert await world.stored(DEAD) == ["True", "True"]
+                assert await world.read_ready(DEAD) == ["True", "True"]
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, {"spec": {"validationActions": ["Deny"]}})
                 await world.until_ready("False", "False")
                 await world.report(("a", "b", "c"))

@@ -1,4 +1,7 @@
-"""Tests of allocator/features/webhook/ without a real API server."""
+"""Tests the admission webhook, the conversion of BGPPeers, their certificates and their HTTPS server.
+
+test_webhook_kube.py tests them with a real API server.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ KINDS = {
 }
 
 
-def thing(kind: str, name: str, spec: object) -> dict[str, Any]:
+def manifest(kind: str, name: str, spec: object) -> dict[str, Any]:
     label, version = KINDS[kind]
     return {
         "apiVersion": version,
@@ -68,7 +71,7 @@ def path_of(kind: str) -> str:
     return f"/validate-metallb-io-{'v1beta2' if kind == 'bgppeer' else 'v1beta1'}-{kind}"
 
 
-def ask(
+def admit(
     kind: str,
     name: str,
     spec: object,
@@ -76,13 +79,16 @@ def ask(
     operation: str = "CREATE",
     namespace: str = SYSTEM,
 ) -> AdmissionResponse:
+    """Return the webhook's response for an object.  `existing`: kind, name and spec of other objects."""
     rule = RULES[path_of(kind)]
-    there: dict[Any, list[Any]] = {resource: [] for resource in DECODERS}
+    by_resource: dict[Any, list[Any]] = {resource: [] for resource in DECODERS}
     for other, other_name, other_spec in existing:
         (resource,) = [resource_kind for resource_kind in DECODERS if resource_kind.kind == KINDS[other][0]]
-        there[resource].append(DECODERS[resource](msgspec.json.encode(thing(other, other_name, other_spec))))
-    body = msgspec.Raw(msgspec.json.encode(None if spec is None else thing(kind, name, spec)))
-    return review(rule, AdmissionRequest("u", operation, namespace, name, body), there, SYSTEM)
+        by_resource[resource].append(
+            DECODERS[resource](msgspec.json.encode(manifest(other, other_name, other_spec)))
+        )
+    body = msgspec.Raw(msgspec.json.encode(None if spec is None else manifest(kind, name, spec)))
+    return review(rule, AdmissionRequest("u", operation, namespace, name, body), by_resource, SYSTEM)
 
 
 GOOD_POOL = ("ipaddresspool", "good", {"addresses": ["192.0.2.0/28"]})
@@ -130,52 +136,52 @@ GOOD_POOL = ("ipaddresspool", "good", {"addresses": ["192.0.2.0/28"]})
     ],
 )
 @pytest.mark.parametrize("operation", ["CREATE", "UPDATE"])
-def test_refused_objects(
+def test_an_object_is_refused_with_its_reason_or_allowed(
     kind: str, spec: object, existing: list[tuple[str, str, object]], why: str, operation: str
 ) -> None:
-    verdict = ask(kind, "x", spec, *existing, operation=operation)
+    verdict = admit(kind, "x", spec, *existing, operation=operation)
     assert verdict.allowed == (not why)
     assert why in verdict.message
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_only_our_namespace(kind: str) -> None:
-    verdict = ask(kind, "x", PEER if kind == "bgppeer" else {}, namespace="default")
+def test_objects_in_another_namespace_are_refused(kind: str) -> None:
+    verdict = admit(kind, "x", PEER if kind == "bgppeer" else {}, namespace="default")
     assert verdict.message == f"resource must be created in {SYSTEM} namespace"
 
 
 def test_pools_with_addresses_from_the_lan() -> None:
     home = {"addresses": ["0.0.0.0/32", "::200-::250"]}
-    assert ask("ipaddresspool", "home", home).allowed
-    assert not ask(
+    assert admit("ipaddresspool", "home", home).allowed
+    assert not admit(
         "ipaddresspool", "other", {"addresses": ["::240-::260"]}, ("ipaddresspool", "home", home)
     ).allowed
-    assert not ask("ipaddresspool", "mixed", {"addresses": ["0.0.0.0/32", "192.0.2.0/28"]}).allowed
+    assert not admit("ipaddresspool", "mixed", {"addresses": ["0.0.0.0/32", "192.0.2.0/28"]}).allowed
 
 
-def test_a_profile_in_use_stays() -> None:
+def test_a_bfd_profile_in_use_cannot_be_deleted() -> None:
     peer = ("bgppeer", "r", {**PEER, "bfdProfile": "fast"})
-    verdict = ask("bfdprofile", "fast", None, peer, operation="DELETE")
+    verdict = admit("bfdprofile", "fast", None, peer, operation="DELETE")
     assert verdict.message == "failed to delete BFDProfile fast, used by BGPPeer r"
-    assert ask("bfdprofile", "slow", None, peer, operation="DELETE").allowed
+    assert admit("bfdprofile", "slow", None, peer, operation="DELETE").allowed
 
 
 def test_an_old_fault_does_not_prevent_a_valid_change() -> None:
     """MetalLB refuses every change while any object has a fault."""
     bad = ("ipaddresspool", "bad", {"addresses": ["192.0.2.8/29", "nonsense"]})
-    assert ask("ipaddresspool", "x", {"addresses": ["203.0.113.0/24"]}, GOOD_POOL, bad).allowed
+    assert admit("ipaddresspool", "x", {"addresses": ["203.0.113.0/24"]}, GOOD_POOL, bad).allowed
     mended = {"addresses": ["192.0.2.8/29"]}
-    assert ask("ipaddresspool", "bad", mended, GOOD_POOL, bad, operation="UPDATE").allowed
+    assert admit("ipaddresspool", "bad", mended, GOOD_POOL, bad, operation="UPDATE").allowed
     worse = {"addresses": ["192.0.2.8/29", "nonsense", "more"]}
-    verdict = ask("ipaddresspool", "bad", worse, GOOD_POOL, bad, operation="UPDATE")
+    verdict = admit("ipaddresspool", "bad", worse, GOOD_POOL, bad, operation="UPDATE")
     assert (
         verdict.message == "bad: spec.addresses[2]: invalid CIDR 'more': must be ADDRESS/BITS or FIRST-LAST"
     )
 
 
 def test_disable_mp_is_a_warning() -> None:
-    assert ask("bgppeer", "x", {**PEER, "disableMP": True}) == AdmissionResponse(True, "", (DISABLE_MP,))
-    assert ask("bgppeer", "x", {**PEER, "disableMP": False}).warnings == ()
+    assert admit("bgppeer", "x", {**PEER, "disableMP": True}) == AdmissionResponse(True, "", (DISABLE_MP,))
+    assert admit("bgppeer", "x", {**PEER, "disableMP": False}).warnings == ()
 
 
 # ------------------------------------------------------------------------------------ conversion
@@ -190,7 +196,7 @@ def peer(version: str, **spec: Any) -> dict[str, Any]:
     }
 
 
-def test_old_and_new() -> None:
+def test_a_peer_is_converted_between_both_versions() -> None:
     old = peer(OLD, holdTime="30s", ebgpMultiHop=True, nodeSelectors=[{"matchLabels": {"a": "b"}}])
     new = convert(old, NEW)
     assert new == {**old, "apiVersion": NEW}
@@ -234,7 +240,7 @@ OLD_SPECS = st.fixed_dictionaries(
 
 @settings(max_examples=50)
 @given(OLD_SPECS)
-def test_there_and_back_nothing_is_lost(spec: dict[str, Any]) -> None:
+def test_a_round_trip_loses_nothing(spec: dict[str, Any]) -> None:
     old = {**peer(OLD), "spec": spec}
     assert convert(convert(old, NEW), OLD) == old
 
@@ -256,7 +262,7 @@ def admission(kind: str, name: str, spec: object, **more: Any) -> dict[str, Any]
         "operation": "CREATE",
         "namespace": SYSTEM,
         "name": name,
-        "object": thing(kind, name, spec),
+        "object": manifest(kind, name, spec),
         **more,
     }
     return {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request}
@@ -336,7 +342,9 @@ async def test_existing_objects_are_read_for_each_request() -> None:
         answer = json.loads(await hook.handle_review(path_of("ipaddresspool"), body) or b"")
         assert answer["response"] == {"uid": "1", "allowed": True}
         await api.create(
-            IP_ADDRESS_POOLS, thing("ipaddresspool", "a", {"addresses": ["192.0.2.0/28"]}), namespace=SYSTEM
+            IP_ADDRESS_POOLS,
+            manifest("ipaddresspool", "a", {"addresses": ["192.0.2.0/28"]}),
+            namespace=SYSTEM,
         )
         answer = json.loads(await hook.handle_review(path_of("ipaddresspool"), body) or b"")
         assert not answer["response"]["allowed"]
@@ -357,7 +365,7 @@ NAMES = ("metallb-webhook-service.metallb-system.svc",)
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 
 
-def first(pem: bytes) -> x509.Certificate:
+def first_certificate(pem: bytes) -> x509.Certificate:
     return x509.load_pem_x509_certificates(pem)[0]
 
 
@@ -365,8 +373,8 @@ def test_a_certificate_is_made_and_kept() -> None:
     data, changed = renew({}, NAMES, NOW)
     assert changed
     assert renew(data, NAMES, NOW) == (data, False)
-    first(data[CERTIFICATE]).verify_directly_issued_by(first(data[CA]))
-    assert first(data[CA]).subject.rfc4514_string() == "CN=cert,O=metallb"
+    first_certificate(data[CERTIFICATE]).verify_directly_issued_by(first_certificate(data[CA]))
+    assert first_certificate(data[CA]).subject.rfc4514_string() == "CN=cert,O=metallb"
 
 
 def test_it_is_renewed_before_its_end_by_the_same_authority() -> None:
@@ -378,17 +386,17 @@ def test_it_is_renewed_before_its_end_by_the_same_authority() -> None:
     assert later[CERTIFICATE] != data[CERTIFICATE]
 
 
-def test_a_new_authority_beside_the_old_one() -> None:
+def test_a_renewed_ca_is_trusted_beside_the_old_one() -> None:
     data, _ = renew({}, NAMES, NOW)
     later, changed = renew(data, NAMES, NOW + AUTHORITY_LIFETIME - LOOKAHEAD)
     assert changed
     bundle = x509.load_pem_x509_certificates(later[CA])
     assert len(bundle) == 2, "the old authority stays trusted"
-    assert bundle[1] == first(data[CA])
-    first(later[CERTIFICATE]).verify_directly_issued_by(bundle[0])
+    assert bundle[1] == first_certificate(data[CA])
+    first_certificate(later[CERTIFICATE]).verify_directly_issued_by(bundle[0])
     # the old one goes when it has ended
     last, _ = renew(later, NAMES, NOW + 2 * AUTHORITY_LIFETIME)
-    assert first(data[CA]) not in x509.load_pem_x509_certificates(last[CA])
+    assert first_certificate(data[CA]) not in x509.load_pem_x509_certificates(last[CA])
 
 
 def test_another_name_needs_another_certificate() -> None:
@@ -407,9 +415,9 @@ def test_an_invalid_secret_is_repaired(found: dict[str, bytes], draw: st.DataObj
     data, _ = renew({}, NAMES, NOW)
     kept = draw.draw(st.sets(st.sampled_from(sorted(data))))
     mended, _ = renew({**found, **{name: data[name] for name in kept}}, NAMES, NOW)
-    first(mended[CERTIFICATE]).verify_directly_issued_by(first(mended[CA]))
+    first_certificate(mended[CERTIFICATE]).verify_directly_issued_by(first_certificate(mended[CA]))
     key = serialization.load_pem_private_key(mended[KEY], None)
-    assert key.public_key() == first(mended[CERTIFICATE]).public_key()
+    assert key.public_key() == first_certificate(mended[CERTIFICATE]).public_key()
 
 
 def test_the_certificate_program() -> None:
@@ -418,7 +426,9 @@ def test_the_certificate_program() -> None:
     done = subprocess.run(command, input=task, capture_output=True, timeout=120, check=True)
     outcome = msgspec.json.decode(done.stdout, type=Outcome)
     assert outcome.changed
-    first(outcome.data[CERTIFICATE]).verify_directly_issued_by(first(outcome.data[CA]))
+    first_certificate(outcome.data[CERTIFICATE]).verify_directly_issued_by(
+        first_certificate(outcome.data[CA])
+    )
 
 
 # ----------------------------------------------------------------------------------------- HTTPS
@@ -438,14 +448,14 @@ async def serving() -> AsyncIterator[tuple[int, ssl.SSLContext]]:
         nursery.cancel_scope.cancel()
 
 
-async def talk(port: int, context: ssl.SSLContext, octets: bytes) -> bytes:
+async def send_request(port: int, context: ssl.SSLContext, request_bytes: bytes) -> bytes:
     """Read until the server closes the connection, or sends nothing for a moment."""
     stream = await trio.open_ssl_over_tcp_stream(
         "localhost", port, ssl_context=context, https_compatible=True
     )
     answer = b""
     async with stream:
-        await stream.send_all(octets)
+        await stream.send_all(request_bytes)
         with trio.move_on_after(PATIENCE):
             while b"\r\n\r\n" not in answer or not answer.endswith((b"}", b"\n")):
                 found = await stream.receive_some(65536)
@@ -463,7 +473,7 @@ REVIEW = msgspec.json.encode(admission("ipaddresspool", "x", {"addresses": []}))
 
 
 @pytest.mark.parametrize(
-    ("octets", "status", "text"),
+    ("request_bytes", "status", "text"),
     [
         (post(f"{path_of('ipaddresspool')}?timeout=10s", REVIEW), b"200", b"pool has no prefixes defined"),
         (post("/convert", b"{}"), b"400", b"missing required field"),
@@ -473,9 +483,9 @@ REVIEW = msgspec.json.encode(admission("ipaddresspool", "x", {"addresses": []}))
         (b"\x00\x01\x02\r\n\r\n", b"400", b""),
     ],
 )
-async def test_requests(octets: bytes, status: bytes, text: bytes) -> None:
+async def test_each_request_gets_its_http_status(request_bytes: bytes, status: bytes, text: bytes) -> None:
     async with serving() as (port, context):
-        answer = await talk(port, context, octets)
+        answer = await send_request(port, context, request_bytes)
         assert answer.startswith(b"HTTP/1.1 " + status)
         assert text in answer
 
@@ -492,7 +502,7 @@ async def test_a_body_has_a_bound() -> None:
                 await stream.send_all(chunk)
         await trio.aclose_forcefully(stream)
         # and it goes on for others
-        assert b"404" in await talk(port, context, post("/nowhere", b""))
+        assert b"404" in await send_request(port, context, post("/nowhere", b""))
 
 
 async def test_clients_without_tls_are_disconnected() -> None:
@@ -503,4 +513,4 @@ async def test_clients_without_tls_are_disconnected() -> None:
             while await plain.receive_some():
                 pass
         await plain.aclose()
-        assert b"404" in await talk(port, context, post("/nowhere", b""))
+        assert b"404" in await send_request(port, context, post("/nowhere", b""))

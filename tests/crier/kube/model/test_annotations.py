@@ -1,4 +1,4 @@
-"""A row in the table of annotations is enough for decoding and warnings."""
+"""Tests that a row in the table of annotations is enough for decoding and warnings."""
 
 import json
 

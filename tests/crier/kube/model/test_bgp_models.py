@@ -1,3 +1,9 @@
+"""Tests how BGPPeers, BGPAdvertisements, BFDProfiles and Communities are decoded and validated.
+
+A `read_...` function returns objects and errors; `strict` and `read_attached` raise ConfigError for these.  A
+peer's `waiting` has a message for each missing or unusable object that it refers to.
+"""
+
 from __future__ import annotations
 
 import json
@@ -11,10 +17,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject, read_bfd_profiles
-from crier.kube.model.bgpadvertisement import (
-    BgpAdvertisement,
-    BgpAdvertisementObject,
-)
+from crier.kube.model.bgpadvertisement import BgpAdvertisement, BgpAdvertisementObject
 from crier.kube.model.bgppeer import BASIC_AUTH, BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, CommunityValue, parse_value, read_communities
 from crier.kube.model.errors import DecodeError
@@ -27,26 +30,24 @@ GOOD_PEER = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}
 NODES = {"a": {"rack": "1"}, "b": {"rack": "2"}}
 
 
-def octets(name: str, spec: Any) -> bytes:
+def encode(name: str, spec: Any) -> bytes:
     return json.dumps({"metadata": {"name": name, "namespace": "lb"}, "spec": spec}).encode()
 
 
 def peer(secrets: dict[str, Secret] | None = None, **spec: Any) -> BgpPeer:
-    source = BgpPeerObject.decode(octets("p", {**GOOD_PEER, **spec}))
+    source = BgpPeerObject.decode(encode("p", {**GOOD_PEER, **spec}))
     (found,) = strict(read_bgp_peers([source], {"fast": BfdProfile(name="fast")}, secrets or {}))
     return found
 
 
 def pools(*addresses: str) -> tuple[Pool, ...]:
-    return strict(read_pools([PoolObject.decode(octets("pool", {"addresses": addresses}))]))
+    return strict(read_pools([PoolObject.decode(encode("pool", {"addresses": addresses}))]))
 
 
 def ads(
-    *specs: dict[str, Any],
-    of: tuple[Pool, ...] = (),
-    aliases: dict[str, CommunityValue] | None = None,
+    *specs: dict[str, Any], of: tuple[Pool, ...] = (), aliases: dict[str, CommunityValue] | None = None
 ) -> tuple[BgpAdvertisement, ...]:
-    objects = [BgpAdvertisementObject.decode(octets(f"ad{n}", spec)) for n, spec in enumerate(specs)]
+    objects = [BgpAdvertisementObject.decode(encode(f"ad{n}", spec)) for n, spec in enumerate(specs)]
     return read_attached(objects, of, aliases or {}, NODES)
 
 
@@ -76,7 +77,7 @@ FIELDS = st.sampled_from([
 
 
 @pytest.mark.parametrize("decode", DECODERS)
-@given(data=st.dictionaries(FIELDS, VALUES).map(lambda spec: octets("x", spec)) | st.binary(max_size=50))
+@given(data=st.dictionaries(FIELDS, VALUES).map(lambda spec: encode("x", spec)) | st.binary(max_size=50))
 @example(b"[" * 100_000)
 def test_any_bytes_give_an_object_or_a_known_error(decode: Callable[[bytes], object], data: bytes) -> None:
     with suppress(DecodeError, ConfigError):
@@ -133,7 +134,7 @@ def test_all_errors_are_reported_without_the_password() -> None:
     assert len(caught.value.problems) == 4
     assert "s3cret" not in str(caught.value)
     assert "s3cret" not in repr(peer(password="s3cret"))
-    assert "s3cret" not in repr(BgpPeerObject.decode(octets("p", {**GOOD_PEER, "password": "s3cret"})))
+    assert "s3cret" not in repr(BgpPeerObject.decode(encode("p", {**GOOD_PEER, "password": "s3cret"})))
 
 
 def secret(kind: str = BASIC_AUTH, **data: bytes) -> dict[str, Secret]:
@@ -164,7 +165,7 @@ def test_a_password_from_a_secret() -> None:
 
 
 def test_a_secret_that_another_program_reads_may_be_missing_here() -> None:
-    source = BgpPeerObject.decode(octets("p", {**GOOD_PEER, "passwordSecret": {"name": "s"}}))
+    source = BgpPeerObject.decode(encode("p", {**GOOD_PEER, "passwordSecret": {"name": "s"}}))
     (found,) = strict(read_bgp_peers([source], {}, None))
     assert (found.password, found.password_secret, found.waiting) == (None, "s", ())
 
@@ -221,7 +222,7 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "of", "good"),
+    ("one", "other", "of", "is_valid"),
     [
         (LOW, HIGH, BOTH, False),
         (LOW, LOW, BOTH, True),
@@ -245,9 +246,9 @@ BOTH = ("192.0.2.0/24", "2001:db8::/64")
     ],
 )
 def test_contradicting_local_preferences(
-    one: dict[str, Any], other: dict[str, Any], of: tuple[str, ...], good: bool
+    one: dict[str, Any], other: dict[str, Any], of: tuple[str, ...], is_valid: bool
 ) -> None:
-    if good:
+    if is_valid:
         assert len(ads(one, other, of=pools(*of))) == 2
     else:
         with pytest.raises(ConfigError, match="invalid local preference 2: ad0 has 1"):
@@ -266,7 +267,7 @@ def test_the_as_path_is_lengthened() -> None:
 
 
 def test_defaults_of_a_bfd_profile() -> None:
-    found = strict(read_bfd_profiles([BfdProfileObject.decode(octets("b", {"receiveInterval": 50}))]))
+    found = strict(read_bfd_profiles([BfdProfileObject.decode(encode("b", {"receiveInterval": 50}))]))
     assert found == {"b": BfdProfile(name="b", receive_interval=50)}
 
 
@@ -274,26 +275,20 @@ def test_the_bounds_of_a_bfd_profile_are_valid() -> None:
     names = ("receiveInterval", "transmitInterval", "echoInterval", "detectMultiplier", "minimumTtl")
     for values in ((10, 10, 10, 2, 1), (60000, 60000, 60000, 255, 254)):
         strict(
-            read_bfd_profiles([BfdProfileObject.decode(octets("b", dict(zip(names, values, strict=True))))])
+            read_bfd_profiles([BfdProfileObject.decode(encode("b", dict(zip(names, values, strict=True))))])
         )
 
 
 def test_an_alias_is_defined_only_once() -> None:
     def community(name: str, *pairs: tuple[str, str]) -> CommunityObject:
-        return CommunityObject.decode(
-            octets(name, {"communities": [{"name": n, "value": v} for n, v in pairs]})
-        )
+        aliases = [{"name": alias, "value": value} for alias, value in pairs]
+        return CommunityObject.decode(encode(name, {"communities": aliases}))
 
-    assert strict(read_communities([community("x", ("a", "1:2")), community("y", ("b", "large:1:2:3"))])) == {
-        "a": 65538,
-        "b": (1, 2, 3),
-    }
+    first = community("x", ("a", "1:2"))
+    valid, invalid = community("y", ("b", "large:1:2:3")), [("a", "1:3"), ("", "1:1"), ("c", "?")]
+    assert strict(read_communities([first, valid])) == {"a": 65538, "b": (1, 2, 3)}
     with pytest.raises(ConfigError) as caught:
-        strict(
-            read_communities(
-                [community("x", ("a", "1:2")), community("y", ("a", "1:3"), ("", "1:1"), ("c", "?"))]
-            )
-        )
+        strict(read_communities([first, community("y", *invalid)]))
     assert [problem.partition(": spec")[2] for problem in caught.value.problems] == [
         ".communities[0].name: duplicate definition of community 'a'",
         ".communities[1].name: missing community name",

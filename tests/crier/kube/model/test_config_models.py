@@ -59,7 +59,7 @@ def l2(name: str, **spec: Any) -> L2AdvertisementObject:
         ("::ffff:192.0.2.0/120", ["192.0.2.0/24"]),
     ],
 )
-def test_addresses(text: str, expected: list[str]) -> None:
+def test_an_entry_becomes_its_networks(text: str, expected: list[str]) -> None:
     assert parse_networks(text) == tuple(ip_network(each) for each in expected)
 
 
@@ -156,10 +156,7 @@ def test_all_fields_of_a_pool() -> None:
         auto_assign=False,
         avoid_buggy_ips=True,
         allocation=Allocation(3, frozenset({"a"}), (), (of_labels({"x": "y"}),)),
-        items=(
-            (ip_network("192.0.2.0/30"), ip_network("192.0.2.4/32")),
-            (ip_network("2001:db8::/64"),),
-        ),
+        items=((ip_network("192.0.2.0/30"), ip_network("192.0.2.4/32")), (ip_network("2001:db8::/64"),)),
     )
 
 
@@ -213,8 +210,7 @@ def test_pool_overlaps_and_pool_index(spans: list[tuple[int, int]], probe: int) 
     address = ip_address(f"192.0.2.{probe}")
     expected = [name for name, pool in index.pools.items() if any(address in each for each in pool.networks)]
     owning_pool = index.locate(address)
-    assert [owning_pool.name] if owning_pool else expected == []
-    assert (owning_pool.name if owning_pool else None) == (expected[0] if expected else None)
+    assert ([owning_pool.name] if owning_pool else []) == expected
 
 
 @given(st.integers(0, 2**12 - 1), st.integers(20, 32))

@@ -1,4 +1,4 @@
-"""Tests how the annotations for egress are read."""
+"""Tests how the annotations for egress, the SNAT of a Service's pods to its address, are read."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ pytestmark = pytest.mark.parametrize(
 Decode = Callable[[bytes], Service]
 
 
-def service(switch: str | None, to: str | None = None, but: str | None = None, **spec: Any) -> bytes:
-    given = {"crier.dev/egress": switch, "crier.dev/egress-to": to, "crier.dev/egress-except": but}
+def service(switch: str | None, to: str | None = None, except_for: str | None = None, **spec: Any) -> bytes:
+    given = {"crier.dev/egress": switch, "crier.dev/egress-to": to, "crier.dev/egress-except": except_for}
     annotations = {key: value for key, value in given.items() if value is not None}
     metadata = {"name": "mail", "namespace": "default", "annotations": annotations}
     spec = {"type": "LoadBalancer", "selector": MAIL, **spec}
@@ -43,9 +43,9 @@ def test_all_programs_read_the_same_request(decode: Decode) -> None:
     assert read_egress(decode(service(" True\n"))) == EgressRequest(MAIL)
     request = read_egress(decode(service("true", "192.0.2.7/24,\n2001:db8::1 192.0.2.0/24,")))
     assert request == EgressRequest(MAIL, (ip_network("192.0.2.0/24"), ip_network("2001:db8::1/128")))
-    request = read_egress(decode(service("true", but="10.50.0.11/24")))
+    request = read_egress(decode(service("true", except_for="10.50.0.11/24")))
     assert request == EgressRequest(MAIL, exceptions=(ip_network("10.50.0.0/24"),))
-    assert read_egress(decode(service("true", but=""))) == EgressRequest(MAIL)
+    assert read_egress(decode(service("true", except_for=""))) == EgressRequest(MAIL)
 
 
 @pytest.mark.parametrize(
@@ -58,8 +58,11 @@ def test_all_programs_read_the_same_request(decode: Decode) -> None:
         (service("true", "mail.example.org"), "egress-to: 'mail.example.org' is no network; write a list"),
         (service("true", "fe80::1%eth0"), "is no network"),
         (service("true", "192.0.2.1-192.0.2.9"), "is no network"),
-        (service("true", but="storage"), "annotation crier.dev/egress-except: 'storage' is no network"),
-        (service(None, but="10.50.0.0/24"), "egress-except: it has no effect alone"),
+        (
+            service("true", except_for="storage"),
+            "annotation crier.dev/egress-except: 'storage' is no network",
+        ),
+        (service(None, except_for="10.50.0.0/24"), "egress-except: it has no effect alone"),
         (service("true", " , "), "names no network"),
         (service("true", "192.0.2.1," * 52), "more than 512 characters"),
         (service("true", selector=None), "spec.selector: crier.dev/egress needs it"),

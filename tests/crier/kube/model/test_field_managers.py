@@ -1,4 +1,7 @@
-"""Tests who counts as the writer of the annotation `crier.dev/node`."""
+"""Tests whether `crier.dev/node` is a user's choice of a node (`is_pinned`), or Crier's.
+
+The managedFields name its writer.  A restore from a backup loses that, so Crier also writes a copy, `CHOSEN`.
+"""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Tests the decoders of Kubernetes objects: each field, and that bad input raises only DecodeError."""
+
 from __future__ import annotations
 
 import json
@@ -116,10 +118,7 @@ WEB: Final = {
         "uid": "u",
         "resourceVersion": "7",
         "creationTimestamp": "2026-01-01T00:00:00Z",
-        "annotations": {
-            "metallb.universe.tf/address-pool": "old",
-            "metallb.io/allow-shared-ip": "k",
-        },
+        "annotations": {"metallb.universe.tf/address-pool": "old", "metallb.io/allow-shared-ip": "k"},
         "managedFields": [{"anything": [1, 2, {"at": "all"}]}],
     },
     "spec": {
@@ -132,10 +131,7 @@ WEB: Final = {
         "externalTrafficPolicy": "Local",
         "externalIPs": ["192.0.2.1"],
         "selector": {"app": "web"},
-        "ports": [
-            {"port": 53, "protocol": "UDP", "nodePort": 30053, "targetPort": "dns"},
-            {"port": 80},
-        ],
+        "ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053, "targetPort": "dns"}, {"port": 80}],
     },
     "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "VIP"}, {"hostname": "x"}]}},
 }

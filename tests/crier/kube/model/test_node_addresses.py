@@ -1,4 +1,4 @@
-"""Tests the annotation with a node's addresses."""
+"""Tests the annotation in which a speaker lists its node's addresses, as `ADDRESS=INTERFACE`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests the annotation with a node's subnets."""
+"""Tests the annotation in which a speaker lists its node's subnets, as `SUBNET=INTERFACE`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of crier/ops/http/early_port.py."""
+"""Tests that the health port can be opened before a program's slow imports, and be taken by its server."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Tests the HTTP server for probes, metrics and status pages: its responses, and its limits on clients."""
+
 from __future__ import annotations
 
 import socket
@@ -30,7 +32,7 @@ async def healthy(request: Request) -> Response:
     return Response.text(request.path)
 
 
-async def tell(query: Mapping[str, str]) -> Response:
+async def echo_query(query: Mapping[str, str]) -> Response:
     return Response.text(str(query))
 
 
@@ -45,15 +47,15 @@ ROUTES: Mapping[str, Handler] = {
     "/endless.json": lambda: Response.long_json(repeat(b"0,")),
     "/bug": fail,
     "/endless": lambda: forever(),
-    "/why": Queried(lambda: Response.text("all"), lambda query: tell(query)),
+    "/why": Queried(lambda: Response.text("all"), lambda query: echo_query(query)),
 }
 
 
-async def ask(port: int, octets: bytes) -> bytes:
+async def send_request(port: int, data: bytes) -> bytes:
     """Send a request, and return all data until the server closes the connection."""
     stream = await trio.open_tcp_stream("127.0.0.1", port)
     async with stream:
-        await stream.send_all(octets)
+        await stream.send_all(data)
         await stream.send_eof()
         return b"".join([chunk async for chunk in stream])
 
@@ -88,7 +90,7 @@ def get(path: str, method: str = "GET", extra: str = "") -> bytes:
 )
 async def test_responses(nursery: trio.Nursery, request_: bytes, status: bytes, body: bytes) -> None:
     port = await serving(nursery)
-    answer = await ask(port, request_)
+    answer = await send_request(port, request_)
     head, _, rest = answer.partition(b"\r\n\r\n")
     assert head.split()[1] == status
     assert rest == body
@@ -109,19 +111,19 @@ async def test_responses(nursery: trio.Nursery, request_: bytes, status: bytes, 
 )
 async def test_malformed_requests_are_refused(nursery: trio.Nursery, request_: bytes, status: bytes) -> None:
     port = await serving(nursery)
-    assert (await ask(port, request_)).split()[1] == status
-    assert (await ask(port, get("/healthz"))).endswith(b"\r\n\r\nok")
+    assert (await send_request(port, request_)).split()[1] == status
+    assert (await send_request(port, get("/healthz"))).endswith(b"\r\n\r\nok")
 
 
 async def test_a_connection_is_kept_for_the_next_request(nursery: trio.Nursery) -> None:
     port = await serving(nursery)
-    answer = await ask(port, get("/healthz") * 3)
+    answer = await send_request(port, get("/healthz") * 3)
     assert answer.count(b"HTTP/1.1 200") == 3
 
 
 async def test_a_body_ends_the_connection(nursery: trio.Nursery) -> None:
     port = await serving(nursery)
-    answer = await ask(port, get("/healthz", extra="Content-Length: 30\r\n") + get("/status"))
+    answer = await send_request(port, get("/healthz", extra="Content-Length: 30\r\n") + get("/status"))
     assert answer.count(b"HTTP/1.1") == 1
     assert b"connection: close" in answer.lower()
 
@@ -131,7 +133,7 @@ async def test_requests_per_connection_are_limited(
 ) -> None:
     monkeypatch.setattr(http, "MAX_REQUESTS_PER_CONNECTION", 2)
     port = await serving(nursery)
-    assert (await ask(port, get("/healthz") * 5)).count(b"HTTP/1.1 200") == 2
+    assert (await send_request(port, get("/healthz") * 5)).count(b"HTTP/1.1 200") == 2
 
 
 async def test_a_client_that_reads_nothing_is_disconnected(nursery: trio.Nursery) -> None:
@@ -142,12 +144,12 @@ async def test_a_client_that_reads_nothing_is_disconnected(nursery: trio.Nursery
         async for attempt in eventually(pytest.fail.Exception):
             with attempt, pytest.raises(trio.BrokenResourceError):
                 await silent.send_all(get("/healthz"))
-    assert (await ask(port, get("/healthz"))).endswith(b"ok")
+    assert (await send_request(port, get("/healthz"))).endswith(b"ok")
 
 
 async def test_a_slow_handler_gives_status_503(nursery: trio.Nursery) -> None:
     port = await serving(nursery, timeout=0.5)
-    answer = await ask(port, get("/endless"))
+    answer = await send_request(port, get("/endless"))
     assert answer.startswith(b"HTTP/1.1 503")
     assert answer.endswith(b"there was no answer within 0.5 s\n")
 
@@ -168,7 +170,7 @@ async def test_idle_connections_cannot_shut_out_others(
     silent = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(20)]
     with trio.fail_after(PATIENCE):
         for _ in range(10):
-            assert (await ask(port, get("/healthz"))).endswith(b"ok")
+            assert (await send_request(port, get("/healthz"))).endswith(b"ok")
     for each in silent:
         await each.aclose()
 
@@ -186,7 +188,7 @@ async def test_one_client_cannot_shut_out_another(nursery: trio.Nursery, request
         await stream.send_all(request_)
         flood.append(stream)
     with trio.fail_after(PATIENCE):
-        assert (await ask(port, get("/healthz"))).endswith(b"ok")
+        assert (await send_request(port, get("/healthz"))).endswith(b"ok")
     for stream in flood:
         await trio.aclose_forcefully(stream)
 
@@ -212,7 +214,7 @@ async def test_new_connections_of_one_client_are_limited(
     monkeypatch.setattr(http, "MAX_NEW_CONNECTIONS", 2)
     monkeypatch.setattr(http, "CONNECTION_INTERVAL", 3600.0)
     port = await serving(nursery)
-    assert [(await ask(port, get("/healthz")))[-2:] for _ in range(2)] == [b"ok", b"ok"]
+    assert [(await send_request(port, get("/healthz")))[-2:] for _ in range(2)] == [b"ok", b"ok"]
     stream = await trio.open_tcp_stream("127.0.0.1", port)
     with trio.fail_after(PATIENCE):
         assert await stream.receive_some() == b""
@@ -279,8 +281,12 @@ async def test_a_long_response_is_sent_while_it_is_computed(nursery: trio.Nurser
 
 async def test_a_header_continues_the_query(nursery: trio.Nursery) -> None:
     port = await serving(nursery)
-    in_header = await ask(port, get("/why?a=b", extra=f"{http.OPTIONAL_QUERY}: service=web\r\n"))
-    assert in_header == await ask(port, get("/why?a=b&service=web")) != await ask(port, get("/why?a=b"))
+    in_header = await send_request(port, get("/why?a=b", extra=f"{http.OPTIONAL_QUERY}: service=web\r\n"))
+    assert (
+        in_header
+        == await send_request(port, get("/why?a=b&service=web"))
+        != await send_request(port, get("/why?a=b"))
+    )
 
 
 async def test_a_guard_can_refuse_requests(nursery: trio.Nursery) -> None:
@@ -291,9 +297,13 @@ async def test_a_guard_can_refuse_requests(nursery: trio.Nursery) -> None:
         return Response.text("no\n", 401)
 
     port = await serving(nursery, guard=guard)
-    assert b"HTTP/1.1 401" in await ask(port, get("/status"))
-    assert b"HTTP/1.1 401" in await ask(port, get("/status", extra="Authorization: Bearer wrong\r\n"))
-    assert b"HTTP/1.1 200" in await ask(port, get("/status", extra="Authorization: Bearer right\r\n"))
+    assert b"HTTP/1.1 401" in await send_request(port, get("/status"))
+    assert b"HTTP/1.1 401" in await send_request(
+        port, get("/status", extra="Authorization: Bearer wrong\r\n")
+    )
+    assert b"HTTP/1.1 200" in await send_request(
+        port, get("/status", extra="Authorization: Bearer right\r\n")
+    )
 
 
 async def test_a_port_in_use_is_an_error(nursery: trio.Nursery) -> None:
@@ -319,7 +329,7 @@ async def test_serving_begins_when_the_port_is_free(
 
 async def test_listening_on_all_addresses_includes_ipv4(nursery: trio.Nursery) -> None:
     port: int = await nursery.start(http.serve, ROUTES, "", 0)
-    assert (await ask(port, get("/healthz"))).endswith(b"ok")
+    assert (await send_request(port, get("/healthz"))).endswith(b"ok")
 
 
 @settings(

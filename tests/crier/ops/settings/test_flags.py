@@ -1,3 +1,5 @@
+"""Tests the parser of flags and environment variables, which accepts Go's syntax like MetalLB."""
+
 from __future__ import annotations
 
 from contextlib import suppress

@@ -1,4 +1,8 @@
-"""Tests of allocator/addresses/table.py."""
+"""Tests the allocation table, which knows the addresses of each Service and finds the lowest free one.
+
+`table.lowest(pool, ip_version, service, ports, sharing_key)` returns that address, or None.
+`pools(pool(name, *addresses))` builds and validates IPAddressPools. *Buggy* addresses end in .0 or .255.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from allocator.status.document import MAX_INT64, capacity
 from tests.allocator.simulated_cluster import pool, pools
 
 HTTP, HTTPS = ServicePort("TCP", 80), ServicePort("TCP", 443)
-NOTHING: frozenset[ServicePort] = frozenset()
+NO_PORTS: frozenset[ServicePort] = frozenset()
 
 
 def assignment(
@@ -91,41 +95,41 @@ def test_addresses_come_in_the_order_of_the_spec() -> None:
     table = AllocationTable(pools(pool("p", "192.0.2.8/31", "192.0.2.0/31", "192.0.2.4-192.0.2.5")))
     given_out = []
     for number in range(6):
-        address = table.lowest("p", 4, f"s{number}", NOTHING, NO_KEY)
+        address = table.lowest("p", 4, f"s{number}", NO_PORTS, NO_KEY)
         assert address is not None
         table.assign(assignment(f"s{number}", str(address)))
         given_out.append(str(address))
     assert given_out == [f"192.0.2.{n}" for n in (8, 9, 0, 1, 4, 5)]
-    assert table.lowest("p", 4, "s", NOTHING, NO_KEY) is None
-    assert table.lowest("p", 6, "s", NOTHING, NO_KEY) is None
+    assert table.lowest("p", 4, "s", NO_PORTS, NO_KEY) is None
+    assert table.lowest("p", 6, "s", NO_PORTS, NO_KEY) is None
 
 
-class Counting(AddressRange):
+class CountingRange(AddressRange):
     """Counts the addresses that `lowest_free` checks."""
 
-    looked = 0
+    checked = 0
 
     def lowest_free(self) -> int | None:
         before = self._frontier + len(self._heap)
         found = super().lowest_free()
-        Counting.looked += abs(self._frontier + len(self._heap) - before) + 1
+        CountingRange.checked += abs(self._frontier + len(self._heap) - before) + 1
         return found
 
 
 def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
     """The 20,000th allocation checks as few addresses as the first one."""
-    address_range, work = Counting(4, 0, 2**24), []
+    address_range, work = CountingRange(4, 0, 2**24), []
     for _ in range(20_000):
-        before = Counting.looked
+        before = CountingRange.checked
         number = address_range.lowest_free()
         assert number is not None
         address_range.take(number)
-        work.append(Counting.looked - before)
+        work.append(CountingRange.checked - before)
     assert max(work) <= 2
     rng = random.Random(1)
     for number in rng.sample(range(20_000), 5_000):
         address_range.free(number)
-    before = Counting.looked
+    before = CountingRange.checked
     freed = []
     for _ in range(5_000):
         number = address_range.lowest_free()
@@ -133,12 +137,12 @@ def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
         address_range.take(number)
         freed.append(number)
     assert freed == sorted(freed)
-    assert Counting.looked - before <= 10_001
+    assert CountingRange.checked - before <= 10_001
 
 
-def test_a_huge_network_costs_no_more() -> None:
+def test_a_huge_network_gives_its_first_address() -> None:
     table = AllocationTable(pools(pool("p", "2001:db8::/32")))
-    assert str(table.lowest("p", 6, "s", NOTHING, NO_KEY)) == "2001:db8::"
+    assert str(table.lowest("p", 6, "s", NO_PORTS, NO_KEY)) == "2001:db8::"
 
 
 @pytest.mark.parametrize(
@@ -157,7 +161,9 @@ def test_a_huge_network_costs_no_more() -> None:
         (["2001:db9::/67", "2001:db8::/64"], False, (0, MAX_INT64)),
     ],
 )
-def test_capacity(addresses: list[str], avoid: bool, expected: tuple[int, int]) -> None:
+def test_the_capacity_of_a_pool_counts_each_family(
+    addresses: list[str], avoid: bool, expected: tuple[int, int]
+) -> None:
     (configured,) = pools(pool("p", *addresses, avoidBuggyIPs=avoid))
     total = capacity(configured)
     assert (total.ipv4, total.ipv6) == expected
@@ -171,7 +177,7 @@ def test_capacity_is_what_can_be_given_out() -> None:
         (configured,) = pools(pool("p", text, avoidBuggyIPs=avoid))
         table = AllocationTable([configured])
         count = 0
-        while (address := table.lowest("p", 4, "s", NOTHING, NO_KEY)) is not None:
+        while (address := table.lowest("p", 4, "s", NO_PORTS, NO_KEY)) is not None:
             table.assign(assignment(f"s{count}", str(address)))
             count += 1
         assert count == capacity(configured).ipv4, text
