@@ -56,8 +56,7 @@ def _run_controlplane() -> None:
 
 
 def _start_first_controlplane(settings: Settings, start: Callable[[], ChildProcess]) -> ChildProcess | None:
-    """Import the shared modules, and fork the first control plane, or `start` the command that a test has
-    set.
+    """Import the shared modules, and fork the first control plane.  `start` runs a test's command instead.
 
     Return None if it cannot start.  The data plane's supervisor then tries again, and logs the reason.
     """
@@ -89,13 +88,13 @@ def main() -> None:
     command = settings.controlplane_command or (sys.executable, "-m", "speaker.controlplane", *sys.argv[1:])
     descriptors = [fd for feature in features for fd in feature.list_descriptors()]
     start_controlplane = partial(child_process.start, command, os.environ, descriptors)
-    first = _start_first_controlplane(settings, start_controlplane)
+    first_controlplane = _start_first_controlplane(settings, start_controlplane)
     # This process stops using these two, but a restarted control plane gets them again.
     capabilities.leave_to_children(Capability.BPF)
     capabilities.leave_to_children(Capability.NET_ADMIN)
     from speaker.dataplane import main as dataplane
 
-    dataplane.run(settings, features, start_controlplane, first)
+    dataplane.run(settings, features, start_controlplane, first_controlplane)
 
 
 if __name__ == "__main__":

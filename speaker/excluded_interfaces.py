@@ -77,14 +77,16 @@ def _parse(file: Path, text: bytes) -> list[str]:
             f"{file}: the first line must be `{KEY}:`, and the expressions must follow as a list"
         )
     # As in Go, upper and lower case are the same in a key.
-    found = next((value for key, value in document.items() if str(key).lower() == KEY.lower()), None)
-    if found is None:
+    elements = next((value for key, value in document.items() if str(key).lower() == KEY.lower()), None)
+    if elements is None:
         return []
-    if not isinstance(found, list):
+    if not isinstance(elements, list):
         raise SettingsError(
             f"{file}: {KEY}: a list of regular expressions is required, each on a line with `- `"
         )
-    patterns = [_text(element, f"{file}: {KEY}: element {number}") for number, element in enumerate(found, 1)]
+    patterns = [
+        _text(element, f"{file}: {KEY}: element {number}") for number, element in enumerate(elements, 1)
+    ]
     for pattern in patterns:
         try:
             go_regexp.compile_pattern(pattern)

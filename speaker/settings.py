@@ -1,13 +1,11 @@
 """Settings of the speaker.
 
 MetalLB's manifests work unchanged, because the settings have the same names.  Only Crier has the settings
-whose environment variables begin with CRIER_.
+whose environment variables begin with CRIER_.  In a setting, `needs` names the flag without which it has no
+effect; the speaker warns about that.
 
-The data plane passes its own command line to the control plane, so both parse the same settings.
-
-These are the speaker's two processes: the data plane replies to ARP and runs gossip and BFD, and the control
-plane watches Kubernetes.  In a setting, `needs` names the flag without which it has no effect; the speaker
-warns about that.
+Both processes of the speaker parse the same command line: the data plane, which replies to ARP and runs
+gossip and BFD, and the control plane, which watches Kubernetes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Decides which configuration of pools and L2Advertisements the speaker uses.
 
-An object with a mistake stays in use in its last valid version.  Without one, for example after a restart,
-only this object is left out.  The new configuration may lack the address of a Service that is announced now.
-As in MetalLB, the speaker uses it only after the controller has given the Service another address.
+The planner calls `update` before each plan.  An object with a mistake stays in use in its last valid version.
+Without one, for example after a restart, only this object is left out.
+
+A valid configuration may have to wait, too.  If a pool loses 192.0.2.10 while a Service still has this
+address, the speaker keeps the old pools until the controller has given the Service another one, as MetalLB
+does.
 """
 
 from __future__ import annotations

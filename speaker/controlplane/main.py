@@ -1,10 +1,7 @@
 """Starts the speaker's control plane, which plans VIPs and BGP routes from the objects in Kubernetes.
 
-It is a child process of the data plane.  If it ends, hangs or cannot reach the API, the data plane keeps its
-last desired state and goes on responding for VIPs.
-
-These are the speaker's two processes.  The data plane replies to ARP and NDP, and its *desired state* is the
-list of VIPs that this process sends it.
+It is a child process of the data plane, which replies to ARP and NDP.  If it ends, hangs or cannot reach the
+API, the data plane goes on responding for the VIPs that it was sent last.
 """
 
 from __future__ import annotations

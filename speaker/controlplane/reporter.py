@@ -131,6 +131,7 @@ class Reporter:
         self.config_state.wake()
 
     def _is_reporter(self, node: str) -> bool:
+        """Return whether this speaker writes the Event about a node's fault, which all speakers see."""
         has_gossip = self._dataplane.availability.reachable is not None
         return self._dataplane.reports_node(
             node, frozenset() if has_gossip else self._watches.speaker_nodes()

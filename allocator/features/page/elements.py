@@ -41,20 +41,26 @@ def folded(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
     return f'<details id="{escape(name)}"{opened}><summary>{summary}</summary>{body}</details>'
 
 
-def table(caption: str, heads: Sequence[str], rows: Sequence[Row], nothing: str, kind: str = "") -> str:
-    """Return a table, or the text `nothing` if there are no rows.  `kind`: the table's CSS class.
+def table(
+    caption: str, heads: Sequence[str], rows: Sequence[Row], empty_text: str, css_class: str = ""
+) -> str:
+    """Return a table, or the text `empty_text` if there are no rows.  `css_class`: the table's CSS class.
 
     A column whose heading begins with # contains numbers.  Each cell carries its heading, because a phone
     shows each row as a paragraph.
     """
     if not rows:
-        return f'<p class="none">{escape(nothing)}</p>'
-    names = [(escape(head.lstrip("#")), ' class="number"' if head.startswith("#") else "") for head in heads]
-    first = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in names)
-    starts = [f'<td data-head="{name}"{style}>' for name, style in names]
-    lines = ("".join(f"{start}{cell}</td>" for start, cell in zip(starts, row, strict=True)) for row in rows)
-    style = f' class="{kind}"' if kind else ""
+        return f'<p class="none">{escape(empty_text)}</p>'
+    columns = [
+        (escape(head.lstrip("#")), ' class="number"' if head.startswith("#") else "") for head in heads
+    ]
+    heading_cells = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in columns)
+    cell_tags = [f'<td data-head="{name}"{style}>' for name, style in columns]
+    row_cells = (
+        "".join(f"{start}{cell}</td>" for start, cell in zip(cell_tags, row, strict=True)) for row in rows
+    )
+    style = f' class="{css_class}"' if css_class else ""
     return (
-        f"<table{style}><caption>{escape(caption)}</caption><thead><tr>{first}</tr></thead>"
-        f"<tbody>{''.join(f'<tr>{line}</tr>' for line in lines)}</tbody></table>"
+        f"<table{style}><caption>{escape(caption)}</caption><thead><tr>{heading_cells}</tr></thead>"
+        f"<tbody>{''.join(f'<tr>{line}</tr>' for line in row_cells)}</tbody></table>"
     )

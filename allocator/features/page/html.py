@@ -26,10 +26,10 @@ from crier.ops.text import escape
 
 MAX_ROWS: Final = 1000
 """Largest number of VIPs in the page.  The JSON document contains all VIPs."""
-FEW_SHARES: Final = 10
+MAX_LISTED_SHARES: Final = 10
 """Largest number of nodes whose shares of a VIP's connections (`--balance`) are listed."""
-FEW_VIPS: Final = 20
-"""If there are more VIPs, they are in groups."""
+MAX_UNGROUPED_VIPS: Final = 20
+"""If there are more VIPs, they are grouped by health and pool, and get a search field."""
 MAX_NODES: Final = 12
 """If there are more nodes, those without problems are folded."""
 MAX_PROBLEMS: Final = 50
@@ -82,21 +82,23 @@ def page(
     parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
     parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
     if overview is not None:
-        colours = {line.name: place % PALETTE for place, line in enumerate(overview.nodes)}
+        colours = {line.name: index % PALETTE for index, line in enumerate(overview.nodes)}
         parts = {
             "head": _head(overview),
             "problems": _problems("Problems", [each for each in overview.problems if each.severity != "info"])
             + _problems("Hints", [each for each in overview.problems if each.severity == "info"]),
             "vips": _vips(overview.vips, colours),
-            "rest": "\n".join(_rest(overview, colours, connections or {})),
-            "find": "" if len(overview.vips) > FEW_VIPS else " hidden",
+            "rest": "\n".join(_sections_below_vips(overview, colours, connections or {})),
+            "find": "" if len(overview.vips) > MAX_UNGROUPED_VIPS else " hidden",
         }
     return _FRAME.format(
         css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape(version), **parts
     )
 
 
-def _rest(overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]) -> Iterable[str]:
+def _sections_below_vips(
+    overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]
+) -> Iterable[str]:
     yield section("Who served", "in the last hour", _timeline(overview, colours))
     yield '<div class="two">'
     yield section("Nodes", f"{len(overview.nodes)}", _nodes(overview.nodes, colours, connections))
@@ -130,7 +132,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
     if not problems:
         return ""
     entries = []
-    for place, problem in enumerate(problems[:MAX_PROBLEMS]):
+    for index, problem in enumerate(problems[:MAX_PROBLEMS]):
         parts = [f"<p><strong>{escape(problem.about)}</strong> {escape(problem.text)}</p>"]
         words, command = problem.fix
         if words:
@@ -142,7 +144,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
             names = "".join(f"<span>{escape(name)}</span> " for name in problem.addresses[:MAX_NAMED])
             names += f"and {more} more" if more > 0 else ""
             summary = f"{len(problem.addresses)} addresses"
-            parts.append(folded(f"{title.lower()}-{place}", summary, f'<p class="addresses">{names}</p>'))
+            parts.append(folded(f"{title.lower()}-{index}", summary, f'<p class="addresses">{names}</p>'))
         entries.append(f"<li>{tag(problem.severity)}<div>{''.join(parts)}</div></li>")
     hidden = len(problems) - MAX_PROBLEMS
     count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
@@ -155,18 +157,18 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
 def _vips(vips: Sequence[VipLine], colours: Mapping[str, int]) -> str:
     shown = vips[:MAX_ROWS]
     count = f"the first {MAX_ROWS} of {len(vips)}" if len(vips) > MAX_ROWS else f"{len(vips)}"
-    if len(vips) <= FEW_VIPS:
+    if len(vips) <= MAX_UNGROUPED_VIPS:
         return section("VIPs", count, _vip_table("Virtual addresses and their owners", shown, colours))
     groups: dict[tuple[str, str], list[VipLine]] = {}
     for vip in shown:
         groups.setdefault((vip.health, vip.pool), []).append(vip)
     parts = []
     for health, pool in sorted(groups, key=lambda group: (group[0] == "ok", group)):
-        found = groups[health, pool]
+        members = groups[health, pool]
         where = f"pool {pool}" if pool else "no pool"
-        summary = f"{tag(health)} <b>{len(found)}</b> of {escape(where)}"
-        summary += f" <small>{escape(found[0].address)} – {escape(found[-1].address)}</small>"
-        body = _vip_table(f"Addresses of {where} with the health {health}", found, colours)
+        summary = f"{tag(health)} <b>{len(members)}</b> of {escape(where)}"
+        summary += f" <small>{escape(members[0].address)} – {escape(members[-1].address)}</small>"
+        body = _vip_table(f"Addresses of {where} with the health {health}", members, colours)
         parts.append(folded(f"vips-{health}-{pool}", summary, body))
     return section("VIPs", count, "".join(parts))
 
@@ -198,7 +200,7 @@ def _shares(vip: VipLine) -> str:
     if len(vip.shares) < 2:
         return ""
     shares = [f"{len(vip.shares)} nodes"]
-    if len(vip.shares) <= FEW_SHARES:
+    if len(vip.shares) <= MAX_LISTED_SHARES:
         shares = [f"<span>{escape(name)} {share:.0%}</span>" for name, share in sorted(vip.shares.items())]
     return f' <small class="parts">serving: {", ".join(shares)}</small>'
 
@@ -207,16 +209,18 @@ def _shares(vip: VipLine) -> str:
 
 
 def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: Mapping[str, int]) -> str:
-    def show(caption: str, lines: Iterable[NodeLine], nothing: str = "") -> str:
+    def show(caption: str, lines: Iterable[NodeLine], empty_text: str = "") -> str:
         rows = [_node_row(line, colours, connections.get(line.name)) for line in lines]
-        return table(caption, ("Node", "Gossip", "#Reached by", "#VIPs", "#Connections"), rows, nothing)
+        return table(caption, ("Node", "Gossip", "#Reached by", "#VIPs", "#Connections"), rows, empty_text)
 
     if len(nodes) <= MAX_NODES:
         return show("Nodes", nodes, "No node is known.")
-    well = [line for line in nodes if not line.is_unusual]
-    others = [line for line in nodes if line.is_unusual]
-    first = show("Nodes with a note", others) if others else ""
-    return first + folded("nodes-well", f"{len(well)} nodes work", show("Nodes that work", well))
+    working = [line for line in nodes if not line.is_unusual]
+    unusual = [line for line in nodes if line.is_unusual]
+    unusual_table = show("Nodes with a note", unusual) if unusual else ""
+    return unusual_table + folded(
+        "nodes-well", f"{len(working)} nodes work", show("Nodes that work", working)
+    )
 
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:

@@ -63,7 +63,7 @@ class StatusPage:
         version: str,
         services: Callable[[], Mapping[str, Service]] = dict,
     ) -> None:
-        """Prepare the page.  `services` returns the controller's Services; if none, the page lists them."""
+        """`services` returns the leader's Services.  A standby has none, and reads them from the API."""
         self._services = services
         self._api = api
         self._namespace = namespace
@@ -120,11 +120,11 @@ class StatusPage:
         for scope in self._request_scopes:
             scope.deadline = trio.current_time() + API_TIMEOUT
 
-    def _as_page(self, status: Overview) -> Response:
-        return self._render(status, 200, "")
+    def _as_page(self, state: Overview) -> Response:
+        return self._render(state, 200, "")
 
-    def _render(self, status: Overview | None, code: int, failure: str) -> Response:
-        text = html.page(status, self._version, failure, self._connections)
+    def _render(self, state: Overview | None, code: int, failure: str) -> Response:
+        text = html.page(state, self._version, failure, self._connections)
         return Response(code, text.encode(), "text/html; charset=utf-8", html.headers())
 
     async def _read(self, render: Callable[[Overview], Response]) -> Response:
@@ -188,9 +188,9 @@ async def _in_thread(work: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
-def _as_json(status: Overview) -> Response:
+def _as_json(state: Overview) -> Response:
     """Return the document.  In a large cluster, only `crier status --json` lists the nodes for each VIP."""
-    if len(status.vips) * len(status.nodes) > MAX_LISTED:
-        status = replace(status, vips=tuple(replace(vip, candidates=(), shares={}) for vip in status.vips))
-    document = msgspec.to_builtins(status, enc_hook=tuple)
+    if len(state.vips) * len(state.nodes) > MAX_LISTED:
+        state = replace(state, vips=tuple(replace(vip, candidates=(), shares={}) for vip in state.vips))
+    document = msgspec.to_builtins(state, enc_hook=tuple)
     return Response.json({"apiVersion": "crier.dev/v1", "kind": "Status", **document})

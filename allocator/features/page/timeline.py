@@ -27,7 +27,7 @@ LETTER_WIDTH: Final = 6.6
 """Approximate width of a letter in pixels."""
 STEPS: Final = (10, 30, 60, 120, 300, 600, 900, 1200)
 """The possible intervals between two marks on the time axis, in seconds."""
-NONE: Final = ""
+NO_NODE: Final = ""
 """The node's name in an outage, when no node has announced the Service."""
 
 
@@ -61,7 +61,7 @@ class Announcement:
     """A node announced a Service from `begin` to `end`, in seconds of Unix time."""
 
     node: str
-    """`NONE` if no node did."""
+    """`NO_NODE` if no node did."""
     begin: float
     end: float
 
@@ -84,11 +84,11 @@ def _draw(rows: Mapping[str, list[Announcement]], now: float, colours: Mapping[s
         return round(size.left + (max(at, begin) - begin) * scale, 1)
 
     parts = [_grid(begin, now, height, scale, size)]
-    for place, (service, announcements) in enumerate(rows.items()):
-        top = 6 + size.row * place
+    for index, (service, announcements) in enumerate(rows.items()):
+        top = 6 + size.row * index
         name = service if len(service) <= size.letters else service[: size.letters - 1] + "…"
-        text = top + (12 if size.above else 15)
-        parts.append(f'<text x="0" y="{text}"><title>{escape(service)}</title>{escape(name)}</text>')
+        baseline = top + (12 if size.above else 15)
+        parts.append(f'<text x="0" y="{baseline}"><title>{escape(service)}</title>{escape(name)}</text>')
         shown = (each for each in announcements if each.end > begin)
         parts += [_bar(each, begin, top + size.above, x, colours) for each in shown]
     summary = f"{len(rows)} Services and the nodes that served them from {clock(begin)} to {clock(now)} UTC"
@@ -132,7 +132,7 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
             before = rows.get(outage.service) or [
                 Announcement(owners.get(outage.service) or "?", now - HOUR, now)
             ]
-            rows[outage.service] = list(_cut(before, Announcement(NONE, begin, min(end, now))))
+            rows[outage.service] = list(_cut(before, Announcement(NO_NODE, begin, min(end, now))))
     return dict(sorted(rows.items())[:MAX_SERVICES])
 
 
@@ -150,7 +150,10 @@ def _read_moves(overview: Overview, now: float) -> dict[str, list[Announcement]]
 
 
 def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announcement]:
-    """Yield the announcements in the order of time, with the outage in place of what it overlaps."""
+    """Yield the announcements in the order of time, with the outage in place of what it overlaps.
+
+    For example, node-1 from 0 to 100 and an outage from 40 to 50 give three bars: node-1, no node, node-1.
+    """
     has_yielded_outage = False
     for announcement in row:
         if not has_yielded_outage and outage.begin < announcement.end:

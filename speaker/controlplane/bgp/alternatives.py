@@ -1,11 +1,12 @@
-"""Finds the *alternatives*: the other nodes that would get a Service's packets if routers avoided this node.
+"""Decides whether other nodes can take over a Service's BGP traffic without resetting connections.
 
-A node that is cordoned, or has only terminating pods, should attract no new connections.  But routers move
-the open connections together with the new ones.  So the node asks them to prefer other nodes only if each of
-these has connection persistence, and would forward the open connections back to it.
+A node that is cordoned, or has only terminating pods, should attract no new connections.  But if node-1 asks
+the routers to prefer node-2, they send its open connections there, too.  These survive only if node-2 has
+connection persistence, which forwards them back to node-1.  So the route planner asks
+`Alternatives.can_take_over` first.
 
-A `Substitutes` is a set of other nodes with their BGP configuration, which can say whether one of them
-announces a Service.
+`Substitutes` is a set of nodes with their BGP configuration.  Its method `announce` says whether one of these
+nodes announces a Service.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class OtherNodes(NamedTuple):
     """The state of the other nodes, as gossip and connection persistence know it."""
 
     working: AbstractSet[str]
+    """The nodes that are up, even if their speaker is not."""
     serving: AbstractSet[str]
     """Those whose speaker is reachable, and whose kube-proxy works."""
     persistent: AbstractSet[str]
@@ -75,6 +77,7 @@ class Alternatives:
         """Return whether routers can send all packets of a Service to other nodes, without a reset.
 
         `only_on`: the nodes with endpoints if externalTrafficPolicy is Local, otherwise None.
+        `ready_nodes`: those whose endpoints are ready, and so accept new connections.
         """
         return all(
             self.staying.announce(service, [address], pool, None if only_on is None else ready_nodes)
@@ -97,25 +100,25 @@ class OtherNodesWatch:
         replan: Callable[[], None],
     ) -> None:
         self._dataplane, self._find_persistent_peers, self._replan = dataplane, find_persistent_peers, replan
-        self._in_use: OtherNodes | None = None
-        self._is_in_use = Wakeup()
+        self._last_read: OtherNodes | None = None
+        self._was_read = Wakeup()
 
     def read(self) -> OtherNodes:
         """Return the present state, and watch it until `forget` is called."""
-        self._in_use = self._find()
-        self._is_in_use.set()
-        return self._in_use
+        self._last_read = self._find()
+        self._was_read.set()
+        return self._last_read
 
     def forget(self) -> None:
-        self._in_use = None
+        self._last_read = None
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            if self._in_use is None:
-                await self._is_in_use.wait(math.inf)
+            if self._last_read is None:
+                await self._was_read.wait(math.inf)
             await trio.sleep(RECHECK_INTERVAL)
-            if self._in_use is not None and self._in_use != self._find():
+            if self._last_read is not None and self._last_read != self._find():
                 self._replan()
 
     def _find(self) -> OtherNodes:

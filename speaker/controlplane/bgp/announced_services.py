@@ -24,7 +24,7 @@ class AnnouncedByBgp:
     def __init__(self) -> None:
         self.announced: dict[str, tuple[str, ...]] = {}
         """The addresses of each announced Service, by the `namespace/name` of the Service."""
-        self._last: Mapping[str, RouteDecision] = {}
+        self._decisions: Mapping[str, RouteDecision] = {}
         """The decisions of the last `update`.  An unchanged decision stays the same object."""
         self._unsent: dict[str, Service] = {}
         """The announced Services whose routes no session has carried yet."""
@@ -32,31 +32,34 @@ class AnnouncedByBgp:
     def update(self, routes: Routes, services: Mapping[str, Service]) -> list[Assigned | Withdrawn]:
         """Return which Services this node has started or stopped announcing since the last call."""
         decisions = routes.decisions
-        if decisions is self._last:
+        if decisions is self._decisions:
             return []
         changed = sorted(
-            [key for key, decision in decisions.items() if self._last.get(key) is not decision]
-            + [key for key in self._last if key not in decisions]
+            [key for key, decision in decisions.items() if self._decisions.get(key) is not decision]
+            + [key for key in self._decisions if key not in decisions]
         )
-        self._last = decisions
+        self._decisions = decisions
         return [
             change for key in changed for change in self._compare(key, decisions.get(key), services.get(key))
         ]
 
     def take_sent(self, sessions: Iterable[SessionView]) -> list[Service]:
         """Return the Services whose routes a session carries for the first time."""
-        up = {each.peer: each for each in sessions if each.state == "Established"}
-        sent = [key for key in self._unsent if self._is_carried(key, up)] if up else []
+        established = {each.peer: each for each in sessions if each.state == "Established"}
+        sent = [key for key in self._unsent if self._is_carried(key, established)] if established else []
         return [self._unsent.pop(key) for key in sent]
 
-    def _is_carried(self, key: str, up: Mapping[str, SessionView]) -> bool:
+    def _is_carried(self, key: str, established: Mapping[str, SessionView]) -> bool:
         """Return whether an established session with one of the Service's peers carries one of its IP
         versions.
 
         `withheld` has the IP versions whose routes a session cannot send.
         """
         versions = {6 if ":" in address else 4 for address in self.announced[key]}
-        return any(peer in up and versions.difference(up[peer].withheld) for peer in self._last[key].peers)
+        return any(
+            peer in established and versions.difference(established[peer].withheld)
+            for peer in self._decisions[key].peers
+        )
 
     def _compare(
         self, key: str, decision: RouteDecision | None, service: Service | None

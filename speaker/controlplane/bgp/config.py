@@ -1,11 +1,13 @@
 """Validates the BGPPeers, BGPAdvertisements, BFDProfiles and Communities of this node.  Does no I/O.
 
-A mistake in an object affects this object alone, and its last valid version stays in use.  For example, a
-peer whose Secret is missing gets no session until the Secret exists, and all other peers have sessions.
+`BgpController` passes the objects to `ActiveBgpConfig.update` after each change.  A mistake in an object
+affects this object alone, and its last valid version stays in use.
 
-An object is *waiting* if it refers to another that is missing.  A peer's `waiting` has these errors, and it
-is `blocked` if it lacks its password.  An advertisement's `unknown` has the names of its undefined
-communities.
+An object may also refer to one that does not exist yet.  The parsers note that in these fields:
+
+- `BgpPeer.waiting`: an error text for each missing BFDProfile or Secret.
+- `BgpPeer.blocked`: the password is missing.  The peer gets no session until its Secret exists.
+- `BgpAdvertisement.unknown`: the names of communities that no Community object defines.
 """
 
 from __future__ import annotations
@@ -130,23 +132,27 @@ class BgpConfiguration(Struct, frozen=True, eq=False):
         """
         if last is None or not self.waiting:
             return self
-        peers = {peer.name: peer for peer in last.peers if not peer.waiting}
-        # The complete advertisements of `last`, by pool and name.
-        ads = {(pool, ad.name): ad for pool, some in last.attached.items() for ad in some if not ad.unknown}
+        complete_peers = {peer.name: peer for peer in last.peers if not peer.waiting}
+        complete_ads = {
+            (pool, ad.name): ad
+            for pool, pool_ads in last.attached.items()
+            for ad in pool_ads
+            if not ad.unknown
+        }
         return BgpConfiguration(
-            tuple(peers.get(peer.name, peer) if peer.waiting else peer for peer in self.peers),
+            tuple(complete_peers.get(peer.name, peer) if peer.waiting else peer for peer in self.peers),
             {
-                pool: tuple(ads.get((pool, ad.name), ad) if ad.unknown else ad for ad in some)
-                for pool, some in self.attached.items()
+                pool: tuple(complete_ads.get((pool, ad.name), ad) if ad.unknown else ad for ad in pool_ads)
+                for pool, pool_ads in self.attached.items()
             },
             self.waiting,
         )
 
 
-def _missing_references(sessions: Sequence[BgpPeer], ads: Sequence[BgpAdvertisement]) -> list[Fault]:
+def _missing_references(peers: Sequence[BgpPeer], ads: Sequence[BgpAdvertisement]) -> list[Fault]:
     """Return the references to missing objects."""
     waiting = [
-        Fault(PEER, peer.name, text, _EXPLANATION.sub("", text)) for peer in sessions for text in peer.waiting
+        Fault(PEER, peer.name, text, _EXPLANATION.sub("", text)) for peer in peers for text in peer.waiting
     ]
     waiting += [
         Fault(
@@ -188,11 +194,11 @@ def password_secrets(peers: Iterable[BgpPeerObject], node: Node) -> frozenset[st
 
 def _duplicate_sessions(peers: Iterable[BgpPeer]) -> list[tuple[BgpPeer, BgpPeer]]:
     """Return each peer that would have the same session as an earlier peer, together with that peer."""
-    taken: dict[object, BgpPeer] = {}
+    oldest_by_session: dict[object, BgpPeer] = {}
     duplicates: list[tuple[BgpPeer, BgpPeer]] = []
     for peer in sorted(peers, key=by_age):
         session_key = (peer.address, peer.interface, peer.port, peer.vrf, peer.source)
-        first = taken.setdefault(session_key, peer)
+        first = oldest_by_session.setdefault(session_key, peer)
         if first is not peer:
             duplicates.append((peer, first))
     return duplicates

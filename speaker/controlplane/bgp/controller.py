@@ -1,12 +1,12 @@
-"""Runs BGP in the speaker's control plane: validates the configuration, plans routes, and reports on
-sessions.
+"""Runs BGP in the speaker's control plane: validates the configuration, plans routes, reports on sessions.
 
 The control plane calls `update` when a BGP object changes, and `replan` and then `report` for each new state
-of the cluster.  A backend, native or FRR, runs the sessions.
+of the cluster.  A backend, native or FRR, runs the sessions.  Two rules depend on the other nodes:
 
-Some changes of a BGPPeer need a new session.  The nodes *renew* their sessions in turns (`turns.py`), so that
-the routers always have a route.  A node *can serve* if its kube-proxy works.  If it cannot, it withdraws the
-routes that other nodes announce, too (`substitutes.py`).
+- A new password needs a new session.  The nodes *renew* their sessions one after the other (`turns.py`), so
+  that the routers always have a route.
+- If this node's kube-proxy is broken, the node cannot *serve*.  It withdraws each route that a healthy node,
+  a *substitute*, announces too.
 
 The *data plane* is the speaker's other process.  It runs BFD, and knows by gossip which nodes are reachable
 and can serve.
@@ -109,7 +109,7 @@ class BgpController:
 
             self.backend = open_frr(settings, api, self._on_sessions, lambda: watches.extra_lines)
         self._node = Node(name=self._me)
-        self._wanted: tuple[BgpPeer, ...] = ()
+        self._configured_peers: tuple[BgpPeer, ...] = ()
         """The peers of this node as they are configured."""
         self._peers: tuple[BgpPeer, ...] = ()
         """The peers with the settings that their sessions have now: old ones, until this node's turn."""
@@ -185,7 +185,7 @@ class BgpController:
                 key: decision.peers for key, decision in routes.decisions.items() if decision.peers
             }
             self._conflict_faults = _find_conflict_faults(routes)
-        self._node, self._wanted = node, self._config.active.peers_of(node)
+        self._node, self._configured_peers = node, self._config.active.peers_of(node)
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
 
@@ -222,11 +222,9 @@ class BgpController:
             self._serving_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
+            # `verdict` is True only if the node's kube-proxy is not in doubt.
             self._serving_nodes = frozenset(
-                # `verdict` is True only if the node's kube-proxy is not in doubt.
-                name
-                for name in nodes.reachable or ()
-                if nodes.judge(name).verdict
+                name for name in nodes.reachable or () if nodes.judge(name).verdict
             )
         return self._serving_nodes != before
 
@@ -253,9 +251,11 @@ class BgpController:
         # Leases.
         states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_node_facts()}
         self._peers = self._turns.choose(
-            self._wanted,
+            self._configured_peers,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
-            others={node: found for node, found in states.items() if self._is_healthy_peer(node)},
+            others={
+                node: peer_states for node, peer_states in states.items() if self._is_healthy_other_node(node)
+            },
             confirmed=states.get(self._me, {}),
             now=trio.current_time(),
         )
@@ -265,11 +265,11 @@ class BgpController:
             self._turn_due.set()
         return self._peers != before
 
-    def _is_healthy_peer(self, node: str) -> bool:
+    def _is_healthy_other_node(self, node: str) -> bool:
         """Return whether another node works and its speaker is reachable."""
-        found = self._watches.nodes.objects.get(node)
+        node_object = self._watches.nodes.objects.get(node)
         is_reachable = self._dataplane.availability.is_reachable(node)
-        return node != self._me and found is not None and found.ready and is_reachable
+        return node != self._me and node_object is not None and node_object.ready and is_reachable
 
     def report(self, view: ClusterView) -> None:
         """Write log lines and events for the last plan.  Call it after `replan`, which is more urgent."""
@@ -400,9 +400,9 @@ class BgpController:
 
 def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
     """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
-    found = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
+    conflicts = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
     # The last pair wins, so each conflict keeps its first Service by name.
-    examples = dict(sorted(found, reverse=True))
+    examples = dict(sorted(conflicts, reverse=True))
     return tuple(
         config.make_fault(config.ADVERTISEMENT, f"{why} for Service {key}")
         for why, key in sorted(examples.items())

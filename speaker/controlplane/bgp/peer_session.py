@@ -59,12 +59,12 @@ class PeerSession:
     bfd: BfdChange = _NO_BFD
     """The last report about BFD with this peer."""
     last_error: Explanation | str = ""
-    earlier: Counter[str] = field(default_factory=Counter)
+    earlier_counters: Counter[str] = field(default_factory=Counter)
     """The sum of the counters of earlier sessions with this peer."""
     restarted: bool = True
     """True for the first session of this process.  The router may still have routes from an earlier process,
     so the OPEN message must report a restart."""
-    before: PeerSession | None = None
+    predecessor: PeerSession | None = None
     """The previous session with the same router.  It must end first, or the connections would collide."""
     ended: trio.Event = field(default_factory=trio.Event)
     _med: int | None = None
@@ -76,15 +76,17 @@ class PeerSession:
         """Return the session that replaces the present one after a change, with its counters and BFD
         state.
         """
-        successor = PeerSession(peer, routes, self.node, self.rng, self.changed, restarted=False, before=self)
-        successor.last_error, successor.earlier = self.last_error, self._counters()
+        successor = PeerSession(
+            peer, routes, self.node, self.rng, self.changed, restarted=False, predecessor=self
+        )
+        successor.last_error, successor.earlier_counters = self.last_error, self._counters()
         successor.bfd = self.bfd  # BFD goes on
         return successor
 
     async def run(self) -> None:
-        if self.before is not None:
-            await self.before.ended.wait()
-            self.before = None
+        if self.predecessor is not None:
+            await self.predecessor.ended.wait()
+            self.predecessor = None
         try:
             with self._scope:
                 driver = await self._create_driver()
@@ -225,7 +227,7 @@ class PeerSession:
         return with_error(view, (session and session.explain_withheld()) or self.last_error)
 
     def _counters(self) -> Counter[str]:
-        counters = Counter(self.earlier)
+        counters = Counter(self.earlier_counters)
         counters.update(_by_name(self._session.counters if self._session is not None else Counters()))
         return counters
 

@@ -37,8 +37,8 @@ def router_id(peer: BgpPeer, node: str) -> str:
     ip = ipaddress.ip_address(local.partition("%")[0])
     if ip.version == 4:
         return str(ip)
-    known = addresses()
-    return _first(known, {own.index for own in known if own.ip == ip}) or from_name(node)
+    node_addresses = addresses()
+    return _first(node_addresses, {own.index for own in node_addresses if own.ip == ip}) or from_name(node)
 
 
 def from_name(node: str) -> str:
@@ -47,6 +47,6 @@ def from_name(node: str) -> str:
     return str(ipaddress.IPv4Address(checksum.to_bytes(4, "little")))
 
 
-def _first(known: Iterable[Address], indices: set[int]) -> str:
+def _first(node_addresses: Iterable[Address], indices: set[int]) -> str:
     """Return the first IPv4 address on the interfaces with these indexes; "" if they have none."""
-    return next((str(own.ip) for own in known if own.index in indices and own.ip.version == 4), "")
+    return next((str(own.ip) for own in node_addresses if own.index in indices and own.ip.version == 4), "")

@@ -4,12 +4,13 @@ All nodes that may announce a Service announce it, and the routers distribute th
 So BGP needs no election.  If this node does not announce a Service, the `RouteDecision` has the reason: an
 `Obstacle`, which applies to layer 2 as well, or a `NotRouted`.
 
-A *path* is the set of BGP attributes of a route.  A node that `crier drain` has *drained* announces its
-routes with the community GRACEFUL_SHUTDOWN (RFC 8326), so that routers prefer other nodes.
+A route is a prefix and a `Path`, its BGP attributes.  A node can ask the routers to avoid it in three ways:
 
-A node *yields* a Service if new connections would soon be lost on it, as after a cordon, and other nodes can
-take over without a reset (`alternatives.py`).  It then uses that community, too, and a longer AS path for the
-routers that ignore it.  It withdraws nothing, so a router that has no other route keeps this one.
+- During `crier drain`, its paths get the community GRACEFUL_SHUTDOWN (RFC 8326).
+- After a cordon, or when its pods terminate, it *yields* a Service: the path gets that community, and a
+  longer AS path for routers that ignore it.  It does so only if the *alternatives*, the nodes that would get
+  the traffic, reset no connection.  A router that has no other route keeps this one.
+- While its kube-proxy is broken, it withdraws each route that a healthy node, a *substitute*, announces too.
 """
 
 from __future__ import annotations
@@ -165,13 +166,13 @@ class RoutePlanner:
         """Those of them that other nodes can take over."""
         self._yielding_paths: dict[tuple[Path, bool], Path] = {}
         """The cache of `_yield_path`."""
-        self._decisions: dict[str, _PlannedService] = {}
+        self._services: dict[str, _PlannedService] = {}
         self._paths: dict[tuple[int, bool, bool], Path] = {}
         """The cache of `_path`."""
         self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
         self._tables: dict[str, RouteTable] = {}
-        self._planned: int | None = None
+        self._planned_view_number: int | None = None
         """Number of the `ClusterView` for which the routes were planned last."""
         self._last = Routes()
 
@@ -191,38 +192,42 @@ class RoutePlanner:
         """
         everything_changed = self._reset_if_inputs_changed(view, bgp, substitutes)
         # None: the changes are unknown, or everything has changed, so all Services are visited.
-        keys = view.changed_services(self._planned) if not everything_changed else None
-        self._planned = view.number
+        keys = view.changed_services(self._planned_view_number) if not everything_changed else None
+        self._planned_view_number = view.number
         if keys is None:
-            keys = self._decisions.keys() | view.services.keys()
-        # The prefixes whose route may change.  In `decisions` below, None removes a Service.
-        touched: set[Prefix] = set()
-        decisions: dict[str, RouteDecision | None] = {}
+            keys = self._services.keys() | view.services.keys()
+        changed_prefixes: set[Prefix] = set()
+        decisions: dict[str, RouteDecision | None] = {}  # None removes a Service
         for key in keys:
             service = view.services.get(key)
             if service is None:
-                if key in self._decisions:
-                    self._update_services_of_prefix(key, self._decisions.pop(key).grouped_routes, (), touched)
+                if key in self._services:
+                    self._update_services_of_prefix(
+                        key, self._services.pop(key).grouped_routes, (), changed_prefixes
+                    )
                     decisions[key] = None
                 continue
             slices = view.slices.get(key, ())
-            known = self._decisions.get(key)
-            if known is not None and (known.service, known.slices) == (service, slices):
+            previous = self._services.get(key)
+            if previous is not None and (previous.service, previous.slices) == (service, slices):
                 continue  # unchanged
             decision, grouped_routes = self._decide(service, view)
-            self._decisions[key] = _PlannedService(service, slices, grouped_routes)
-            is_same = known is not None and (known.service, known.grouped_routes) == (service, grouped_routes)
+            self._services[key] = _PlannedService(service, slices, grouped_routes)
+            is_same = previous is not None and (previous.service, previous.grouped_routes) == (
+                service,
+                grouped_routes,
+            )
             if is_same and decision == self._last.decisions.get(key):
                 continue  # only its endpoints have changed, without any effect
             self._update_services_of_prefix(
-                key, known.grouped_routes if known else (), grouped_routes, touched
+                key, previous.grouped_routes if previous else (), grouped_routes, changed_prefixes
             )
             decisions[key] = decision
-        touched |= self._update_yielded(keys, view, find_alternatives)
-        if not everything_changed and not decisions and not touched:
+        changed_prefixes |= self._update_yielded(keys, view, find_alternatives)
+        if not everything_changed and not decisions and not changed_prefixes:
             return self._last
         for peer in self._peers:
-            self._merge(peer, touched)
+            self._update_table(peer, changed_prefixes)
         self._last = Routes(dict(self._tables), _with_changes(self._last.decisions, decisions))
         return self._last
 
@@ -234,17 +239,17 @@ class RoutePlanner:
         `changed`: the Services that may have changed since the last plan.
         """
         node = view.nodes.get(self._me, Node(name=self._me))
-        keys = set(changed) if node.cordoned == self._node.cordoned else {*changed, *self._decisions}
+        keys = set(changed) if node.cordoned == self._node.cordoned else {*changed, *self._services}
         self._node = replace(self._node, cordoned=node.cordoned)
         self._should_yield -= keys
-        self._should_yield.update(key for key in keys if _should_yield(node, self._decisions.get(key)))
+        self._should_yield.update(key for key in keys if _should_yield(node, self._services.get(key)))
         before, self._alternatives = self._alternatives, find_alternatives() if self._should_yield else None
         if self._alternatives != before:
             keys |= self._should_yield
-        yielded = {key for key in keys & self._should_yield if self._can_yield(self._decisions[key], view)}
+        yielded = {key for key in keys & self._should_yield if self._can_yield(self._services[key], view)}
         flipped = yielded ^ (self._yielded & keys)
         self._yielded ^= flipped
-        remaining = (self._decisions[key] for key in flipped if key in self._decisions)
+        remaining = (self._services[key] for key in flipped if key in self._services)
         return {prefix for planned in remaining for prefix in _prefixes(planned.grouped_routes)}
 
     def _can_yield(self, planned: _PlannedService, view: ClusterView) -> bool:
@@ -279,7 +284,7 @@ class RoutePlanner:
     def _reset(self, node: Node, bgp: BgpConfiguration | None, configuration: Configuration | None) -> None:
         self._node, self._bgp, self._configuration = node, bgp, configuration
         self._peers = bgp.peers_of(node) if bgp is not None else ()
-        self._decisions.clear()
+        self._services.clear()
         self._services_of_prefix.clear()
         self._paths.clear()
         self._should_yield.clear()
@@ -294,7 +299,7 @@ class RoutePlanner:
         The decision is None if the Service has another loadBalancerClass.
         """
         key = service.key
-        result = _applicable(service, view, self._bgp, self._node, self._options)
+        result = _find_advertisements(service, view, self._bgp, self._node, self._options)
         if result is NotAnnounceable.OTHER_CLASS:
             return None, ()
         if not isinstance(result, tuple):
@@ -404,13 +409,13 @@ class RoutePlanner:
         return self._yielding_paths[path, internal]
 
     def _update_services_of_prefix(
-        self, key: str, before: _GroupedRoutes, after: _GroupedRoutes, touched: set[Prefix]
+        self, key: str, before: _GroupedRoutes, after: _GroupedRoutes, changed_prefixes: set[Prefix]
     ) -> None:
-        """Update the Services behind each prefix, and add the affected prefixes to `touched`."""
+        """Update the Services behind each prefix, and add the affected prefixes to `changed_prefixes`."""
         if before == after:
             return
         old, new = _prefixes(before), _prefixes(after)
-        touched |= old | new
+        changed_prefixes |= old | new
         for prefix in old - new:
             rest = tuple(other_key for other_key in self._services_of_prefix[prefix] if other_key != key)
             if rest:
@@ -420,15 +425,15 @@ class RoutePlanner:
         for prefix in new - old:
             self._services_of_prefix[prefix] = tuple(sorted((*self._services_of_prefix.get(prefix, ()), key)))
 
-    def _merge(self, peer: BgpPeer, touched: Iterable[Prefix]) -> None:
-        """Merge the paths of all Services for the touched prefixes, and update the peer's table."""
+    def _update_table(self, peer: BgpPeer, changed_prefixes: Iterable[Prefix]) -> None:
+        """Merge the paths of all Services for these prefixes, and update the peer's table."""
         table = self._tables[peer.name]
         changes: dict[Prefix, Path | None] = {}
-        for prefix in touched:
+        for prefix in changed_prefixes:
             path: Path | None = None
             keys = self._services_of_prefix.get(prefix, ())
             for key in keys:
-                service_path = _find_path(self._decisions[key].grouped_routes, peer.name, prefix)
+                service_path = _find_path(self._services[key].grouped_routes, peer.name, prefix)
                 merged = path if service_path is None else _merged(path, service_path)
                 if merged is not None and fits_into_message(merged):
                     path = merged  # otherwise the shared route would have too many communities
@@ -484,13 +489,13 @@ def _prefixes(grouped_routes: _GroupedRoutes) -> set[Prefix]:
 def _find_path(grouped_routes: _GroupedRoutes, peer: str, prefix: Prefix) -> Path | None:
     for peers, items in grouped_routes:
         if peer in peers:
-            for each, path in items:
-                if each == prefix:
+            for route_prefix, path in items:
+                if route_prefix == prefix:
                     return path
     return None
 
 
-def _applicable(
+def _find_advertisements(
     service: Service, view: ClusterView, bgp: BgpConfiguration | None, node: Node, options: ServiceOptions
 ) -> tuple[tuple[Address, ...], tuple[BgpAdvertisement, ...]] | Obstacle | NotRouted:
     """Return a Service's addresses and advertisements, or the reason why this node does not announce it.

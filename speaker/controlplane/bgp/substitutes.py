@@ -25,7 +25,7 @@ from speaker.controlplane.bgp.config import BgpObjects
 
 @dataclass(frozen=True, slots=True)
 class Substitutes:
-    """The healthy nodes, with their peers and advertisements.  Empty while this node is healthy."""
+    """Some other nodes, with the peers and advertisements that decide what they announce."""
 
     nodes: tuple[Node, ...] = ()
     peers: tuple[BgpPeer, ...] = ()

@@ -1,11 +1,13 @@
 """Lets the nodes reset their BGP sessions one after the other, like a rolling update.  Does no I/O.
 
-Some changes of a BGPPeer need a new session: the session is *renewed*. If all nodes did that at once, the
-routers would have no route for a moment.  So each node lists its pending renewals in an annotation of its
-Lease, and *holds* the old settings until its turn.  Turns follow the order of the nodes' names.
+A change such as a new password needs a new session: the session is *renewed*.  If all nodes did that at once,
+the routers would have no route for a moment.  So `BgpController` asks `Turns.choose` which settings to use.
 
-If a session does not come up with the new settings, the remaining nodes keep the old ones.  So a wrong
-setting costs the session of one node only.
+For example, the BGPPeer `router` gets a new password.  Each node writes `router=pending` into an annotation
+of its Lease, and *holds* the old settings.  node-1, the first by name, writes `router=changing` and
+reconnects.  Once its session is up, it removes the entry, and node-2 follows.  If the session does not come
+up, node-1 writes `router=failed`, and the rest keep the old password.  So a wrong setting costs only one
+node's session.
 """
 
 from __future__ import annotations
@@ -153,19 +155,19 @@ class Turns:
 
     def _follow_changes(self, names: Collection[str], up: Collection[str], now: float) -> None:
         """Find out which of the renewed sessions have come up."""
-        for name, change in list(self._changing.items()):
+        for name, renewal in list(self._changing.items()):
             if name not in up:
-                change.up_since = None
-                if now - change.started_at > SESSION_TIMEOUT:
+                renewal.up_since = None
+                if now - renewal.started_at > SESSION_TIMEOUT:
                     self._failed.add(name)
-            elif change.up_since is None:
-                change.up_since = now
+            elif renewal.up_since is None:
+                renewal.up_since = now
             if name in self._failed or (
-                change.up_since is not None and now - change.up_since >= self._settle
+                renewal.up_since is not None and now - renewal.up_since >= self._settle
             ):
                 del self._changing[name]
         self._failed = {name for name in self._failed if name in names and name not in up}
-        self._changing = {name: change for name, change in self._changing.items() if name in names}
+        self._changing = {name: renewal for name, renewal in self._changing.items() if name in names}
 
     def _hold(self, waiting: set[str], confirmed: States, now: float) -> None:
         """Decide which of the waiting peers keep their old settings for now."""
@@ -177,14 +179,14 @@ class Turns:
                 self.held[name] = f"the session of {failed_nodes[0]} did not come up with the new ones"
         if self._together and self.held:
             self.held = dict.fromkeys(waiting, next(iter(self.held.values())))
-        ready = waiting - self.held.keys()
-        self._pending = {name: self._pending.get(name, now) for name in ready}
-        if not ready:
+        not_blocked = waiting - self.held.keys()
+        self._pending = {name: self._pending.get(name, now) for name in not_blocked}
+        if not not_blocked:
             return
         if why := self._reason_to_wait(confirmed, now):
-            self.held |= dict.fromkeys(ready, why)
+            self.held |= dict.fromkeys(not_blocked, why)
             return
-        self._changing |= {name: _Renewal(now) for name in ready}
+        self._changing |= {name: _Renewal(now) for name in not_blocked}
         self._pending = {}
 
     def _reason_to_wait(self, confirmed: States, now: float) -> str:

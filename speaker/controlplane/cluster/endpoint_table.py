@@ -1,12 +1,13 @@
 """Finds the nodes on which each Service has endpoints.
 
-Users can create many EndpointSlices with 1,000 endpoints each, on nodes that do not exist.  So a change of
-one slice costs the same however many there are, and the plans see only nodes that exist.
+The planners of layer 2 and BGP need only these nodes, and not each pod.  So `EndpointTable` counts the
+endpoints on each node, and builds one artificial EndpointSlice for each Service from the counts.  Users can
+create many slices with 1,000 endpoints each, on nodes that do not exist.  Still, the change of one slice
+costs only the work for this slice, and the plans see only nodes that exist.
 
-To save memory, a stored slice (`EndpointNodes`) has only the 64-bit hash of each endpoint's node name, packed
-into bytes: in `ready`, `draining` (not ready, but still serving) and `unready`.  For the planners of layer 2
-and BGP, this module builds one artificial EndpointSlice for each Service.  A `Mirror` is the local copy that
-a watch keeps.
+To save memory, a watched slice (`EndpointNodes`) has only the 64-bit hash of each endpoint's node name,
+packed into bytes: in `ready`, `draining` (not ready, but still serving) and `unready`.  A `Mirror` is the
+local copy that a watch keeps.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ ELSEWHERE: Final = "-"
 """Replaces the name of any node that does not exist.  No node can have this name."""
 MAX_ON_NODE: Final = 256
 """Largest number of endpoints of one Service that count on one node.  A node runs some hundred pods."""
-_FEW: Final = 8
+_MAX_SEARCHED_NODES: Final = 8
 """Largest number of new and removed nodes for which the slices are searched.  After more, all are read
 again."""
 
@@ -51,9 +52,9 @@ class EndpointTable:
         self._nodes = nodes
         self._names: dict[int, str] = {}
         """The names of all nodes, by their hashes."""
-        self._read: dict[str, tuple[str, Mapping[Place, int]]] = {}
+        self._counts_by_slice: dict[str, tuple[str, Mapping[Place, int]]] = {}
         """For each slice, its Service and the number of its endpoints in each place."""
-        self._counts: dict[str, Counter[Place]] = {}
+        self._counts_by_service: dict[str, Counter[Place]] = {}
         """The same numbers for each Service."""
 
     def update(self) -> set[str]:
@@ -61,44 +62,47 @@ class EndpointTable:
         changed = self._slices.take_changes()
         # "" is the node of an endpoint that names none.
         names = {hash(name): name for name in ("", *self._nodes.objects)}
-        if new := names.keys() ^ self._names.keys():
+        if added_or_removed := names.keys() ^ self._names.keys():
             self._names = names
-            changed.update(self._find_slices(new))
+            changed.update(self._find_slices(added_or_removed))
         services = {service for key in changed for service in self._read_slice(key)}
         return {service for service in services if self._update_service(service)}
 
     def _find_slices(self, hashes: AbstractSet[int]) -> Iterable[str]:
         """Return the slices that name one of these nodes."""
-        if len(hashes) > _FEW:
+        if len(hashes) > _MAX_SEARCHED_NODES:
             return self._slices.objects.keys()
         encoded = [array("q", (number,)).tobytes() for number in hashes]
         return [
             key
-            for key, found in self._slices.objects.items()
-            if any(each in found.ready or each in found.draining for each in encoded)
+            for key, endpoint_slice in self._slices.objects.items()
+            if any(
+                node_hash in endpoint_slice.ready or node_hash in endpoint_slice.draining
+                for node_hash in encoded
+            )
         ]
 
     def _read_slice(self, key: str) -> set[str]:
         """Read one slice again.  Return the Service that it belongs to, and the one that it belonged to."""
-        before, places = self._read.pop(key, ("", {}))
+        old_service, places = self._counts_by_slice.pop(key, ("", {}))
         if places:
-            self._counts[before].subtract(places)
-        found = self._slices.objects.get(key)
-        if found is None or not found.service_key:
-            return {before} - {""}
-        places = self._count(found)
-        self._read[key] = found.service_key, places
-        self._counts.setdefault(found.service_key, Counter()).update(places)
-        return {before, found.service_key} - {""}
+            self._counts_by_service[old_service].subtract(places)
+        endpoint_slice = self._slices.objects.get(key)
+        if endpoint_slice is None or not endpoint_slice.service_key:
+            return {old_service} - {""}
+        places = self._count(endpoint_slice)
+        self._counts_by_slice[key] = endpoint_slice.service_key, places
+        self._counts_by_service.setdefault(endpoint_slice.service_key, Counter()).update(places)
+        return {old_service, endpoint_slice.service_key} - {""}
 
-    def _count(self, found: EndpointNodes) -> Mapping[Place, int]:
+    def _count(self, endpoint_slice: EndpointNodes) -> Mapping[Place, int]:
         counts = Counter(
-            Place(self._names.get(number, ELSEWHERE), is_ready, serving=True)
-            for numbers, is_ready in ((found.ready, True), (found.draining, False))
-            for number in array("q", numbers)
+            Place(self._names.get(node_hash, ELSEWHERE), is_ready, serving=True)
+            for hashes, is_ready in ((endpoint_slice.ready, True), (endpoint_slice.draining, False))
+            for node_hash in array("q", hashes)
         )
         # Of the endpoints that neither are ready nor serve, note only whether this node has any.
-        if hash(self._me) in array("q", found.unready):
+        if hash(self._me) in array("q", endpoint_slice.unready):
             counts[Place(self._me, ready=False, serving=False)] = 1
         return _share(frozenset(counts.items()))
 
@@ -106,8 +110,8 @@ class EndpointTable:
         """Update `by_service` for one Service.  Return whether it changed."""
         after: tuple[EndpointSlice, ...] = ()
         # Unary plus drops the places whose count has fallen to 0.
-        if counts := +self._counts.pop(service, Counter()):
-            self._counts[service] = counts
+        if counts := +self._counts_by_service.pop(service, Counter()):
+            self._counts_by_service[service] = counts
             after = _make_slices(frozenset((place, min(n, MAX_ON_NODE)) for place, n in counts.items()))
         if after == self.by_service.get(service, ()):
             return False

@@ -38,7 +38,7 @@ class MissingSpeakers:
         # If this speaker's own pod is not among them, `--ml-labels` selects other pods, which prove nothing.
         if not any(pod.node_name == self._node for pod in pods):
             return frozenset()
-        return frozenset(_find_repelled(nodes, pods) | not_replaced)
+        return frozenset(_find_unschedulable(nodes, pods) | not_replaced)
 
     def _find_not_replaced(self, nodes: Mapping[str, Node], present: set[str], now: float) -> set[str]:
         """Return the nodes whose pod has been gone for `REPLACE_TIME`.  `present`: the nodes with a pod."""
@@ -50,7 +50,7 @@ class MissingSpeakers:
         return {name for name, end in ends.items() if end <= now}
 
 
-def _find_repelled(nodes: Mapping[str, Node], pods: tuple[Pod, ...]) -> set[str]:
+def _find_unschedulable(nodes: Mapping[str, Node], pods: tuple[Pod, ...]) -> set[str]:
     """Return the nodes that keep no pod, and whose labels or taints admit no new one."""
     staying = {pod.node_name for pod in pods if not pod.terminating}
     # The newest pod has the DaemonSet's newest node selector and tolerations.

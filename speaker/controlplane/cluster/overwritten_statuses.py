@@ -1,7 +1,8 @@
 """Keeps the addresses of Services whose status another load balancer has overwritten.
 
-The controller writes the status again, and the other one may overwrite it again, for hours.  Without this
-class, the VIP would be silent in between.
+If a second load balancer runs in the cluster, it and Crier's controller may overwrite each other's address in
+`status.loadBalancer`, for hours.  The speaker's plans use the `restored` copy of such a Service, so that its
+VIP stays announced meanwhile.
 """
 
 from __future__ import annotations

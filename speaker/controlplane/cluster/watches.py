@@ -1,9 +1,11 @@
 """Watches all Kubernetes objects that the speaker needs, and makes a `ClusterView` of them.
 
-A `ClusterView` is the input from which the speaker *plans* its VIPs and routes.  Each speaker publishes
-*facts* about its node, such as addresses and subnets, in a Lease (`NodeFacts`).
-An address that one speaker reports for its node or for another host is *claimed*.  It is *confirmed*, and
-then announced for no Service, once there is a second source, such as the kubelet or another speaker.
+A `ClusterView` is the input from which the speaker plans its VIPs and routes.
+
+Each speaker publishes its node's addresses, subnets and gateways in a Lease (`NodeFacts`), so that no Service
+is announced with a host's address.  If only node-2's Lease lists 192.0.2.10, the address is just *claimed*:
+one node must not be able to silence any VIP.  It is *confirmed*, and then announced for no Service, once
+there is a second source, such as the kubelet or another speaker.
 """
 
 from __future__ import annotations
@@ -131,7 +133,7 @@ class Watches:
     @property
     def unsynced(self) -> tuple[str, ...]:
         """The kinds of objects that a plan needs and that have not been read yet."""
-        return tuple(kind.plural for kind, mirror, _ in self._needed() if not mirror.synced)
+        return tuple(kind.plural for kind, mirror, _ in self._list_kinds_for_plan() if not mirror.synced)
 
     @property
     def bgp_synced(self) -> bool:
@@ -141,7 +143,7 @@ class Watches:
         """
         return all(mirror.synced for _, mirror in self.list_bgp_kinds())
 
-    def _needed(self) -> tuple[tuple[Resource, Mirror[Any], str | None], ...]:
+    def _list_kinds_for_plan(self) -> tuple[tuple[Resource, Mirror[Any], str | None], ...]:
         """Return the kinds of objects that must be read before the first plan.
 
         For each: the kind, its mirror (a local copy), and the namespace to watch (None: all).
@@ -170,31 +172,36 @@ class Watches:
     ) -> None:
         """Watch until cancelled.  Calls `task_status.started` when all objects for a plan have been read."""
         self._listeners, settings = listeners, self._settings
-        follow = functools.partial(watch, api)
-        ours = functools.partial(watch, api, namespace=settings.namespace)
+        watch_cluster = functools.partial(watch, api)
+        watch_namespace = functools.partial(watch, api, namespace=settings.namespace)
         own_label = f"{NODE_LABEL}={fit_label(settings.node_name)}"
         async with trio.open_nursery() as nursery:
             start = nursery.start_soon
             for kind, mirror in self.list_bgp_kinds():
-                start(ours, kind, mirror, listeners.plan)
+                start(watch_namespace, kind, mirror, listeners.plan)
             start(self.passwords.run, api, listeners.plan)
-            start(ours, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
-            start(ours, resources.CONFIGURATION_STATES, self.config_states, self._config_states_changed)
-            node_leases = functools.partial(ours, label_selector=SELECTOR)
+            start(watch_namespace, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
+            start(
+                watch_namespace,
+                resources.CONFIGURATION_STATES,
+                self.config_states,
+                self._config_states_changed,
+            )
+            node_leases = functools.partial(watch_namespace, label_selector=SELECTOR)
             start(node_leases, resources.LEASES, self.node_leases, self._node_leases_changed)
-            api_slices = functools.partial(follow, namespace="default", label_selector=_API_SERVICE)
+            api_slices = functools.partial(watch_cluster, namespace="default", label_selector=_API_SERVICE)
             start(api_slices, resources.ENDPOINT_SLICES, self.api_endpoints, listeners.node_leases)
-            own = functools.partial(ours, label_selector=own_label)
-            start(own, resources.SERVICE_BGP_STATUSES, self.bgp_statuses, listeners.bgp_statuses)
+            own_statuses = functools.partial(watch_namespace, label_selector=own_label)
+            start(own_statuses, resources.SERVICE_BGP_STATUSES, self.bgp_statuses, listeners.bgp_statuses)
             if settings.bgp_type is BgpType.FRR:
-                extras = functools.partial(ours, field_selector=f"metadata.name={EXTRAS}")
+                extras = functools.partial(watch_namespace, field_selector=f"metadata.name={EXTRAS}")
                 start(extras, resources.CONFIG_MAPS, self.extras, listeners.plan)
             if settings.membership:
-                speakers = functools.partial(ours, label_selector=settings.ml_labels)
+                speakers = functools.partial(watch_namespace, label_selector=settings.ml_labels)
                 start(speakers, resources.PODS, self.pods, listeners.speakers)
             async with trio.open_nursery() as first_lists:
-                for kind, mirror, namespace in self._needed():
-                    task = functools.partial(follow, kind, mirror, listeners.plan, namespace=namespace)
+                for kind, mirror, namespace in self._list_kinds_for_plan():
+                    task = functools.partial(watch_cluster, kind, mirror, listeners.plan, namespace=namespace)
                     first_lists.start_soon(nursery.start, task)
             task_status.started()
 
@@ -267,8 +274,8 @@ class Watches:
         if changed:
             # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
             # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
-            known = {node: subnets for node, subnets in self._subnets.items() if node in nodes}
-            self._subnets = {**known, **find_node_subnets(nodes, facts)}
+            previous = {node: subnets for node, subnets in self._subnets.items() if node in nodes}
+            self._subnets = {**previous, **find_node_subnets(nodes, facts)}
         if configuration is not None:
             self._configuration = configuration
             hosts = find_confirmed_hosts(facts, self.bgp_peers.objects.values())
@@ -276,8 +283,8 @@ class Watches:
             claimed = find_other_hosts(facts) | find_node_addresses((), facts)
             confirmed = hosts | find_confirmed_addresses(nodes.values(), facts)
             self.claimed_addresses, self._node_addresses = (
-                {each: user for each, user in found.items() if configuration.pools.containing(each)}
-                for found in (claimed, confirmed)
+                {address: user for address, user in users.items() if configuration.pools.containing(address)}
+                for users in (claimed, confirmed)
             )
 
     def find_services(self, keys: Iterable[str]) -> Iterator[Service]:
@@ -314,7 +321,7 @@ class Watches:
     def seeds(self) -> tuple[str, ...]:
         """Return the addresses of the other speakers."""
         own = str(self._settings.ml_bind_addr)
-        return tuple(sorted(ip for _, ip in self._addresses() if ip != own))
+        return tuple(sorted(ip for _, ip in self._list_speaker_pods() if ip != own))
 
     def speaker_nodes(self) -> frozenset[str]:
         """Return the nodes that have a speaker, also if it has not started yet.
@@ -331,9 +338,9 @@ class Watches:
 
     def speaker_addresses(self) -> dict[str, str]:
         """Return the address of each other node's speaker."""
-        return dict(self._addresses())
+        return dict(self._list_speaker_pods())
 
-    def _addresses(self) -> Iterator[tuple[str, str]]:
+    def _list_speaker_pods(self) -> Iterator[tuple[str, str]]:
         """Yield the node and the address of each other speaker's Pod."""
         for pod in self.pods.objects.values():
             if pod.ip and pod.name != self._settings.pod_name and pod.phase not in _ENDED:

@@ -214,15 +214,15 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
         return _LocalState(refusal=planned.objection)
     if planned.objection is not None:
         return _UNINVOLVED
-    of_service = [each for address in sorted(planned.addresses) for each in find_entries(statuses, address)]
-    owned = [each for each in of_service if key in each.announces]
-    responding = [each for each in owned if not each.missing_interfaces]
-    without_interface = tuple(each.address for each in owned if each.missing_interfaces)
+    vips = [vip for address in sorted(planned.addresses) for vip in find_entries(statuses, address)]
+    owned = [vip for vip in vips if key in vip.announces]
+    responding = [vip for vip in owned if not vip.missing_interfaces]
+    without_interface = tuple(vip.address for vip in owned if vip.missing_interfaces)
     interfaces = _interfaces(plan.selections[planned.ads].interfaces, responding)
     if responding:
         announced = Announced(planned.addresses, interfaces, responding[0].why)
         return _LocalState(announced, without_interface, interfaces=interfaces)
-    if away_node := next((each.stand_in_for for each in of_service if each.stand_in_for), ""):
+    if away_node := next((vip.stand_in_for for vip in vips if vip.stand_in_for), ""):
         return _LocalState(None, without_interface, away_node, interfaces)
     return _LocalState(None, without_interface)
 

@@ -133,9 +133,9 @@ class L2Plan:
     def find_vips(self, address: str) -> Iterator[Vip]:
         """Yield the entries of one address that have candidates."""
         for vip in find_entries(self.grouped.vips, address):
-            found = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
-            if found is not None:
-                yield found
+            with_candidates = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
+            if with_candidates is not None:
+                yield with_candidates
 
     @property
     def decisions(self) -> Mapping[str, ServiceDecision]:
@@ -148,11 +148,11 @@ class _Decisions(Mapping[str, ServiceDecision]):
         self._plan = plan
 
     def __getitem__(self, key: str) -> ServiceDecision:
-        known = self._plan.services[key]
-        if known.objection is not None:
-            return ServiceDecision(key, known.addresses, objection=known.objection)
-        selection = self._plan.selections[known.ads]
-        return elect(known.service, known.ips, known.slices, selection, known.placed_on)
+        planned = self._plan.services[key]
+        if planned.objection is not None:
+            return ServiceDecision(key, planned.addresses, objection=planned.objection)
+        selection = self._plan.selections[planned.ads]
+        return elect(planned.service, planned.ips, planned.slices, selection, planned.placed_on)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._plan.services)
@@ -213,16 +213,20 @@ class L2Planner:
         # node that was added or removed.
         to_replan = self._left_out | self._find_services_naming(nodes_before ^ self._nodes.keys())
         for key in changed | to_replan:
-            service, known = view.services.get(key), updates.get(key) or self._plan.services.get(key)
+            service, previous = view.services.get(key), updates.get(key) or self._plan.services.get(key)
             if service is None:
-                if known is not None:
+                if previous is not None:
                     updates[key] = None
                 continue
             slices = view.slices.get(key, ())
             placed_on = "" if self._metallb_election else self._annotated_nodes.find(key)
-            if known is None or key in to_replan or not _is_up_to_date(known, service, slices, placed_on):
+            if (
+                previous is None
+                or key in to_replan
+                or not _is_up_to_date(previous, service, slices, placed_on)
+            ):
                 planned = self._plan_service(service, slices, placed_on)
-                if known is not None or planned is not None:
+                if previous is not None or planned is not None:
                     updates[key] = planned
         if updates or has_new_nodes:
             self._plan = self._make_plan(updates)
@@ -313,8 +317,8 @@ class L2Planner:
             for old, new in zip(before, self._selections, strict=True)
         ):
             self._groups.clear()
-            for key, known in self._plan.services.items():
-                if known.objection is None and (planned := self._assign_groups(known)) != known:
+            for key, previous in self._plan.services.items():
+                if previous.objection is None and (planned := self._assign_groups(previous)) != previous:
                     updates[key] = planned
         return True
 

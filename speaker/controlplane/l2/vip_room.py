@@ -1,10 +1,8 @@
 """Ensures that the VIPs of all Services fit into one message to the data plane.
 
-Usually they take a small part of it.  If one namespace has so many VIPs that they do not fit, only its own
-Services lose theirs.
-
-The data plane is the speaker's process that replies to ARP.  The other process sends it all VIPs in one
-message of at most `MAX_FRAME` bytes.
+The control plane sends all VIPs to the data plane, the process that replies to ARP, in one message of at most
+`MAX_FRAME` bytes.  Usually they take a small part of it.  If one namespace has so many VIPs that they do not
+fit, the layer 2 planner leaves out only Services of this namespace.
 """
 
 from __future__ import annotations
@@ -71,11 +69,11 @@ def _find_share(needed: Iterable[int], room: int) -> int:
     `needed`: the bytes that each namespace needs.  What some do not need is divided among the rest.
     """
     ordered = sorted(needed)
-    for index, each in enumerate(ordered):
+    for index, size in enumerate(ordered):
         share = room // (len(ordered) - index)
-        if each > share:
+        if size > share:
             return share
-        room -= each
+        room -= size
     return max(ordered, default=0)
 
 

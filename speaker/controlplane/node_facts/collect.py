@@ -71,8 +71,8 @@ class FactCollector:
 
     def list_addresses(self) -> Iterator[Address]:
         """Yield all addresses of this node's interfaces."""
-        found = self._dataplane.addresses
-        return (parse_address(entry.address) for entry in (found.addresses if found is not None else ()))
+        node = self._dataplane.addresses
+        return (parse_address(entry.address) for entry in (node.addresses if node is not None else ()))
 
     def annotate(self, *, is_needed: bool) -> Annotations | None:
         """Return the facts as annotations of the ConfigurationState; None while they are not known.

@@ -43,7 +43,7 @@ class NodeMacs:
     def note(self, mac: str, now: float) -> bool:
         """Note a host that uses a VIP.  Return True if `identify` must be called."""
         self._looked_up_at = {
-            each: at for each, at in self._looked_up_at.items() if now < at + LOOKUP_INTERVAL
+            host: at for host, at in self._looked_up_at.items() if now < at + LOOKUP_INTERVAL
         }
         is_known = mac in self.nodes or mac in self._looked_up_at
         if not mac or is_known or max(len(self._looked_up_at), len(self._waiting)) >= MAX_LOOKUPS:
@@ -71,7 +71,7 @@ class NodeMacs:
     async def _look_up(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
         with suppress(OSError):  # the host then counts as no node
             # `probe_host` returns the addresses for which the host has replied.
-            found = {names[address] for address in await probe_host(interface, mac, names)}
-            if len(found) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
-                self.nodes[mac] = found.pop()
+            nodes = {names[address] for address in await probe_host(interface, mac, names)}
+            if len(nodes) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
+                self.nodes[mac] = nodes.pop()
                 self._looked_up_at.pop(mac, None)

@@ -113,13 +113,13 @@ def find_confirmed_gateways(
 
     With this confirmation, speakers stop announcing a VIP even if only one node names it as its gateway.
     """
-    known = _read_confirmed(node, leases)
+    already_confirmed = _read_confirmed(node, leases)
     used = {vip.address for vip in vips if _is_used_by_host(vip)}
-    if not known and not used:
+    if not already_confirmed and not used:
         return frozenset()
     hosts = find_other_hosts(lease for lease in leases if lease.node != node)
     gateways = (address for address, host in hosts.items() if host.role is Role.GATEWAY)
-    return frozenset(address for address in gateways if address in known or str(address) in used)
+    return frozenset(address for address in gateways if address in already_confirmed or str(address) in used)
 
 
 def _is_used_by_host(vip: VipStatus) -> bool:
@@ -167,8 +167,8 @@ class NodeLeaseWriter(Writer):
 
     def add_taken(self, address: str, mac: str) -> None:
         """Publish that the host with this MAC address has replied to the ARP probe for a new VIP."""
-        found = {parse_address(address): Taken(mac, float(int(unix_time())))}
-        self._new_taken = keep_newest(self._new_taken | found)
+        entry = {parse_address(address): Taken(mac, float(int(unix_time())))}
+        self._new_taken = keep_newest(self._new_taken | entry)
         self.wake()
 
     def _collect_taken(self, existing: NodeFacts | None, now: float) -> dict[Address, Taken]:
@@ -205,9 +205,12 @@ class NodeLeaseWriter(Writer):
     async def _identify_hosts(self) -> None:
         """Find out whether hosts that use a VIP are nodes without a reachable speaker."""
         if self.node_macs.is_due and (own := self._dataplane.addresses) is not None:
-            known = {self._node, *(each.name for each in self._dataplane.member_statuses if each.reachable)}
-            unknown_nodes = [node for name, node in self._nodes.objects.items() if name not in known]
-            await self.node_macs.identify(unknown_nodes, [link.name for link in own.links])
+            reachable = {
+                self._node,
+                *(each.name for each in self._dataplane.member_statuses if each.reachable),
+            }
+            unreachable = [node for name, node in self._nodes.objects.items() if name not in reachable]
+            await self.node_macs.identify(unreachable, [link.name for link in own.links])
 
     async def _read_controller(self) -> None:
         """Find out whether the leading controller reads the nodes' Leases."""

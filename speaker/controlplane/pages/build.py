@@ -1,18 +1,18 @@
-"""Builds the speaker's JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and
-people.
+"""Builds the speaker's JSON documents `/status`, `/why` and `/routes`, which `crier` and the status page
+read.
 
-The whole `/status` and `/why` list the *candidates* of each VIP, the nodes that may own it, which can be 100
-MB.  So they are encoded in pieces.  `crier` requests shorter *views* (`crier/inspect/short_documents.py`):
+Each request gets a `Snapshot` of two sources.  The *plan* has each VIP's *candidates*, the nodes that may own
+it, in *tiers* of equal preference, or the *objection* why a Service has none.  The *data plane*, the
+speaker's other process, reports the owners, the gossip members, and who has replied to its ARP requests for
+VIPs.
 
-    all   every VIP and member, but with the rule that yields a VIP's candidates instead of their list
+With 1,000 nodes, the lists of candidates can be 100 MB.  So a document is encoded in pieces, and `crier`
+requests shorter *views*:
+
+    all   every VIP and member.  VIPs with the same rules share one *group* of candidates, listed once.
     own   only this node's VIPs, and what looks wrong from here
 
 With `--balance`, a node's *share* is its part of a Service's new connections.
-
-The *plan* (`L2Plan`) has all VIPs with their candidates, or the *objection* why a Service has none.  VIPs
-with the same rules share a *group* of candidates, in *tiers* of equal preference.  The controller *places*
-each Service on a node.  The *data plane*, the speaker's other process, reports the owners and gossip members,
-and who has replied to its ARP requests for VIPs.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class Snapshot:
         head = replace(head, cannot_serve=list_own_faults(self._dataplane, self._plan.grouped))
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
-            head = self._add_unusual_members(head, speakers)
+            head = self._add_unreachable_members(head, speakers)
             count = max(1, len(speakers), len(self._dataplane.member_statuses))
             head, vips = (
                 replace(head, answers=self._list_arp_replies(count)),
@@ -151,16 +151,16 @@ class Snapshot:
             replace(head, vips=_PLACEHOLDER), b"[]", map(msgspec.json.encode, reports)
         )
 
-    def _add_unusual_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
+    def _add_unreachable_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
         """Add this speaker as a member, and the speakers that it does not reach."""
-        known = {each.name: each for each in self._dataplane.member_statuses}
-        if self._node not in known:
+        by_name = {each.name: each for each in self._dataplane.member_statuses}
+        if self._node not in by_name:
             return head
         # A speaker that gossip does not know gets an empty status, as not reachable.
-        others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
-        unusual = [each for each in others if not each.reachable and each.name != self._node]
-        members = tuple(map(_describe_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
-        is_truncated = len(unusual) > MAX_UNUSUAL
+        statuses = (by_name.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
+        unreachable = [each for each in statuses if not each.reachable and each.name != self._node]
+        members = tuple(map(_describe_member, (by_name[self._node], *unreachable[:MAX_UNUSUAL])))
+        is_truncated = len(unreachable) > MAX_UNUSUAL
         return replace(head, members=members, reaches_others=not is_truncated, lacks_members=is_truncated)
 
     def _choose_vips_for_own_view(self) -> list[GroupedVip]:
@@ -169,12 +169,12 @@ class Snapshot:
         # The faults: a failed ARP check (`anomaly`), a switch that isolates the nodes, another host that has
         # used the VIP (`claimed_by`), and replies from several hosts.
         faulty = (
-            each
-            for each in states
-            if each.anomaly or each.is_isolated or each.claimed_by or len(each.answered_by) > 1
+            state
+            for state in states
+            if state.anomaly or state.is_isolated or state.claimed_by or len(state.answered_by) > 1
         )
-        chosen = {each.address for each in states if each.answering or each.owner == self._node}
-        chosen.update(each.address for each in islice(faulty, MAX_UNUSUAL))
+        chosen = {state.address for state in states if state.answering or state.owner == self._node}
+        chosen.update(state.address for state in islice(faulty, MAX_UNUSUAL))
         return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
 
     def _list_arp_replies(self, speakers: int) -> tuple[LanAnswer, ...]:
@@ -184,13 +184,13 @@ class Snapshot:
         """
         states = self._dataplane.vip_statuses
         with_one_responder = (
-            each for each in states if each.owner != self._node and len(each.answered_by) == 1
+            state for state in states if state.owner != self._node and len(state.answered_by) == 1
         )
         newest = nlargest(
             ceil(REPLIES_PER_VIP * len(states) / speakers), with_one_responder, key=attrgetter("answered_at")
         )
         return tuple(
-            LanAnswer(each.address, each.owner, each.answered_by[0], each.answered_at) for each in newest
+            LanAnswer(state.address, state.owner, state.answered_by[0], state.answered_at) for state in newest
         )
 
     def _find_bypassed_nodes(self) -> set[str]:
@@ -205,20 +205,20 @@ class Snapshot:
         It yields an empty piece for each Service, so that the server can run other tasks meanwhile.
         """
         plan = self._plan
-        known: dict[object, HinderedServices | None] = {}
-        causes: dict[HinderedServices, list[str]] = {}
+        cause_by_rules: dict[object, HinderedServices | None] = {}
+        services_by_cause: dict[HinderedServices, list[str]] = {}
         for key in sorted(plan.services):
             yield b""
             planned = plan.services[key]
             if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
                 # Services with the same objection and the same rules have the same cause, so compute it only
                 # once.
-                kind = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
-                if kind not in known:
-                    known[kind] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
-                if (cause := known[kind]) is not None:
-                    causes.setdefault(cause, []).append(key)
-        return tuple(replace(cause, services=tuple(keys)) for cause, keys in causes.items())
+                rules = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
+                if rules not in cause_by_rules:
+                    cause_by_rules[rules] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
+                if (cause := cause_by_rules[rules]) is not None:
+                    services_by_cause.setdefault(cause, []).append(key)
+        return tuple(replace(cause, services=tuple(keys)) for cause, keys in services_by_cause.items())
 
     def _describe_group(self, group: NodeGroup) -> CandidateGroup:
         availability = self._dataplane.availability
@@ -243,12 +243,12 @@ class Snapshot:
         )
         weights = next(filter(None, map(self._find_weights, vip.services)), ())
         if view not in ("all", "own"):
-            return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
+            return replace(report, candidates=tuple(candidates), shares=find_shares(weights))
         if weights and state.owner == self._node:  # only the owner's shares count
             # To keep the view short, list the few nodes without a share instead of all shares, if possible.
             without = self._find_nodes_without_share(candidates.tiers, weights)
             report = replace(
-                report, shares_without=without, shares=find_portions(weights) if without is None else {}
+                report, shares_without=without, shares=find_shares(weights) if without is None else {}
             )
         rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
         return replace(report, rule=rule) if view == "all" else report
@@ -274,8 +274,8 @@ class Snapshot:
         if "service" in query:
             keys = [key for key in keys if key == query["service"]]
             vips = (vip for vip in self._plan.grouped.vips if query["service"] in vip.services)
-            found = tuple(self._describe_vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
-            head = replace(head, vips=found)
+            reports = tuple(self._describe_vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
+            head = replace(head, vips=reports)
         elif only := set(filter(None, query.get("only", "").split(","))):
             names = ((key, *key.partition("/")) for key in keys)
             keys = [
@@ -300,13 +300,13 @@ class Snapshot:
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
             here=reason.text if (reason := decision.why_not(self._node)) else None,
             bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
-            shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
+            shares={} if is_own and self._node not in owners else find_shares(self._find_weights(key)),
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.
             digest=digest(decision.candidates) if is_own else 0,
         )
 
 
-def find_portions(weights: NodeWeights) -> dict[str, float]:
+def find_shares(weights: NodeWeights) -> dict[str, float]:
     """Return the part of the flows that each node gets, between 0 and 1."""
     total = sum(weight for _, weight in weights)
     return {name: weight / total for name, weight in weights}
@@ -333,15 +333,15 @@ def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> Route
 
     `sent`: the routes by peer; None if the backend cannot show them.
     """
-    found: dict[Prefix, tuple[list[str], list[str]]] = {}
+    peers_by_prefix: dict[Prefix, tuple[list[str], list[str]]] = {}
     for peer, table in sorted((sent or {}).items()):
         for prefix, path in table.items():
-            peers, graceful_shutdown = found.setdefault(prefix, ([], []))
+            peers, draining_peers = peers_by_prefix.setdefault(prefix, ([], []))
             peers.append(peer)
             if GRACEFUL_SHUTDOWN in path.communities:
-                graceful_shutdown.append(peer)
+                draining_peers.append(peer)
     listed = (
         SpeakerRoute(str(prefix), (*peers,), (*draining_peers,))
-        for prefix, (peers, draining_peers) in found.items()
+        for prefix, (peers, draining_peers) in peers_by_prefix.items()
     )
     return RoutesDocument(node, sent is not None, tuple(listed))

@@ -1,6 +1,8 @@
 """Reads from conntrack whether a Service has replied to real clients lately, for `crier why`.
 
-An entry has no timestamp.  But each packet resets its timeout, so the seconds that are left give its age.
+An entry has no timestamp.  But each packet resets its timeout: a UDP entry with 25 of 30 seconds left had its
+last packet 5 seconds ago.  Flows from nodes, pods and tunnels are left out, because they do not show that the
+LAN reaches the VIP.
 """
 
 from __future__ import annotations

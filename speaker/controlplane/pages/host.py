@@ -210,7 +210,7 @@ def interfaces() -> list[SpeakerInterface]:
 
     Reads them from a socket, because /sys may show another network namespace than the speaker's.
     """
-    found = []
+    links = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for _, name in sorted(socket.if_nameindex(), key=lambda pair: pair[1])[:MAX_INTERFACES]:
             # A `struct ifreq`: 16 bytes for the name, then the result.  The MAC address follows a 2-byte
@@ -221,17 +221,17 @@ def interfaces() -> list[SpeakerInterface]:
                 mac = fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[18:24].hex(":")
                 mtu = struct.unpack_from("i", fcntl.ioctl(sock, _SIOCGIFMTU, request), 16)[0]
                 up = bool(flags & _IFF_UP and flags & _IFF_RUNNING)
-                found.append(SpeakerInterface(name, up, mac, mtu))
-    return found
+                links.append(SpeakerInterface(name, up, mac, mtu))
+    return links
 
 
 def sysctls(root: Path = _CONF) -> dict[str, dict[str, int]]:
     """Return the values of `SYSCTLS` for each interface, and for `all` and `default`."""
-    found: dict[str, dict[str, int]] = {}
+    by_interface: dict[str, dict[str, int]] = {}
     with suppress(OSError):
         for path in sorted(root.iterdir())[:MAX_INTERFACES]:
-            found[path.name] = read_numbers({name: path / name for name in SYSCTLS})
-    return found
+            by_interface[path.name] = read_numbers({name: path / name for name in SYSCTLS})
+    return by_interface
 
 
 def read_numbers(files: Mapping[str, Path]) -> dict[str, int]:

@@ -55,7 +55,7 @@ class LanCheck:
     async def _handle(self, query: Mapping[str, str]) -> Response:
         if "to" not in query:
             return await self._why.answer(query)
-        found: list[LanConnection] = []
+        connections: list[LanConnection] = []
         clients: list[ClientFlows] = []
         # The speaker's entry for the Service, with its VIPs.  An unknown Service gets an empty result.
         if planned := self._plan().services.get(query.get("service", "")):
@@ -68,8 +68,8 @@ class LanCheck:
                 planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
                 async with self._one_at_a_time:
                     clients = await self._read_clients(planned)
-                    found = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
-        return Response.json(LanDocument(self._dataplane.hello.node, tuple(found), tuple(clients)))
+                    connections = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
+        return Response.json(LanDocument(self._dataplane.hello.node, tuple(connections), tuple(clients)))
 
     async def _read_clients(self, planned: PlannedService) -> list[ClientFlows]:
         own = self._dataplane.addresses
@@ -111,18 +111,20 @@ async def check_targets(
 ) -> list[LanConnection]:
     """Send the SYNs for these targets, wait `timeout` seconds for the replies, and return the results."""
     routes = parse_routes(await trio.to_thread.run_sync(read_routes))
-    members = _list_peers(dataplane)
+    node_addresses = _list_peers(dataplane)
     hops_by_route: dict[tuple[str, str], dict[LanConnection, str]] = {}
-    for target in (each for each in targets if each.node in members):
+    for target in (each for each in targets if each.node in node_addresses):
         # Send on the interface that reaches the VIP without a gateway, or else on the one that reaches the
         # node.
-        found = (find_route(ip_address(each), routes) for each in (target.address, members[target.node]))
-        interface = next((route.interface for route in found if route and not route.gateway), "")
+        best_routes = (
+            find_route(ip_address(each), routes) for each in (target.address, node_addresses[target.node])
+        )
+        interface = next((route.interface for route in best_routes if route and not route.gateway), "")
         # Clients resolve the VIP.  Routers, and nodes that forward a connection, resolve the node.
         is_owner = any(
             each.owner == target.node for each in find_entries(dataplane.vip_statuses, target.address)
         )
-        hop = target.address if is_owner else members[target.node]
+        hop = target.address if is_owner else node_addresses[target.node]
         hops_by_route.setdefault((interface, target.address), {})[target] = hop
     results: list[LanConnection] = []
 

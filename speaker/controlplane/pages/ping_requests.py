@@ -1,10 +1,7 @@
-"""Has the data plane ping the gossip ports of other speakers, for the page `/host`, and waits for the
-results.
+"""Asks the data plane to ping the gossip ports of other speakers, for the page `/host`.
 
-The control plane cannot send these pings itself, because it does not load the gossip library.
-
-A speaker has two processes: the *data plane* replies to ARP and NDP and runs gossip, and the *control plane*
-watches the Kubernetes API.  This class lives in the control plane.
+This class runs in the control plane, which does not load the gossip library.  So it sends each request to the
+data plane, the speaker's other process, and waits for the result.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
     namespace, _, name = service.partition("/")
     slices: list[EndpointSlice] = []
     try:
-        found = Service.decode(await api.get(SERVICES, name, namespace=namespace))
+        current = Service.decode(await api.get(SERVICES, name, namespace=namespace))
         selector = f"{SERVICE_LABEL}={name}"
         async for page in api.list_pages(ENDPOINT_SLICES, namespace=namespace, label_selector=selector):
             slices += [EndpointSlice.decode(bytes(item)) for item in page.items]
@@ -89,11 +89,11 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
         send = try_connect if target.protocol == "TCP" else try_datagram
         results[target] = await send(target.address, target.port)
 
-    targets = find_targets(found, slices, node)
+    targets = find_targets(current, slices, node)
     # UDP goes first, because its test takes longest.
-    await run_paced(attempt, sorted(targets, key=lambda each: each.protocol == "TCP"))
-    tried = (each for each in targets if results[each] is not None)
-    return tuple(msgspec.structs.replace(each, error=results[each]) for each in tried)
+    await run_paced(attempt, sorted(targets, key=lambda target: target.protocol == "TCP"))
+    tried = (target for target in targets if results[target] is not None)
+    return tuple(msgspec.structs.replace(target, error=results[target]) for target in tried)
 
 
 def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -> list[Connection]:
@@ -105,9 +105,9 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
     if not ports:
         return []
     pods: dict[str, Connection] = {}
-    for each in _find_pods(service, slices, ports[0]):
-        if each.node == node or not service.is_local:
-            pods.setdefault(each.node, each)
+    for pod in _find_pods(service, slices, ports[0]):
+        if pod.node == node or not service.is_local:
+            pods.setdefault(pod.node, pod)
     addresses = [
         Connection(ip, port.port, protocol=port.protocol)
         for ip in service.ingress_ips
@@ -120,11 +120,13 @@ def find_targets(service: Service, slices: Iterable[EndpointSlice], node: str) -
 def _find_pods(service: Service, slices: Iterable[EndpointSlice], port: ServicePort) -> Iterator[Connection]:
     """Yield the ready endpoints of one Service port, with their target port, in the Service's IP versions."""
     versions = {ip_address(ip).version for ip in service.ingress_ips if ip}
-    for each in slices:
-        known = {(found.name, found.protocol): found.port for found in each.ports}
+    for endpoint_slice in slices:
+        target_ports = {
+            (slice_port.name, slice_port.protocol): slice_port.port for slice_port in endpoint_slice.ports
+        }
         # 0: this slice does not have the port.
-        number = known.get((port.name, port.protocol), 0)
-        for endpoint in each.endpoints if number else ():
+        number = target_ports.get((port.name, port.protocol), 0)
+        for endpoint in endpoint_slice.endpoints if number else ():
             address = next(iter(endpoint.addresses), "")
             if endpoint.ready and address and ip_address(address).version in versions:
                 yield Connection(

@@ -41,8 +41,12 @@ RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
 
 def with_problems(condition: Condition, problems: str) -> Condition:
     """Return a condition that also contains these problems of the configuration, if there are any."""
-    known = condition.message.removeprefix(ERROR)
-    return find_condition(CONDITION, "; ".join(filter(None, (known, problems)))) if problems else condition
+    earlier_problems = condition.message.removeprefix(ERROR)
+    return (
+        find_condition(CONDITION, "; ".join(filter(None, (earlier_problems, problems))))
+        if problems
+        else condition
+    )
 
 
 def waiting(why: str) -> Condition:

@@ -42,8 +42,8 @@ def assigned(service: Service, node: str, protocol: str = "layer2", *, why: str 
 
     `why`: the reason, which MetalLB does not name.
     """
-    found = Announcement(node, protocol, why)
-    return Event(_about(service), "Normal", "nodeAssigned", found.text, found.facts)
+    announcement = Announcement(node, protocol, why)
+    return Event(_about(service), "Normal", "nodeAssigned", announcement.text, announcement.facts)
 
 
 def no_interface(service: Service, address: str, node: str) -> Event:

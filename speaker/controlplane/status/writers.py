@@ -64,13 +64,13 @@ class ServiceStatusWriter(Writer, Generic[S]):
         mirror: Mirror[S],
         announced: Callable[[], Mapping[str, tuple[str, ...]] | None],
         on_error: Callable[[str], None],
-        others: Callable[[], Mapping[str, str]] = dict,
+        stand_in_nodes: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         """Create the writer for one kind of status.
 
         `announced` returns the interfaces or peers to list for each Service that this speaker announces, or
-        None while these Services are not known.  `others` returns the owner node of each Service for which
-        this speaker stands in (proxy ARP).  The owner's speaker is down, so this speaker writes the object.
+        None while these Services are not known.  `stand_in_nodes` returns the node of each Service for which
+        this speaker does proxy ARP.  That node's speaker is down, so this one writes the object.
         """
         super().__init__(api, settings, on_error)
         self.pod: PodReference | None = None
@@ -78,7 +78,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         self.kind = kind.resource.kind
         self._status_kind: StatusKind[S] = kind
         self._mirror: Mirror[S] = mirror
-        self._get_announced, self._get_stand_in_nodes = announced, others
+        self._get_announced, self._get_stand_in_nodes = announced, stand_in_nodes
         self._announced: Mapping[str, tuple[str, ...]] = {}
         self._stand_in_nodes: Mapping[str, str] = {}
         self._objects: ObjectsByService[S] = ObjectsByService()
@@ -120,9 +120,9 @@ class ServiceStatusWriter(Writer, Generic[S]):
             self._due |= before.keys() - announced.keys()
             self._due.update(key for key, details in announced.items() if before.get(key) != details)
             self._create_backoff.forget_all_except(announced, trio.current_time())
-        if (others := self._get_stand_in_nodes()) != self._stand_in_nodes:
-            self._due.update(service for service, _ in self._stand_in_nodes.items() ^ others.items())
-            self._stand_in_nodes = others
+        if (stand_in_nodes := self._get_stand_in_nodes()) != self._stand_in_nodes:
+            self._due.update(service for service, _ in self._stand_in_nodes.items() ^ stand_in_nodes.items())
+            self._stand_in_nodes = stand_in_nodes
         self._due |= self._objects.update(self._mirror.take_changes(), self._mirror.objects)
         return True
 

@@ -1,12 +1,12 @@
 """The BGP backend for FRR in the speaker's pod: configures FRR's daemons over their vty sockets.
 
-After each change it sends only the difference between the wanted and the running configuration
-(`changes.py`).  It reads the running configuration once for each connection.  So a restarted daemon gets the
-whole configuration, and a restarted control plane changes nothing.  The *extras* are an operator's own lines
-from the ConfigMap `bgpextras`.  Without vty sockets, the backend writes a frr.conf instead.
+`apply` only stores the wanted peers and routes.  The task `run` connects to the daemons, reads their running
+configuration once, and from then on sends the difference to the wanted one (`changes.py`), in *blocks* of
+commands for one section each.  So a restarted daemon gets the whole configuration, and a restarted control
+plane changes nothing.  Then come the *extras*, an operator's own lines from the ConfigMap `bgpextras`.
 
-A *block* is a list of commands for one section of one daemon's configuration.  A *view* is the state of a
-session for status pages and metrics.  A neighbor's *digest* is a hash of its settings.
+If FRR refuses a command for a peer, that peer is removed, and tried again after a minute or a change of its
+settings.  Without vty sockets, the backend writes a frr.conf instead.
 """
 
 from __future__ import annotations
@@ -417,7 +417,7 @@ class FrrBackend:
                     shown_peers = await self._show(daemons[BFDD], state.SHOW_BFD.format(name))
                     counters = await self._show(daemons[BFDD], state.SHOW_BFD_COUNTERS.format(name))
                     by_address = state.decode_bfd(shown_peers, counters)
-                    bfd_states |= {(vrf, address): found for address, found in by_address.items()}
+                    bfd_states |= {(vrf, address): bfd for address, bfd in by_address.items()}
             self._bfd_states = bfd_states  # at the end, because `sessions` may read it meanwhile
         except BadState as problem:
             raise VtyError(f"what FRR shows is not understood: {problem}") from None
@@ -516,12 +516,12 @@ class FrrBackend:
 
 def _find_since(bgp: NeighborState | None, before: SessionView | None) -> float:
     """Return the Unix time at which a session has got its state.  `before`: its last view."""
-    name = "Idle" if bgp is None else bgp.state
-    known = before.since if before is not None and before.state == name else None
+    state_name = "Idle" if bgp is None else bgp.state
+    previous_since = before.since if before is not None and before.state == state_name else None
     if bgp is None or bgp.established_at is None:
-        return unix_time() if known is None else known
-    if known is not None and abs(bgp.established_at - known) <= START_TIME_TOLERANCE:
-        return known
+        return unix_time() if previous_since is None else previous_since
+    if previous_since is not None and abs(bgp.established_at - previous_since) <= START_TIME_TOLERANCE:
+        return previous_since
     return bgp.established_at
 
 

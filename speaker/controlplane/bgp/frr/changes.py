@@ -1,19 +1,20 @@
 """Computes the FRR commands that change the running configuration to the wanted one.  Does no I/O.
 
-Prefixes that are announced to the same peers with the same attributes form a *class*.  In FRR, a class is a
-route-map `crier-class-NUMBER`, and each of its prefixes is a `network` line with this route-map.  The class
-gives the prefix a tag, which bgpd does not send to any router.  The outgoing route-map of each peer has one
-entry for each tag that is announced to the peer.  The class sets the attributes if they are the same for all
-peers.  Otherwise the entries of the peers set them.
+`FrrBackend` calls `build_config` and `changes` after each new plan.  The usual way to choose the routes for a
+peer is a prefix-list, but FRR 8.4 needs 14 s for 1,000 lines of one.  So prefixes that go to the same peers
+with the same attributes form a *class*, and each prefix needs only one command:
 
-So each prefix needs only one command, and no prefix-list: FRR 8.4 needs 14 s for 1,000 lines of a
-prefix-list.
+    network 192.0.2.10/32 route-map crier-class-7   the prefix belongs to class 7
+    route-map crier-class-7 permit 10
+     set tag 42                                     a local mark, which no router gets
+     set community 65000:1 additive                 attributes that are the same for all peers
+    route-map crier-out-router-a permit 1           the peer router-a gets the prefixes with this tag
+     match tag 42
 
-The tags and the numbers of the classes are hashes of their content.  So they are the same after a restart of
-the control plane.
+If the attributes differ between the peers, the entries of their outgoing route-maps set them.  Tags and class
+numbers are really hashes of their content, so they are the same after a restart of the control plane.
 
-A *path* of a route (`Path`) is its set of BGP attributes.  `Block.path` is unrelated: the commands that open
-a section.
+`Path` is the BGP attributes of a route.  `Block.path` is unrelated: the commands that open a section.
 """
 
 from __future__ import annotations
@@ -95,10 +96,12 @@ def build_config(
                 number, lines = _add_class(vrf, [peer_paths[index] for index in indexes], entries)
                 class_of_indexes[indexes], classes[number] = number, lines
             class_of_prefix[_text(*key)] = number
-    by_map = {
-        each.out_map: meds[each.peer] for _, each in peer_settings.neighbors if meds and each.peer in meds
+    med_by_out_map = {
+        neighbor.out_map: meds[neighbor.peer]
+        for _, neighbor in peer_settings.neighbors
+        if meds and neighbor.peer in meds
     }
-    return FrrConfig(peer_settings, networks, classes, entries, by_map)
+    return FrrConfig(peer_settings, networks, classes, entries, med_by_out_map)
 
 
 def _add_class(
@@ -161,14 +164,14 @@ def _group_by_path(
         for (family, nlri), path in routes.get(neighbor.peer, {}).items():
             if family not in families:
                 continue
-            index = index_by_id.get(id(path))
-            if index is None:
+            one_index = index_by_id.get(id(path))
+            if one_index is None:
                 if path not in index_of_path:
                     index_of_path[path] = len(peer_paths)
                     peer_paths.append((neighbor, path))
-                index = index_by_id[id(path)] = (index_of_path[path],)
+                one_index = index_by_id[id(path)] = (index_of_path[path],)
             key = (family is Family.IPV6, nlri)
-            indexes_of_prefix[key] = indexes_of_prefix.get(key, ()) + index
+            indexes_of_prefix[key] = indexes_of_prefix.get(key, ()) + one_index
     return peer_paths, indexes_of_prefix
 
 
@@ -355,13 +358,12 @@ def neighbor_blocks(router: Router, neighbor: Neighbor) -> list[Block]:
 def _networks(command: str, current: Mapping[str, int], wanted: Mapping[str, int]) -> list[Block]:
     """Return the commands that add, change and remove the `network` lines of a `router bgp` section."""
     lines: dict[int, list[str]] = {4: [], 6: []}
-    # Here `tag` is the number of the prefix's class.
-    for prefix, tag in current.items():
+    for prefix, class_number in current.items():
         if prefix not in wanted:
-            lines[_version(prefix)].append(f"no network {prefix} route-map crier-class-{tag}")
-    for prefix, tag in wanted.items():
-        if current.get(prefix) != tag:
-            lines[_version(prefix)].append(f"network {prefix} route-map crier-class-{tag}")
+            lines[_version(prefix)].append(f"no network {prefix} route-map crier-class-{class_number}")
+    for prefix, class_number in wanted.items():
+        if current.get(prefix) != class_number:
+            lines[_version(prefix)].append(f"network {prefix} route-map crier-class-{class_number}")
     return [
         Block(BGPD, (command, FAMILY_PATHS[version]), tuple(commands))
         for version, commands in lines.items()

@@ -1,9 +1,10 @@
 """Handles the ConfigMap `bgpextras`, which has an operator's own lines for FRR.  Does no I/O.
 
-MetalLB appends the text to its frr.conf.  Crier sends it to FRR's daemons after its own lines, and removes
-lines that are no longer in the text.
+MetalLB appends the text to its frr.conf, and reloads the file.  Crier sends commands to the running daemons,
+so it must undo a line that the operator deletes.  For example, after `neighbor 10.0.0.1 timers 1 3` is
+deleted, `undo_lines` returns the same line with `no`, and then Crier's own `timers` line for this neighbor.
 
-`PeerSettings` has Crier's own lines for the BGP routers and neighbors.
+`ExtrasDriver` calls these functions.  `PeerSettings` has Crier's own lines for the BGP routers and neighbors.
 """
 
 from __future__ import annotations
@@ -88,15 +89,15 @@ def attached_route_maps(lines: Iterable[Line], peer_settings: PeerSettings) -> t
     it.  Crier's neighbors have another incoming route-map, which these lines replace.
     """
     maps = {match[1] for line in lines if (match := _ROUTE_MAP.fullmatch(line.text))}
-    more: list[Line] = []
+    attachments: list[Line] = []
     for router, neighbor in peer_settings.neighbors:
         name = f"{neighbor.id}{f'-{router.vrf}' if router.vrf else ''}-in"
         if name in maps:
-            more += [
+            attachments += [
                 Line((router.command, FAMILY_PATHS[version]), f"neighbor {neighbor.id} route-map {name} in")
                 for version in neighbor.families
             ]
-    return tuple(more)
+    return tuple(attachments)
 
 
 def undo_lines(old: Sequence[Line], wanted: Sequence[Line], peer_settings: PeerSettings) -> tuple[Line, ...]:
@@ -151,7 +152,7 @@ def restored_lines(
     """Return the lines of Crier's configuration that the operator's old lines may have replaced."""
     removed = _find_removed(old, wanted)
     # The first three words identify a setting, as in `neighbor ADDRESS timers`.
-    words = {tuple(line.text.removeprefix("no ").split()[:3]) for line in removed}
+    removed_settings = {tuple(line.text.removeprefix("no ").split()[:3]) for line in removed}
     lines: list[Line] = []
     for router in peer_settings.routers.values():
         # Skip a `router bgp` section, and below a neighbor, that no removed line has touched.
@@ -159,10 +160,12 @@ def restored_lines(
             continue
         lines += [Line((router.command,), line) for line in router.lines]
         for neighbor in router.neighbors:
-            if not any(command[:2] == ("neighbor", neighbor.id) for command in words):
+            if not any(command[:2] == ("neighbor", neighbor.id) for command in removed_settings):
                 continue
             lines += [
-                Line((router.command,), line) for line in neighbor.lines if tuple(line.split()[:3]) in words
+                Line((router.command,), line)
+                for line in neighbor.lines
+                if tuple(line.split()[:3]) in removed_settings
             ]
             for version in neighbor.families:
                 path = (router.command, FAMILY_PATHS[version])

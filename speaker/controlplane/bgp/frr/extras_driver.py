@@ -133,8 +133,8 @@ async def _send_section(
         for vty in daemons:
             opened = await vty.execute_many(["end", "configure terminal", *path])
             if all(response.ok for response in opened):  # otherwise the lines would apply to another section
-                known = entries.get(vty.name, frozenset())
-                new = [line for line in lines if line not in known]
+                present = entries.get(vty.name, frozenset())
+                new = [line for line in lines if line not in present]
                 response_of = dict(zip(new, await vty.execute_many(new), strict=True)) if new else {}
                 responses_of_daemons.append([response_of.get(line, _ALREADY_PRESENT) for line in lines])
     except ValueError as problem:

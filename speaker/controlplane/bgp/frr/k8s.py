@@ -1,9 +1,10 @@
 """The BGP backend for FRR-K8s.
 
-The speaker writes an FRRConfiguration object for its node, and FRR-K8s configures FRR with it.
+The speaker writes an FRRConfiguration object for its node, and FRR-K8s configures FRR with it.  `apply` only
+computes the wanted spec.  The task `run` writes it, writes it again if someone changes the object, and
+follows the objects in which FRR-K8s reports the sessions' state.
 
-A *mirror* is a local copy of objects that a watch keeps up to date.  A *view* is the state of a session for
-status pages and metrics.
+A `Mirror` is a local copy of objects that a watch keeps up to date.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class FrrK8sBackend:
         """Fields that this version of FRR-K8s does not have, as far as that is known."""
         self._changed, self._wall = changed, wall
         self._wakeup = Wakeup()
-        self._mirror: Mirror[StoredConfiguration] = Mirror(StoredConfiguration.decode)
+        self._configurations: Mirror[StoredConfiguration] = Mirror(StoredConfiguration.decode)
         self._states: Mirror[SessionState] = Mirror(SessionState.decode)
         self._peers: tuple[BgpPeer, ...] = ()
         self._lasting_peers: tuple[BgpPeer, ...] = ()
@@ -164,7 +165,7 @@ class FrrK8sBackend:
                 lambda *, task_status: watch(
                     self._api,
                     FRR_CONFIGURATIONS,
-                    self._mirror,
+                    self._configurations,
                     self._wakeup.set,
                     namespace=self._namespace,
                     field_selector=name_selector,
@@ -229,11 +230,11 @@ class FrrK8sBackend:
         if wanted is None:
             return float("inf")
         kind, name = FRR_CONFIGURATIONS, document.object_name(self._me)
-        found = self._mirror.objects.get(f"{self._namespace}/{name}")
+        watched = self._configurations.objects.get(f"{self._namespace}/{name}")
         # If this spec was written already, check that the watch shows it, and otherwise read the object after
         # `WATCH_DELAY`.  A new spec waits for the pause between two writes.
         if self._written is not None and self._written[0] == wanted:
-            if found is not None and found.spec == self._written[1]:
+            if watched is not None and watched.spec == self._written[1]:
                 return float("inf")
             if now < self._written_at + WATCH_DELAY:
                 return self._written_at + WATCH_DELAY
@@ -256,9 +257,9 @@ class FrrK8sBackend:
         # The API server silently drops the fields that an older FRR-K8s lacks.  If it has dropped further
         # ones, write the spec again without the peers that need them, unless a newer spec has arrived
         # meanwhile.
-        unknown = document.dropped_fields(wanted, self._written[1])
-        if unknown > self._unsupported_fields and self._wanted is wanted:
-            self._unsupported_fields = unknown
+        dropped = document.dropped_fields(wanted, self._written[1])
+        if dropped > self._unsupported_fields and self._wanted is wanted:
+            self._unsupported_fields = dropped
             self._update_wanted()
             self._written_at = float("-inf")  # correct it before FRR-K8s has loaded it
             return now
@@ -323,7 +324,7 @@ class FrrK8sBackend:
 
     def _find_problem(self, peer: BgpPeer, reported: SessionState | None) -> str:
         """Return the first obstacle on the way from the FRRConfiguration to the session, or ""."""
-        if not self._mirror.synced:
+        if not self._configurations.synced:
             return "FRRConfigurations cannot be read (yet)"
         if problem := self._problem or self._node_problem:
             return problem

@@ -1,4 +1,8 @@
-"""Encodes the FRRConfiguration of a node, and decodes the states that FRR-K8s reports.  Does no I/O."""
+"""Encodes the FRRConfiguration of a node, and decodes the states that FRR-K8s reports.  Does no I/O.
+
+The backend for FRR-K8s writes the result of `spec`.  An older FRR-K8s lacks some fields, and the API server
+drops them without an error.  `dropped_fields` finds them, so that the user learns which setting fails.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +48,14 @@ def object_name(node: str) -> str:
     return fit_name(f"metallb-{node}")
 
 
-def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
+def unsupported_setting(peer: BgpPeer, missing_fields: AbstractSet[str]) -> str:
     """Return the setting of a peer that an FRRConfiguration does not support, or "".
 
     Such a peer gets no session, because a session with other settings than the wanted ones would be worse.
-    `unknown`: the fields that this version of FRR-K8s does not have (see `dropped_fields`).
+    `missing_fields`: the fields that this version of FRR-K8s does not have (see `dropped_fields`).
     """
     if _has_local_asn(peer):
-        if LOCAL_ASN in unknown:
+        if LOCAL_ASN in missing_fields:
             version = _MIN_VERSION[LOCAL_ASN]
             return f"spec.localASN: this FRR-K8s has no such field; update it to {version} or newer"
         if peer.peer_asn in ("internal", peer.my_asn):
@@ -61,11 +65,11 @@ def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
     return ""
 
 
-def ignored_setting(routes: Mapping[Prefix, Path], unknown: AbstractSet[str]) -> str:
+def ignored_setting(routes: Mapping[Prefix, Path], missing_fields: AbstractSet[str]) -> str:
     """Return the setting that has no effect on the routes of a peer, or ""."""
     # A cordoned node prepends once of its own accord, together with GRACEFUL_SHUTDOWN.
     configured = (path.prepend > int(GRACEFUL_SHUTDOWN in path.communities) for path in routes.values())
-    if PREPEND in unknown and any(configured):
+    if PREPEND in missing_fields and any(configured):
         return f"asPathPrepend has no effect: update FRR-K8s to {_MIN_VERSION[PREPEND]} or newer"
     return ""
 
@@ -176,7 +180,8 @@ def _advertise(routes: Mapping[Prefix, Path]) -> dict[str, Any]:
                 prefixes.setdefault(value, []).append(prefix)
         if prefixes:
             advertise[field] = [
-                {name: value, "prefixes": sorted(some)} for value, some in sorted(prefixes.items())
+                {name: value, "prefixes": sorted(with_value)}
+                for value, with_value in sorted(prefixes.items())
             ]
     return advertise
 

@@ -1,10 +1,15 @@
 """Parses the parts of FRR's `show running-config` that Crier has written.  Does no I/O.
 
-`FrrBackend` compares the result with the wanted configuration, and sends only the difference.
+`FrrBackend` compares the result with the wanted configuration, and sends only the difference.  Prefixes that
+are announced alike form a *class*.  Here, 192.0.2.10/32 has class 7, whose tag lets it pass to the peer
+router-a:
 
-A *class* is a group of prefixes that are announced alike.  Each prefix's `network` line names the route-map
-`crier-class-NUMBER`, which sets a *tag*.  Each peer's outgoing route-map, `crier-out-PEER`, has one entry for
-each tag that the peer gets.
+    router bgp 64512
+     network 192.0.2.10/32 route-map crier-class-7
+    route-map crier-class-7 permit 10
+     set tag 42
+    route-map crier-out-router-a permit 1
+     match tag 42
 """
 
 from __future__ import annotations
@@ -39,8 +44,7 @@ class RunningRouter:
     sent: dict[str, Neighbor] = field(default_factory=dict)
     """The neighbors that this process has configured, by address or interface."""
     networks: dict[str, int] = field(default_factory=dict)
-    """For each prefix that Crier announces, the number of its class: a group of prefixes that are announced
-    alike."""
+    """For each prefix that Crier announces, the number of its class."""
 
 
 @dataclass(slots=True)
@@ -52,7 +56,7 @@ class RunningConfig:
     routers: dict[str, RunningRouter] = field(default_factory=dict)
     """The `router bgp` section of each VRF."""
     classes: set[int] = field(default_factory=set)
-    """The numbers of Crier's classes.  A class is a group of prefixes that are announced alike."""
+    """The numbers of Crier's classes."""
     out_maps: dict[str, dict[int, int]] = field(default_factory=dict)
     """For each outgoing route-map, the sequence numbers of its entries, and the tag that each entry
     matches."""

@@ -1,4 +1,4 @@
-"""Decodes the JSON of FRR's show commands.  Does no I/O."""
+"""Decodes the sessions' state from the JSON of FRR's show commands, which `FrrBackend` polls."""
 
 from __future__ import annotations
 
@@ -127,13 +127,13 @@ def _decode_neighbor(fields: Mapping[str, Any]) -> NeighborState:
 
 def _versions(fields: Mapping[str, Any]) -> tuple[int, ...]:
     """Return the IP versions whose address families both ends have activated."""
-    found = _object(_object(fields.get("neighborCapabilities", {})).get("multiprotocolExtensions", {}))
+    families = _object(_object(fields.get("neighborCapabilities", {})).get("multiprotocolExtensions", {}))
     names = {4: "ipv4Unicast", 6: "ipv6Unicast"}
     return tuple(
         version
         for version, name in names.items()
-        if _object(found.get(name, {})).get("advertisedAndReceived") is True
-        or (version == 4 and not found)  # a router without this capability speaks IPv4 only
+        if _object(families.get(name, {})).get("advertisedAndReceived") is True
+        or (version == 4 and not families)  # a router without this capability speaks IPv4 only
     )
 
 

@@ -68,7 +68,7 @@ def encode(command: str) -> bytes:
     data = command.encode("utf-8", "surrogateescape")
     if len(data) > MAX_COMMAND:
         raise ValueError(f"a command of {len(data)} bytes is too long for FRR, which takes {MAX_COMMAND}")
-    if not data or any(octet < 0x20 or octet == 0x7F for octet in data):
+    if not data or any(byte < 0x20 or byte == 0x7F for byte in data):
         raise ValueError("a command is one line of printable characters")
     return data + b"\0"
 
@@ -79,7 +79,7 @@ class Decoder:
     def __init__(self, limit: int = MAX_RESPONSE) -> None:
         self._limit = limit
         self._buffer = bytearray()
-        self._seen = 0
+        self._searched_to = 0
         """Position in the buffer up to which no response ends."""
 
     def feed(self, data: bytes) -> list[Response]:
@@ -92,20 +92,20 @@ class Decoder:
         responses: list[Response] = []
         start = 0
         while True:
-            at = buffer.find(0, max(self._seen, start))
+            at = buffer.find(0, max(self._searched_to, start))
             if at < 0:
-                self._seen = len(buffer)
+                self._searched_to = len(buffer)
                 break
             if not _END.startswith(buffer[at : at + 3]):
                 raise VtyError("zero bytes in the middle of an answer")
             # The terminator, three zero bytes and the status, has not arrived completely.
             if at + 4 > len(buffer):
-                self._seen = at
+                self._searched_to = at
                 break
             responses.append(Response(buffer[start:at].decode("utf-8", "replace"), buffer[at + 3]))
-            start = self._seen = at + 4
+            start = self._searched_to = at + 4
         del buffer[:start]
-        self._seen -= start
+        self._searched_to -= start
         if len(buffer) > self._limit:
             raise VtyError(f"an answer of more than {self._limit} bytes")
         return responses

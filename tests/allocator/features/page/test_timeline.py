@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from allocator.features.page.timeline import NONE, find_announcements
+from allocator.features.page.timeline import NO_NODE, find_announcements
 from crier.diagnosis.history import Outage
 from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import format_time
@@ -28,7 +28,12 @@ def test_an_outage_ends_in_the_second_in_which_it_began() -> None:
     overview, at = overview_with_a_move(), format_time(NOW - 100)
     owner = overview.moves[0].node
     outages = (Outage("default/web", at, at, ""),)
-    assert row(replace(overview, outages=outages)) == [("iris1", 300), (owner, 200), (NONE, 0), (owner, 100)]
+    assert row(replace(overview, outages=outages)) == [
+        ("iris1", 300),
+        (owner, 200),
+        (NO_NODE, 0),
+        (owner, 100),
+    ]
 
 
 def test_two_moves_in_one_second_are_both_shown() -> None:

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.controlplane.pages.build import find_portions
+from speaker.controlplane.pages.build import find_shares
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import (
     MAX_ELEMENTS,
@@ -38,7 +38,7 @@ def test_only_the_share_of_a_node_moves_if_it_goes_or_returns(weights, data, mod
 def test_shares_are_even():
     for weights in ({"a": 1, "b": 1, "c": 1}, {"a": 1, "b": 2, "c": 3}, {f"node-{n}": 1 for n in range(10)}):
         found = Counter(first for first, _ in divide(weigh(weights), 1024))
-        for node, portion in find_portions(weigh(weights)).items():
+        for node, portion in find_shares(weigh(weights)).items():
             assert abs(found[node] / 1024 / portion - 1) < 0.2
 
 
