@@ -38,10 +38,10 @@ class ActiveConfig:
         self._pools = LastValid(read_pools)
         """Parses the objects, and uses the last valid version of each invalid one.  So does `_ads`."""
         self._ads = LastValid(read_l2_advertisements)
-        self._objects: tuple[object, ...] = ()
+        self._inputs: tuple[object, ...] = ()
         """The inputs of the last `update`, to skip the parsing if they are equal."""
         self._objects_in_use: tuple[object, ...] = ()
-        """The inputs of `in_use`."""
+        """The objects from which `in_use` was made."""
         self._newest: Configuration | None = None
         """The configuration from the newest objects.  It becomes `in_use` once it has all announced
         addresses.
@@ -67,20 +67,15 @@ class ActiveConfig:
         """
         pools, advertisements = tuple(pools), tuple(advertisements)
         # leave out the status of the pools, because it changes with each allocation
-        objects = (
-            [(pool.name, pool.labels, pool.spec) for pool in pools],
-            advertisements,
-            dict(errors),
-            resolve,
-        )
-        if self._objects != objects or self._newest is None:
-            self._objects = objects
+        objects = ([(pool.name, pool.labels, pool.spec) for pool in pools], advertisements, dict(errors))
+        if self._inputs != (objects, resolve) or self._newest is None:
+            self._inputs = (objects, resolve)
             self._newest = self._read(pools, advertisements, errors, resolve)
         self.condition, self.waiting = find_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 # If only the addresses from the LAN differ, the controller is renumbering the Services.
-                if objects[:-1] != self._objects_in_use[:-1]:
+                if objects != self._objects_in_use:
                     self.condition = configstate.with_problems(configstate.waiting(why), self._problems)
                     self.waiting = why
                 return

@@ -70,6 +70,8 @@ HTTPS_DELAY: Final = 3.0
 """Longest time in seconds that the HTTPS server waits until the data plane responds for VIPs.  Creating a
 certificate takes a second of CPU time on a small node."""
 
+_StateReport = Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
+
 
 class ControlPlane:
     """Runs the tasks of the control plane, and passes each change on to the steps that depend on it."""
@@ -254,9 +256,7 @@ class ControlPlane:
                 case _:
                     self._handle_state(message)
 
-    def _handle_state(
-        self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
-    ) -> None:
+    def _handle_state(self, message: _StateReport) -> None:
         """Store a part of the data plane's state, and react to it."""
         if isinstance(message, BfdStatuses):
             self.bgp.handle_bfd(message)
@@ -278,9 +278,7 @@ class ControlPlane:
                 for feature in self.features:
                     feature.handle_vip_statuses()
 
-    def _store_state(
-        self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
-    ) -> None:
+    def _store_state(self, message: _StateReport) -> None:
         """Store a report, log a changed connectivity, and plan again if the kind of election has changed.
 
         All speakers elect owners by MetalLB's hash while any of them knows no other way.

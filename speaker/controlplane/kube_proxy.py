@@ -100,9 +100,10 @@ class KubeProxyWatch:
         is_leaving = response.state == "unhealthy" and (await http_get(host, port, "/livez")).state == "works"
         response = Reply("works") if is_leaving else response
         self._failures = 0 if response.state == "works" else self._failures + 1
+        is_healthy = self._failures == 0 and not is_leaving
         # Read the large metrics only while kube-proxy is healthy, but not yet known to work.
-        self._awaits_sync = not (self._failures or self.works or is_leaving) and await _awaits_first_sync()
-        works = not (self._failures or self._awaits_sync or is_leaving)
+        self._awaits_sync = is_healthy and not self.works and await _awaits_first_sync()
+        works = is_healthy and not self._awaits_sync
         # A few failures change nothing, because kube-proxy's rules stay in place.
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             self.works = works

@@ -133,9 +133,8 @@ class Reporter:
     def _is_reporter(self, node: str) -> bool:
         """Return whether this speaker writes the Event about a node's fault, which all speakers see."""
         has_gossip = self._dataplane.availability.reachable is not None
-        return self._dataplane.reports_node(
-            node, frozenset() if has_gossip else self._watches.speaker_nodes()
-        )
+        speakers = frozenset() if has_gossip else self._watches.speaker_nodes()
+        return self._dataplane.reports_node(node, speakers)
 
     async def _follow_announced_services(self) -> None:
         """Report each Service that this node begins or ceases to announce in layer 2.  Never returns."""

@@ -83,10 +83,11 @@ def page(
     parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
     if overview is not None:
         colours = {line.name: index % PALETTE for index, line in enumerate(overview.nodes)}
+        problems = [problem for problem in overview.problems if problem.severity != "info"]
+        hints = [problem for problem in overview.problems if problem.severity == "info"]
         parts = {
             "head": _head(overview),
-            "problems": _problems("Problems", [each for each in overview.problems if each.severity != "info"])
-            + _problems("Hints", [each for each in overview.problems if each.severity == "info"]),
+            "problems": _problems("Problems", problems) + _problems("Hints", hints),
             "vips": _vips(overview.vips, colours),
             "rest": "\n".join(_sections_below_vips(overview, colours, connections or {})),
             "find": "" if len(overview.vips) > MAX_UNGROUPED_VIPS else " hidden",
@@ -122,7 +123,7 @@ def _head(overview: Overview) -> str:
     return (
         f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
         f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "
-        f"namespace {escape(overview.namespace)}{overview.limit and '. '}{overview.limit}</p>"
+        f"namespace {escape(overview.namespace)}{'. ' if overview.limit else ''}{overview.limit}</p>"
         f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
     )
 
@@ -136,7 +137,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
         parts = [f"<p><strong>{escape(problem.about)}</strong> {escape(problem.text)}</p>"]
         words, command = problem.fix
         if words:
-            parts.append(f'<p class="remedy">{escape(words)}{":" * bool(command)}</p>')
+            parts.append(f'<p class="remedy">{escape(words)}{":" if command else ""}</p>')
         if command:
             parts.append(f"<pre>{escape(command)}</pre>")
         if len(problem.addresses) > 1:

@@ -129,9 +129,8 @@ def find_announcements(overview: Overview, now: float) -> dict[str, list[Announc
         begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
             # A Service that has not moved is drawn on its present node for the whole hour.
-            before = rows.get(outage.service) or [
-                Announcement(owners.get(outage.service) or "?", now - HOUR, now)
-            ]
+            whole_hour = Announcement(owners.get(outage.service) or "?", now - HOUR, now)
+            before = rows.get(outage.service) or [whole_hour]
             rows[outage.service] = list(_cut(before, Announcement(NO_NODE, begin, min(end, now))))
     return dict(sorted(rows.items())[:MAX_SERVICES])
 

@@ -270,11 +270,8 @@ class ActiveBgpConfig:
             configuration, _ = BgpConfiguration.read(chosen, pools, node)
         self.faults = (*undecoded, *faults, *configuration.waiting)
         self.active = configuration.keep_complete_objects(self.active)
-        # The kinds of which this node has no usable object.
-        missing_kinds = (
-            *(() if self.active.peers_of(node) else (PEER,)),
-            *(() if any(self.active.attached.values()) else (ADVERTISEMENT,)),
-        )
+        has_usable = {PEER: self.active.peers_of(node), ADVERTISEMENT: any(self.active.attached.values())}
+        missing_kinds = [kind for kind, usable in has_usable.items() if not usable]
         self.unusable = "; ".join(fault.text for fault in self.faults if fault.kind in missing_kinds)
 
     def _choose_versions(self, newest: BgpObjects, faults: Iterable[Fault]) -> BgpObjects:

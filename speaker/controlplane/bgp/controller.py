@@ -103,9 +103,7 @@ class BgpController:
             self.backend = self._native = NativeBackend(changed=self._on_sessions, rng=random.SystemRandom())
             self._bfd = PeerBfd(self._native.neighbor)
         else:
-            from speaker.controlplane.bgp.frr import (
-                open_frr,  # imported only if needed, to start faster
-            )
+            from speaker.controlplane.bgp.frr import open_frr  # only if needed, to start faster
 
             self.backend = open_frr(settings, api, self._on_sessions, lambda: watches.extra_lines)
         self._node = Node(name=self._me)
@@ -253,9 +251,7 @@ class BgpController:
         self._peers = self._turns.choose(
             self._configured_peers,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
-            others={
-                node: peer_states for node, peer_states in states.items() if self._is_healthy_other_node(node)
-            },
+            others={node: states[node] for node in states if self._is_healthy_other_node(node)},
             confirmed=states.get(self._me, {}),
             now=trio.current_time(),
         )

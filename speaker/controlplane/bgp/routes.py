@@ -247,8 +247,10 @@ class RoutePlanner:
         if self._alternatives != before:
             keys |= self._should_yield
         yielded = {key for key in keys & self._should_yield if self._can_yield(self._services[key], view)}
-        flipped = yielded ^ (self._yielded & keys)
-        self._yielded ^= flipped
+        no_longer_yielded = (self._yielded & keys) - yielded
+        flipped = (yielded - self._yielded) | no_longer_yielded
+        self._yielded -= no_longer_yielded
+        self._yielded |= yielded
         remaining = (self._services[key] for key in flipped if key in self._services)
         return {prefix for planned in remaining for prefix in _prefixes(planned.grouped_routes)}
 
@@ -307,13 +309,10 @@ class RoutePlanner:
         ips, ads = result
         # With externalTrafficPolicy Local, the nodes with endpoints; otherwise None.
         only_on = find_only_nodes(service, view.slices.get(key, ()))
-        pool = (
-            view.configuration.pools.locate_all(ips)
-            if view.configuration and self._substitutes.nodes
-            else None
-        )
-        if pool is not None and self._substitutes.announce(service, ips, pool, only_on):
-            return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
+        if self._substitutes.nodes and view.configuration:
+            pool = view.configuration.pools.locate_all(ips)
+            if pool is not None and self._substitutes.announce(service, ips, pool, only_on):
+                return RouteDecision(key, NotRouted.CANNOT_SERVE), ()
         return self._route(service, view, ips, ads, is_local=only_on is not None)
 
     def _route(
@@ -333,7 +332,7 @@ class RoutePlanner:
         """
         is_draining = _drains(self._node, ips)
         overruled: set[str] = set()
-        grouped_routes: dict[tuple[tuple[Prefix, Path], ...], list[str]] = {}
+        grouped_routes: dict[tuple[_Route, ...], list[str]] = {}
         for peer in self._peers:
             paths: dict[Prefix, Path] = {}
             oldest: dict[Prefix, BgpAdvertisement] = {}
@@ -358,9 +357,8 @@ class RoutePlanner:
         if not peers:  # as in MetalLB, a missing peer is no objection
             reason = self._explain_no_peer(ads)
             return replace(self._refuse(service, view, reason), objection=None), ()
-        return RouteDecision(service.key, peers=peers, overruled=tuple(sorted(overruled))), tuple(
-            (tuple(names), items) for items, names in grouped_routes.items()
-        )
+        groups = tuple((tuple(names), items) for items, names in grouped_routes.items())
+        return RouteDecision(service.key, peers=peers, overruled=tuple(sorted(overruled))), groups
 
     def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
         """Return the decision not to announce a Service.
@@ -445,9 +443,10 @@ class RoutePlanner:
         self._tables[peer.name] = table.with_changes(changes)
 
 
-_GroupedRoutes = tuple[tuple[tuple[str, ...], tuple[tuple[Prefix, Path], ...]], ...]
-"""The routes of one Service.  Peers that get the same routes form a group.  Each element has the names of the
-peers in a group, and their routes."""
+_PeerNames = tuple[str, ...]
+_Route = tuple[Prefix, Path]
+_GroupedRoutes = tuple[tuple[_PeerNames, tuple[_Route, ...]], ...]
+"""The routes of one Service, once for each group of peers that get the same ones."""
 
 
 class _PlannedService(Struct, frozen=True):

@@ -162,9 +162,8 @@ class Turns:
                     self._failed.add(name)
             elif renewal.up_since is None:
                 renewal.up_since = now
-            if name in self._failed or (
-                renewal.up_since is not None and now - renewal.up_since >= self._settle
-            ):
+            has_settled = renewal.up_since is not None and now - renewal.up_since >= self._settle
+            if has_settled or name in self._failed:
                 del self._changing[name]
         self._failed = {name for name in self._failed if name in names and name not in up}
         self._changing = {name: renewal for name, renewal in self._changing.items() if name in names}
@@ -173,10 +172,9 @@ class Turns:
         """Decide which of the waiting peers keep their old settings for now."""
         self.held = {}
         for name in waiting:
-            if failed_nodes := [
-                node for node, states in sorted(self._other_nodes.items()) if states.get(name) == FAILED
-            ]:
-                self.held[name] = f"the session of {failed_nodes[0]} did not come up with the new ones"
+            failed_nodes = [node for node, states in self._other_nodes.items() if states.get(name) == FAILED]
+            if failed_nodes:
+                self.held[name] = f"the session of {min(failed_nodes)} did not come up with the new ones"
         if self._together and self.held:
             self.held = dict.fromkeys(waiting, next(iter(self.held.values())))
         not_blocked = waiting - self.held.keys()
@@ -193,9 +191,8 @@ class Turns:
         """Return why this node may not begin to renew its sessions; "" if it may."""
         waited = now - max(self._pending.values())
         # Wait until the other nodes could publish their renewals, and until the API shows this node's.
-        if waited < START_DELAY or (
-            waited < ANNOTATION_TIMEOUT and not self._pending.keys() <= confirmed.keys()
-        ):
+        is_published = self._pending.keys() <= confirmed.keys()
+        if waited < (START_DELAY if is_published else ANNOTATION_TIMEOUT):
             return "the nodes agree on their order"
         first = self._find_current_turn(now)
         if first != self._me:
@@ -207,12 +204,12 @@ class Turns:
         nodes = {**self._other_nodes, self._me: self.states}
         while True:
             busy = [
-                # False sorts first: a node that is already renewing, and otherwise the first by name.
-                (CHANGING not in states.values(), node)
+                node
                 for node, states in nodes.items()
                 if {CHANGING, PENDING} & set(states.values()) and self._passed_over.get(node) != states
             ]
-            first = min(busy)[1]
+            already_renewing = [node for node in busy if CHANGING in nodes[node].values()]
+            first = min(already_renewing or busy)
             if (first, nodes[first]) != self._current_turn:
                 self._current_turn, self._current_turn_since = (first, nodes[first]), now
             if first == self._me or now - self._current_turn_since < TURN_TIMEOUT:

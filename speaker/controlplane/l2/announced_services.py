@@ -174,11 +174,8 @@ class AnnouncedServices:
             if address not in before.without_interface:
                 yield NoInterface(key, address)
         if after.refusal is not None and after.refusal != before.refusal:
-            yield (
-                AddressUsedByNode(key, after.refusal)
-                if isinstance(after.refusal, UsedByNode)
-                else LeftOut(key)
-            )
+            refusal = after.refusal
+            yield AddressUsedByNode(key, refusal) if isinstance(refusal, UsedByNode) else LeftOut(key)
 
     def _withdraw(self, plan: L2Plan, key: str, before: Announced, *, lacks_interface: bool) -> Withdrawn:
         if lacks_interface:
@@ -223,8 +220,8 @@ def _read_state(plan: L2Plan, statuses: tuple[VipStatus, ...], key: str) -> _Loc
         announced = Announced(planned.addresses, interfaces, responding[0].why)
         return _LocalState(announced, without_interface, interfaces=interfaces)
     if away_node := next((vip.stand_in_for for vip in vips if vip.stand_in_for), ""):
-        return _LocalState(None, without_interface, away_node, interfaces)
-    return _LocalState(None, without_interface)
+        return _LocalState(without_interface=without_interface, stand_in_for=away_node, interfaces=interfaces)
+    return _LocalState(without_interface=without_interface)
 
 
 def _put(values: dict[str, Value], key: str, value: Value | None) -> None:

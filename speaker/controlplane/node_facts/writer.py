@@ -130,6 +130,10 @@ def _is_used_by_host(vip: VipStatus) -> bool:
     return vip.anomaly in CONFLICT_ANOMALIES and any(":" in name for name in vip.answered_by)
 
 
+def _list_written_fields(lease: NodeFacts) -> tuple[object, ...]:
+    return lease.facts, lease.former, lease.confirmed, lease.other_hosts, lease.taken, lease.node_macs
+
+
 class NodeLeaseWriter(Writer):
     """Keeps this node's Lease in the API up to date."""
 
@@ -236,13 +240,8 @@ class NodeLeaseWriter(Writer):
         confirmed |= find_confirmed_gateways(self._node, leases.values(), self._dataplane.vip_statuses)
         other_hosts = self._facts.describe_other_hosts()
         taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
-        wanted = (dict(facts), former, confirmed, other_hosts)
-        found = existing and (existing.facts, existing.former, existing.confirmed, existing.other_hosts)
-        if (
-            found != wanted
-            or (existing and (existing.taken, existing.node_macs) != (taken, macs))
-            or self._is_forbidden
-        ):
+        wanted = (dict(facts), former, confirmed, other_hosts, taken, macs)
+        if existing is None or _list_written_fields(existing) != wanted or self._is_forbidden:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
             lease = facts_document(
                 self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken, node_macs=macs

@@ -131,10 +131,8 @@ class Snapshot:
         if view == "own":
             head = self._add_unreachable_members(head, speakers)
             count = max(1, len(speakers), len(self._dataplane.member_statuses))
-            head, vips = (
-                replace(head, answers=self._list_arp_replies(count)),
-                self._choose_vips_for_own_view(),
-            )
+            head = replace(head, answers=self._list_arp_replies(count))
+            vips = self._choose_vips_for_own_view()
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
@@ -157,7 +155,9 @@ class Snapshot:
         if self._node not in by_name:
             return head
         # A speaker that gossip does not know gets an empty status, as not reachable.
-        statuses = (by_name.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
+        statuses = (
+            by_name.get(name) or MemberStatus(name, "", 0, "", reachable=False) for name in sorted(speakers)
+        )
         unreachable = [each for each in statuses if not each.reachable and each.name != self._node]
         members = tuple(map(_describe_member, (by_name[self._node], *unreachable[:MAX_UNUSUAL])))
         is_truncated = len(unreachable) > MAX_UNUSUAL
@@ -277,10 +277,7 @@ class Snapshot:
             reports = tuple(self._describe_vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
             head = replace(head, vips=reports)
         elif only := set(filter(None, query.get("only", "").split(","))):
-            names = ((key, *key.partition("/")) for key in keys)
-            keys = [
-                key for key, namespace, _, name in names if not only.isdisjoint((key, name, f"{namespace}/"))
-            ]
+            keys = [key for key in keys if _is_listed(key, only)]
         is_own = query.get("view") == "own"
         # [1:-1] strips the braces, and leaves one `"key": value` of the large object.
         entries = (
@@ -304,6 +301,11 @@ class Snapshot:
             # A hash replaces the list, so that `crier` can still compare the speakers' candidates.
             digest=digest(decision.candidates) if is_own else 0,
         )
+
+
+def _is_listed(service: str, patterns: AbstractSet[str]) -> bool:
+    namespace, _, name = service.partition("/")
+    return not patterns.isdisjoint((service, name, f"{namespace}/"))
 
 
 def find_shares(weights: NodeWeights) -> dict[str, float]:

@@ -62,9 +62,10 @@ def read_client_flows(
         # Two nodes are enough, because at most one of them is this node.
         hops = map(find_hop, (*vips, *valid_addresses((*routers, *nodes[:2]))))
         uplinks = {hop.interface for hop in hops if hop}
-        of_nodes = set(valid_addresses(nodes))
-        of_clients = ((each for each in _scan(vip) if each.client not in of_nodes) for vip in vips)
-        flows = (flow for of_vip in of_clients for flow in sample_ports(of_vip, ports))
+        node_addresses = set(valid_addresses(nodes))
+        flows: list[Flow] = []
+        for vip in vips:
+            flows += sample_ports((flow for flow in _scan(vip) if flow.client not in node_addresses), ports)
         return count_flows(flows, find_hop, uplinks)
     return []
 

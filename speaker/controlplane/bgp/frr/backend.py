@@ -119,6 +119,11 @@ class _Refusal:
 
     peer: str
     text: str
+    digest: str = ""
+    """A hash of the peer's settings at that time."""
+
+
+_NO_REFUSAL: Final = _Refusal("", "")
 
 
 class FrrBackend:
@@ -157,8 +162,8 @@ class FrrBackend:
 
         self._running = RunningConfig()
         """FRR's configuration after the last commands."""
-        self._refused: dict[str, tuple[str, str]] = {}
-        """For each peer that FRR refused, the digest of its settings, and the reason."""
+        self._refused: dict[str, _Refusal] = {}
+        """The first refusal of each peer that FRR refused, by the peer's name."""
         self._faults: tuple[str, ...] = ()
         """Refused commands that belong to no peer."""
         self._problem = "FRR has not answered yet"
@@ -279,8 +284,8 @@ class FrrBackend:
         Raises VtyError if a daemon ends or another one starts, because all connections must then be opened
         again.
         """
+        # The objects that were sent last.  () forces another attempt.
         sent: tuple[object, ...] = ()
-        # `sent` and `sent_extras` hold the objects that were sent last.  () forces another attempt.
         sent_extras: tuple[object, ...] = ()
         retry_at = float("inf")
         self._problem = ""
@@ -336,8 +341,7 @@ class FrrBackend:
             kept = tuple(
                 neighbor
                 for neighbor in router.neighbors
-                # Keep the neighbor unless FRR has refused exactly these settings.
-                if self._refused.get(neighbor.peer, ("", ""))[0] != neighbor.digest
+                if self._refused.get(neighbor.peer, _NO_REFUSAL).digest != neighbor.digest
             )
             routers[vrf] = replace(router, neighbors=kept)
         return replace(self._peer_settings, routers=routers)
@@ -384,7 +388,7 @@ class FrrBackend:
         digests = {neighbor.peer: neighbor.digest for _, neighbor in peer_settings.neighbors}
         for refusal in reversed(refusals):  # keep the first refusal of each peer
             if refusal.peer:
-                self._refused[refusal.peer] = (digests.get(refusal.peer, ""), refusal.text)
+                self._refused[refusal.peer] = replace(refusal, digest=digests.get(refusal.peer, ""))
         self._faults = tuple(dict.fromkeys(refusal.text for refusal in refusals if not refusal.peer))
 
     async def _remove_refused(
@@ -444,7 +448,7 @@ class FrrBackend:
         refused command that belongs to no peer.
         """
         key = (vrf_of(peer), peer_id(peer))
-        refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, ("", ""))[1]
+        refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, _NO_REFUSAL).text
         bgp = None if refused else self._bgp_states.get(key)
         wanted = self._routes.get(peer.name, {})
         view = SessionView(

@@ -488,7 +488,6 @@ def render_lines(blocks: Sequence[Block]) -> str:
         lines += [" " * depth + line for depth, line in enumerate(block.path)]
         lines += [" " * len(block.path) + line for line in block.lines]
         for depth in reversed(range(len(block.path))):
-            lines.append(
-                " " * depth + ("exit-address-family" if depth == 1 and "address" in block.path[1] else "exit")
-            )
+            is_family = depth == 1 and "address" in block.path[1]
+            lines.append(" " * depth + ("exit-address-family" if is_family else "exit"))
     return "".join(f"{line}\n" for line in lines)

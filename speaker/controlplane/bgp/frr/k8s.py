@@ -95,9 +95,10 @@ class FrrK8sBackend:
         """Why a peer gets no session, by the peer's name."""
         self._wanted: dict[str, Any] | None = None
         """The wanted spec; None before the first `apply`."""
-        self._written: tuple[dict[str, Any], Mapping[str, Any]] | None = None
-        """The last written spec, and the spec that the API server stored, with defaults and without unknown
-        fields."""
+        self._written: dict[str, Any] | None = None
+        """The spec that was written last."""
+        self._stored: Mapping[str, Any] = {}
+        """What the API server has made of `_written`: with defaults, and without unknown fields."""
         self._written_at = float("-inf")
         self._hostname = fit_label(self._me)
         """The label by which FRR-K8s selects this node.  It can differ from the node's name."""
@@ -233,8 +234,8 @@ class FrrK8sBackend:
         watched = self._configurations.objects.get(f"{self._namespace}/{name}")
         # If this spec was written already, check that the watch shows it, and otherwise read the object after
         # `WATCH_DELAY`.  A new spec waits for the pause between two writes.
-        if self._written is not None and self._written[0] == wanted:
-            if watched is not None and watched.spec == self._written[1]:
+        if self._written == wanted:
+            if watched is not None and watched.spec == self._stored:
                 return float("inf")
             if now < self._written_at + WATCH_DELAY:
                 return self._written_at + WATCH_DELAY
@@ -247,17 +248,17 @@ class FrrK8sBackend:
             body = document.body(self._namespace, self._me, wanted)
             raw = await self._api.create(kind, body, namespace=self._namespace)
         else:
-            if newest.spec == wanted or (wanted, newest.spec) == self._written:
-                self._written = (wanted, newest.spec)
+            if newest.spec == wanted or (wanted == self._written and newest.spec == self._stored):
+                self._written, self._stored = wanted, newest.spec
                 return float("inf")
             body = document.body(self._namespace, self._me, wanted, newest.metadata.resource_version)
             raw = await self._api.replace(kind, name, body, namespace=self._namespace)
-        self._written, self._written_at = (wanted, StoredConfiguration.decode(raw).spec), now
+        self._written, self._stored, self._written_at = wanted, StoredConfiguration.decode(raw).spec, now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
         # The API server silently drops the fields that an older FRR-K8s lacks.  If it has dropped further
         # ones, write the spec again without the peers that need them, unless a newer spec has arrived
         # meanwhile.
-        dropped = document.dropped_fields(wanted, self._written[1])
+        dropped = document.dropped_fields(wanted, self._stored)
         if dropped > self._unsupported_fields and self._wanted is wanted:
             self._unsupported_fields = dropped
             self._update_wanted()
@@ -302,9 +303,8 @@ class FrrK8sBackend:
 
     def _view(self, peer: BgpPeer, reported: SessionState | None) -> SessionView:
         refused = self._refused.get(peer.name, "")
-        state = (
-            reported.state if reported is not None and reported.state in STATES and not refused else "Idle"
-        )
+        state = reported.state if reported and reported.state in STATES and not refused else "Idle"
+        bfd_state = reported.bfd if reported and reported.bfd else "Down"
         before = self._views.get(peer.name)
         wanted = len(self._routes.get(peer.name, {}))
         view = SessionView(
@@ -316,9 +316,7 @@ class FrrK8sBackend:
             since=before.since if before is not None and before.state == state else self._wall(),
             wanted=wanted,
             sent=wanted if state == "Established" else 0,
-            bfd=(reported.bfd if reported is not None and reported.bfd else "Down")
-            if peer.bfd is not None
-            else "",
+            bfd="" if peer.bfd is None else bfd_state,
         )
         return with_error(view, refused or self._find_problem(peer, reported))
 

@@ -76,7 +76,8 @@ def ignored_setting(routes: Mapping[Prefix, Path], missing_fields: AbstractSet[s
 
 def dropped_fields(wanted: object, stored: object) -> frozenset[str]:
     """Return the newer fields in `wanted` that the API server has not stored, because FRR-K8s is older."""
-    return frozenset(_MIN_VERSION.keys() & set(_field_names(wanted)) - set(_field_names(stored)))
+    dropped = set(_field_names(wanted)) - set(_field_names(stored))
+    return frozenset(_MIN_VERSION.keys() & dropped)
 
 
 def _field_names(value: object) -> Iterator[str]:

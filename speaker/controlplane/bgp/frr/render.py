@@ -237,7 +237,7 @@ def _must_disable_connected_check(peer: BgpPeer) -> bool:
 
 def profile_lines(profile: BfdProfile) -> tuple[str, ...]:
     """Return the lines of a BFD profile.  They contain all settings, so that they replace older values."""
-    lines = [
+    return (
         f"receive-interval {profile.receive_interval}",
         f"transmit-interval {profile.transmit_interval}",
         f"detect-multiplier {profile.detect_multiplier}",
@@ -246,5 +246,4 @@ def profile_lines(profile: BfdProfile) -> tuple[str, ...]:
         f"{'' if profile.echo_mode else 'no '}echo-mode",
         f"{'' if profile.passive_mode else 'no '}passive-mode",
         f"minimum-ttl {profile.minimum_ttl}",
-    ]
-    return tuple(lines)
+    )
