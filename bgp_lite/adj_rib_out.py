@@ -1,6 +1,7 @@
 """The routes for one peer (Adj-RIB-Out): compares the wanted with the sent ones, and builds UPDATEs.
 
-A change only marks its prefix.  The UPDATE is built when the socket can send it.  So a peer that reads slowly
+`Session` takes the UPDATEs from `messages` when its socket is writable.  Until then, a change only marks its
+prefix: a route that is announced and withdrawn again meanwhile is never sent.  So a peer that reads slowly
 costs no memory and gets only the newest state.
 
 A `Prefix` is the pair of an address family and the encoded NLRI.  A `Path` has a route's attributes.
@@ -120,7 +121,7 @@ class AdjRibOut:
     """While False, no end-of-RIB is sent.  A peer with graceful restart then keeps the earlier routes."""
     _changed: dict[Prefix, None] = field(default_factory=dict)
     """The marked prefixes, for which the peer needs an UPDATE.  A dictionary keeps their order."""
-    _changes: int = 0
+    _change_count: int = 0
     """Counts the changes to `wanted`.  If it grows while `messages` is producing UPDATEs, `messages`
     leaves out the routes that have changed in the meantime."""
     _end_of_rib_due: set[Family] = field(default_factory=set)
@@ -150,7 +151,7 @@ class AdjRibOut:
         """Replace all wanted routes."""
         _check_routes(wanted)
         old, sent, changed = self.wanted, self.sent, self._changed
-        self._changes += 1
+        self._change_count += 1
         if not old and not sent:
             self.wanted = dict(wanted)
             self._changed = dict.fromkeys(wanted)
@@ -162,16 +163,16 @@ class AdjRibOut:
         for prefix in [prefix for prefix in old if prefix not in wanted]:
             self.withdraw(prefix)
         for prefix, path in wanted.items():
-            known = old.get(prefix)
-            if known is path or known == path:
+            old_path = old.get(prefix)
+            if old_path is path or old_path == path:
                 continue
             if self._export is not Export.NORMAL:
                 self.announce(prefix, path)
                 continue
             # The same as `announce`, inlined because tables are large.
             old[prefix] = path
-            last = sent.get(prefix)
-            if last is path or last == path:
+            sent_path = sent.get(prefix)
+            if sent_path is path or sent_path == path:
                 changed.pop(prefix, None)
             else:
                 changed[prefix] = None
@@ -268,13 +269,13 @@ class AdjRibOut:
         return self._last_resort(path) if self._export is Export.LAST_RESORT else None
 
     def _last_resort(self, path: Path) -> Path:
-        found = self._last_resorts.get(path)
-        if found is None:
-            found = self._last_resorts[path] = graceful_shutdown_path(path)
-        return found
+        marked = self._last_resorts.get(path)
+        if marked is None:
+            marked = self._last_resorts[path] = graceful_shutdown_path(path)
+        return marked
 
     def _mark(self, prefix: Prefix) -> None:
-        self._changes += 1
+        self._change_count += 1
         sent, wanted = self.sent.get(prefix), self._offered(prefix)
         if sent is wanted or sent == wanted:
             self._changed.pop(prefix, None)  # changed back before it was sent
@@ -284,7 +285,7 @@ class AdjRibOut:
     def _withdrawals(
         self, changed: dict[Prefix, None], encoding: SessionEncoding, done: list[list[Prefix]]
     ) -> Iterator[bytes]:
-        changes = self._changes
+        count_at_start = self._change_count
 
         def is_gone(prefix: Prefix) -> bool:
             """Return whether the peer must not have a route to the prefix."""
@@ -298,7 +299,9 @@ class AdjRibOut:
             gone = [prefix for prefix in all_gone if prefix.family is family]
             for batch in _packed(gone, _room_for_withdrawals(family)):
                 due = batch
-                if self._changes != changes:  # skip prefixes that are wanted again since the start
+                if (
+                    self._change_count != count_at_start
+                ):  # skip prefixes that are wanted again since the start
                     due = [prefix for prefix in batch if is_gone(prefix)]
                 done.append(batch)
                 for prefix in due:
@@ -309,7 +312,7 @@ class AdjRibOut:
     def _announcements(
         self, changed: dict[Prefix, None], encoding: SessionEncoding, done: list[list[Prefix]]
     ) -> Iterator[bytes]:
-        changes = self._changes
+        count_at_start = self._change_count
         for (family, path), prefixes in self._grouped(changed).items():
             next_hop = encoding.next_hop(family, path)
             if family not in encoding.families or next_hop is None:
@@ -326,7 +329,7 @@ class AdjRibOut:
                 room = MAX_MESSAGE - _EMPTY_UPDATE - len(fixed) - _REACH_HEAD - len(next_hop)
             for batch in _packed(prefixes, room):
                 due = batch
-                if self._changes != changes:  # skip prefixes that have changed since the start
+                if self._change_count != count_at_start:  # skip prefixes that have changed since the start
                     due = [prefix for prefix in batch if self._offered(prefix) == path]
                 done.append(batch)
                 self.sent.update(zip(due, repeat(path), strict=False))
@@ -344,21 +347,21 @@ class AdjRibOut:
         # Group by the identity of the Path object first, because most prefixes share one, and hashing is
         # slow.
         by_object: dict[tuple[Family, int], tuple[Path, list[Prefix]]] = {}
-        last_family, last_path, last = None, None, list[Prefix]()
+        last_family, last_path, last_group = None, None, list[Prefix]()
         offered = self.wanted.get if self._export is Export.NORMAL else self._offered
         for prefix in changed:
             path = offered(prefix)
             if path is None:
                 continue  # withdrawn, or never sent
-            # `prefix[0]` is the family.  `last` is the list of the previous prefix's group.
+            # `prefix[0]` is the family.  `last_group` is the list of the previous prefix's group.
             if path is not last_path or prefix[0] is not last_family:
                 last_family, last_path = prefix[0], path
-                last = by_object.setdefault((last_family, id(path)), (path, []))[1]
-            last.append(prefix)
+                last_group = by_object.setdefault((last_family, id(path)), (path, []))[1]
+            last_group.append(prefix)
         groups: dict[tuple[Family, Path], list[Prefix]] = {}
         for (family, _), (path, prefixes) in by_object.items():
-            if known := groups.get((family, path)):
-                known.extend(prefixes)
+            if group := groups.get((family, path)):
+                group.extend(prefixes)
             else:
                 groups[family, path] = prefixes
         return groups

@@ -124,9 +124,11 @@ class PeerConfig:
         no_name = f"is not the name of an interface, which has 1 to {MAX_DEVICE} characters"
         if self.interface is None:
             yield "peer", _is_ip(self.peer), f"{self.peer!r} is not an IP address"
-            local = _is_ip(self.peer) and ipaddress.ip_address(self.peer.partition("%")[0]).is_link_local
+            is_link_local = (
+                _is_ip(self.peer) and ipaddress.ip_address(self.peer.partition("%")[0]).is_link_local
+            )
             scoped = self.device is not None or "%" in self.peer or ":" not in self.peer
-            yield "device", scoped or not local, f"needed with the link-local peer {self.peer}"
+            yield "device", scoped or not is_link_local, f"needed with the link-local peer {self.peer}"
             router = _is_ip(self.peer) and ipaddress.ip_address(self.peer.partition("%")[0])
             impossible = router and (router.is_unspecified or router.is_multicast)
             yield "peer", not impossible, f"{self.peer} cannot be the address of a router"
@@ -139,9 +141,13 @@ class PeerConfig:
         valid = self.device is None or _is_interface(self.device)
         yield "device", valid, f"{self.device!r} {no_name}"
         if self.source is not None:
-            six = self.interface is not None or ":" in self.peer
+            is_ipv6 = self.interface is not None or ":" in self.peer
             yield "source", _is_ip(self.source), f"{self.source!r} is not an IP address"
-            yield "source", (":" in self.source) is six, f"{self.source} is not of the peer's address family"
+            yield (
+                "source",
+                (":" in self.source) is is_ipv6,
+                f"{self.source} is not of the peer's address family",
+            )
         valid = _is_router_id(self.router_id)
         yield "router_id", valid, f"{self.router_id!r} must be an IPv4 address, not 0.0.0.0"
 

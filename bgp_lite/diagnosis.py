@@ -330,9 +330,9 @@ def _explain(
     is_here: bool = False,
     is_guess: bool = False,
     local: str = "",
-    **known: object,
+    **values: object,
 ) -> Explanation:
-    """Join the parts.  `known` has the values for placeholders in `cause` and `remedy`."""
+    """Join the parts.  `values` has the values for placeholders in `cause` and `remedy`."""
     # `{local}` stays a placeholder until the text is printed, so that equal faults of hosts have equal texts.
-    cause, remedy = (text.format(local="{local}", **known) for text in (cause, remedy))
+    cause, remedy = (text.format(local="{local}", **values) for text in (cause, remedy))
     return Explanation(f"{what}. Likely cause: {cause}" if cause else what, remedy, is_here, local, is_guess)

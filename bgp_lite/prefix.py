@@ -50,8 +50,8 @@ class Prefix(NamedTuple):
         return self.nlri[0]
 
     def __str__(self) -> str:
-        octets = self.nlri[1:].ljust(self.family.bits // 8, b"\0")
-        return f"{socket.inet_ntop(self.family.af, octets)}/{self.nlri[0]}"
+        packed = self.nlri[1:].ljust(self.family.bits // 8, b"\0")
+        return f"{socket.inet_ntop(self.family.af, packed)}/{self.nlri[0]}"
 
 
 PrefixLike: TypeAlias = Prefix | str | IPv4Address | IPv6Address | IPv4Network | IPv6Network
@@ -70,18 +70,18 @@ def parse_prefix(text: PrefixLike) -> Prefix:
     address, slash, length_text = text.strip().partition("/")
     family = Family.IPV6 if ":" in address else Family.IPV4
     try:
-        octets = socket.inet_pton(family.af, address)
+        packed = socket.inet_pton(family.af, address)
     except (OSError, ValueError):
         raise UsageError(f"{text!r}: {address!r} is not an IP address") from None
     if not slash:
-        return Prefix(family, _HOST[family] + octets)
+        return Prefix(family, _HOST[family] + packed)
     if not (length_text.isascii() and length_text.isdigit()) or int(length_text) > family.bits:
         raise UsageError(f"{text!r}: prefix length must be 0 to {family.bits}")
     length = int(length_text)
     kept = (length + 7) // 8
-    if int.from_bytes(octets, "big") & ((1 << (family.bits - length)) - 1):
+    if int.from_bytes(packed, "big") & ((1 << (family.bits - length)) - 1):
         raise UsageError(f"{text!r}: bits are set beyond the prefix length")
-    return Prefix(family, bytes((length,)) + octets[:kept])
+    return Prefix(family, bytes((length,)) + packed[:kept])
 
 
 def decode_prefixes(data: bytes, family: Family) -> list[Prefix]:

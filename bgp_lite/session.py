@@ -151,13 +151,13 @@ class Session:
         if self.state is not State.ESTABLISHED or theirs is None:
             return False
         old = self.config
-        same_terms = (
+        keeps_negotiated_values = (
             config.accepts_as(theirs.real_asn)
             and min(config.hold_time, theirs.hold_time) == self.hold_time
             and config.source in (old.source, self._local_address)
         )
         # These settings have no other effect on a session that is up.
-        later = replace(
+        changed_in_place = replace(
             old,
             peer_as=config.peer_as,
             hold_time=config.hold_time,
@@ -167,7 +167,7 @@ class Session:
             multihop=config.multihop,
             restarted=config.restarted,
         )
-        if not same_terms or later != config:
+        if not keeps_negotiated_values or changed_in_place != config:
             return False
         self.config = config
         return True
@@ -277,8 +277,8 @@ class Session:
             case State.ESTABLISHED:
                 # If a peer with graceful restart opens a new connection, it has lost the old one (RFC 4724
                 # §4.2).
-                had = self.peer_open.capabilities.graceful_restart if self.peer_open else None
-                return self.config.restart_time is not None and had is not None
+                peer_restart = self.peer_open.capabilities.graceful_restart if self.peer_open else None
+                return self.config.restart_time is not None and peer_restart is not None
             case _ if self._peer_opened:
                 return True  # the peer has opened both connections, so it no longer uses the first one
             case _:

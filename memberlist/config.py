@@ -222,8 +222,8 @@ _LOCAL: Final[dict[str, Any]] = {
 
 def _shown(value: object) -> str:
     """Return the value as text for an error message.  Long text is shortened."""
-    if isinstance(value, str) and len(octets := value.encode("utf-8", "surrogateescape")) > MAX_LABEL:
-        return f"{value[:20]!r}..., {len(octets)} bytes,"
+    if isinstance(value, str) and len(encoded := value.encode("utf-8", "surrogateescape")) > MAX_LABEL:
+        return f"{value[:20]!r}..., {len(encoded)} bytes,"
     return repr(value)
 
 
@@ -234,11 +234,11 @@ def _make(cls: type[Config], profile: dict[str, Any], settings: dict[str, Any]) 
     return cls(**{**profile, **settings})
 
 
-def _whole(low: int, high: int) -> Callable[[object], bool]:
+def _integer_in(low: int, high: int) -> Callable[[object], bool]:
     return lambda value: isinstance(value, int) and not isinstance(value, bool) and low <= value <= high
 
 
-def _seconds(low: float, high: float = 86400.0) -> Callable[[object], bool]:
+def _seconds_in(low: float, high: float = 86400.0) -> Callable[[object], bool]:
     def check(value: object) -> bool:
         return (
             isinstance(value, int | float)
@@ -261,7 +261,7 @@ def _is_address(value: object) -> bool:
         ipaddress.ip_address(value[0])
     except ValueError:
         return False
-    return _whole(0, 65535)(value[1])
+    return _integer_in(0, 65535)(value[1])
 
 
 def _is_advertised(value: Address | None) -> bool:
@@ -269,7 +269,7 @@ def _is_advertised(value: Address | None) -> bool:
 
 
 def _is_versions(value: object) -> bool:
-    return isinstance(value, tuple) and len(value) == 3 and all(_whole(0, 255)(part) for part in value)
+    return isinstance(value, tuple) and len(value) == 3 and all(_integer_in(0, 255)(part) for part in value)
 
 
 def _is_networks(value: object) -> bool:
@@ -292,28 +292,28 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
         lambda value: isinstance(value, str) and len(value.encode("utf-8", "surrogateescape")) <= MAX_LABEL,
         f"a text of at most {MAX_LABEL} bytes",
     ),
-    ("protocol_version", _whole(1, 5), "a whole number from 1 to 5"),
+    ("protocol_version", _integer_in(1, 5), "a whole number from 1 to 5"),
     ("delegate_version", _is_versions, "three whole numbers from 0 to 255"),
-    ("udp_buffer_size", _whole(512, 65507), "a whole number from 512 to 65507"),
-    ("probe_interval", _seconds(0), "seconds, 0 (never) to 86400"),
-    ("probe_timeout", _seconds(0.001), "seconds, 0.001 to 86400"),
-    ("indirect_checks", _whole(0, 100), "a whole number from 0 to 100"),
-    ("suspicion_mult", _whole(1, 100), "a whole number from 1 to 100"),
-    ("suspicion_max_timeout_mult", _whole(1, 100), "a whole number from 1 to 100"),
-    ("awareness_max", _whole(1, 100), "a whole number from 1 to 100"),
-    ("gossip_interval", _seconds(0), "seconds, 0 (never) to 86400"),
-    ("gossip_nodes", _whole(0, 100), "a whole number from 0 to 100"),
-    ("gossip_to_the_dead_time", _seconds(0), "seconds, 0 to 86400"),
-    ("retransmit_mult", _whole(1, 100), "a whole number from 1 to 100"),
-    ("push_pull_interval", _seconds(0), "seconds, 0 (never) to 86400"),
-    ("tcp_timeout", _seconds(0.001), "seconds, 0.001 to 86400"),
-    ("dead_node_reclaim_time", _seconds(0, math.inf), "seconds, 0 (never) or more"),
+    ("udp_buffer_size", _integer_in(512, 65507), "a whole number from 512 to 65507"),
+    ("probe_interval", _seconds_in(0), "seconds, 0 (never) to 86400"),
+    ("probe_timeout", _seconds_in(0.001), "seconds, 0.001 to 86400"),
+    ("indirect_checks", _integer_in(0, 100), "a whole number from 0 to 100"),
+    ("suspicion_mult", _integer_in(1, 100), "a whole number from 1 to 100"),
+    ("suspicion_max_timeout_mult", _integer_in(1, 100), "a whole number from 1 to 100"),
+    ("awareness_max", _integer_in(1, 100), "a whole number from 1 to 100"),
+    ("gossip_interval", _seconds_in(0), "seconds, 0 (never) to 86400"),
+    ("gossip_nodes", _integer_in(0, 100), "a whole number from 0 to 100"),
+    ("gossip_to_the_dead_time", _seconds_in(0), "seconds, 0 to 86400"),
+    ("retransmit_mult", _integer_in(1, 100), "a whole number from 1 to 100"),
+    ("push_pull_interval", _seconds_in(0), "seconds, 0 (never) to 86400"),
+    ("tcp_timeout", _seconds_in(0.001), "seconds, 0.001 to 86400"),
+    ("dead_node_reclaim_time", _seconds_in(0, math.inf), "seconds, 0 (never) or more"),
     ("cidrs_allowed", _is_networks, "None or a list of networks such as 10.0.0.0/8"),
-    ("watchers", _whole(1, 9), "a whole number from 1 to 9"),
-    ("watch_interval", _seconds(0.01, 10), "seconds, 0.01 to 10"),
+    ("watchers", _integer_in(1, 9), "a whole number from 1 to 9"),
+    ("watch_interval", _seconds_in(0.01, 10), "seconds, 0.01 to 10"),
     (
         "failover_time",
-        lambda value: value is None or _seconds(MIN_FAILOVER_TIME, MAX_FAILOVER_TIME)(value),
+        lambda value: value is None or _seconds_in(MIN_FAILOVER_TIME, MAX_FAILOVER_TIME)(value),
         "None or seconds, 0.01 to 10",
     ),
     *(

@@ -136,10 +136,12 @@ class SafeDelegate:
 
     def broadcasts(self, overhead: int, limit: int) -> list[bytes]:
         nothing: list[bytes] = []
-        return _call(lambda: _fitting(self._delegate.broadcasts(overhead, limit), overhead, limit), nothing)
+        return _call(
+            lambda: _check_fits(self._delegate.broadcasts(overhead, limit), overhead, limit), nothing
+        )
 
     def local_state(self, join: bool) -> bytes:
-        return _call(lambda: _octets(self._delegate.local_state(join), MAX_USER_STATE), b"")
+        return _call(lambda: _check_bytes(self._delegate.local_state(join), MAX_USER_STATE), b"")
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:
         _call(lambda: self._delegate.merge_remote_state(state, join), None)
@@ -153,7 +155,7 @@ class SafeDelegate:
     def ack_payload(self) -> bytes | None:
         if not self.has_ack_payload:
             return None
-        return _call(lambda: _octets_or_none(self._delegate.ack_payload()), None)
+        return _call(lambda: _check_bytes_or_none(self._delegate.ack_payload()), None)
 
     def ping_complete(self, node: Node, rtt: float, payload: bytes | None) -> None:
         _call(lambda: self._delegate.ping_complete(node, rtt, payload), None)
@@ -197,7 +199,7 @@ def _names(value: Collection[str]) -> Collection[str]:
     return frozenset(value)
 
 
-def _octets(value: object, limit: int) -> bytes:
+def _check_bytes(value: object, limit: int) -> bytes:
     """Return the value of a hook if it is `bytes` of at most `limit` bytes.
 
     Raises TypeError or ValueError otherwise, which `_call` logs.
@@ -209,16 +211,16 @@ def _octets(value: object, limit: int) -> bytes:
     return value
 
 
-def _octets_or_none(value: object) -> bytes | None:
-    return None if value is None else _octets(value, MAX_PAYLOAD)
+def _check_bytes_or_none(value: object) -> bytes | None:
+    return None if value is None else _check_bytes(value, MAX_PAYLOAD)
 
 
-def _fitting(messages: list[bytes], overhead: int, limit: int) -> list[bytes]:
+def _check_fits(messages: list[bytes], overhead: int, limit: int) -> list[bytes]:
     """Return the messages if they fit into `limit` bytes.
 
     Raises ValueError otherwise, which `_call` logs.
     """
-    room = limit - sum(len(_octets(message, limit)) + overhead for message in messages)
+    room = limit - sum(len(_check_bytes(message, limit)) + overhead for message in messages)
     if room < 0:
         raise ValueError(f"{-room} bytes more than fit")
     return messages

@@ -204,9 +204,7 @@ class Driver:
         forwarding is on and the firewall allows it.
         """
         while sock.fileno() >= 0:
-            with suppress(
-                OSError, anyio.ClosedResourceError
-            ):  # the peer is unreachable, or the session ended
+            with suppress(OSError, anyio.ClosedResourceError):  # an unreachable peer, or an ended session
                 await anyio.wait_readable(sock)
                 data, ancillary, flags, source = sock.recvmsg(MAX_DATAGRAM, 128)
                 ttl, _ = _ancillary(ancillary)
@@ -239,21 +237,21 @@ class Driver:
         """Find out why a session is not up, and correct what can be corrected."""
         problem: Explanation | str = ""
         if running.guard is not None:
-            seen = running.guard.sees_session()
-            running.taken = running.taken + 1 if seen else 0
+            has_other_session = running.guard.sees_session()
+            running.taken = running.taken + 1 if has_other_session else 0
             running.check_at = now + LISTEN
             if running.taken > 1:  # after a restart, the peer may still send packets for the earlier process
                 from bgp_lite import diagnosis  # memory, only if it is needed
 
                 problem = diagnosis.bfd_of_another_program(running.peer.address)
-            if not seen:
+            if not has_other_session:
                 problem = self._reopen(running, listen=False)
         elif running.session.state in (State.UP, State.ADMIN_DOWN):
             running.check_at = float("inf")
         else:
             running.check_at = now + CHECK
             problem = self._explain(running, now) if running.sockets is not None else ""
-            if self._has_moved(running):
+            if self._are_sockets_stale(running):
                 problem = self._reopen(running, listen=True) or problem
         self._set_problem(running, problem)
 
@@ -268,7 +266,7 @@ class Driver:
         return ""
 
     @staticmethod
-    def _has_moved(running: Running) -> bool:
+    def _are_sockets_stale(running: Running) -> bool:
         """Return True if the sockets of a session must be opened again.
 
         The interface may have been deleted and created again, or this host may have another address now.
@@ -320,9 +318,9 @@ class Driver:
                 self.dropped += 1
                 continue
             ttl, age = _ancillary(ancillary)
-            self._packet(running, data, ttl, self._now() - age)
+            self._handle_packet(running, data, ttl, self._now() - age)
 
-    def _packet(self, running: Running, data: bytes, ttl: int, now: float) -> None:
+    def _handle_packet(self, running: Running, data: bytes, ttl: int, now: float) -> None:
         try:
             packet = ControlPacket.decode(data)
         except BadPacket:

@@ -134,7 +134,7 @@ def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> No
 
 def run(arguments: argparse.Namespace) -> int:
     try:
-        _check(arguments)
+        _validate_flags(arguments)
         configs = [_config(arguments, peer=peer) for peer in arguments.peer]
         configs += [_config(arguments, interface=name) for name in arguments.interface]
         base = read_path({"community": arguments.community})
@@ -170,7 +170,7 @@ class _Peer:
     def __init__(self, config: PeerConfig, report: Report, bfd: BfdDriver, profile: Profile | None) -> None:
         self.config = config
         self.session = Session(config, rng=random.SystemRandom())
-        self.driver = Driver(self.session, self._changed, self.report_synced, self._found)
+        self.driver = Driver(self.session, self._changed, self.report_synced, self._on_router_found)
         self.bfd: Running | None = None
         self._bfd_address: str | None = None
         self.profile = profile
@@ -184,7 +184,7 @@ class _Peer:
         why = {"why": withheld} if withheld else {}
         self._report("synced", peer=self.config.name, prefixes=len(self.session.rib.sent), **why)
 
-    def _found(self) -> None:
+    def _on_router_found(self) -> None:
         """Start BFD with an unnumbered peer.  The router may refuse the BGP session until BFD is up."""
         address = self.driver.peer_address
         if address is not None and address != self._bfd_address:
@@ -288,13 +288,13 @@ async def _run_sessions(
         # This scope ends when stdin ends or pauses.  Then the first routes count as complete.
         first_input = anyio.CancelScope()
 
-        def more_within(seconds: float) -> None:
+        def expect_input_within(seconds: float) -> None:
             first_input.deadline = anyio.current_time() + seconds
 
         # At the end-of-RIB, routers with graceful restart remove the routes that were not sent again.
         with anyio.move_on_after(arguments.graceful_restart or math.inf):
             if not arguments.prefix:
-                tasks.start_soon(_read_lines, peers, report, routes, more_within)
+                tasks.start_soon(_read_lines, peers, report, routes, expect_input_within)
                 with first_input:
                     await anyio.sleep_forever()
             await watcher.wait_decided(routes.services)
@@ -348,9 +348,12 @@ async def _read_stdin() -> AsyncIterator[str]:
 
 
 async def _read_lines(
-    peers: list[_Peer], report: Report, routes: Routes, more_within: Callable[[float], None] = lambda _: None
+    peers: list[_Peer],
+    report: Report,
+    routes: Routes,
+    expect_input_within: Callable[[float], None] = lambda _: None,
 ) -> None:
-    """Apply the lines on stdin.  `more_within` gets the seconds in which further routes are expected."""
+    """Apply the lines on stdin.  `expect_input_within` gets the seconds in which further routes are expected."""
     rest = ""
     async for data in _read_stdin():
         *lines, rest = LINE_END.split((rest + data).replace("\ufeff", ""))  # `cat` joins files
@@ -363,7 +366,7 @@ async def _read_lines(
             except UsageError as problem:
                 report("bad_line", why=hide_credentials(str(problem)))
         if any(line.partition("#")[0].strip() for line in lines):
-            more_within(INPUT_PAUSE)
+            expect_input_within(INPUT_PAUSE)
         # A long garbage collection delays the BFD packets, also those to a router that is found later.
         if any(peer.profile for peer in peers):
             gc.freeze()  # the garbage collector skips the routes from now on, and is faster
@@ -371,10 +374,10 @@ async def _read_lines(
             if peer.session.synced:
                 peer.report_synced()  # even without a change, because programs may wait for the event
             peer.driver.send_changes()
-    more_within(0)
+    expect_input_within(0)
 
 
-def _check(arguments: argparse.Namespace) -> None:
+def _validate_flags(arguments: argparse.Namespace) -> None:
     """Raise UsageError for invalid flags, and warn of useless ones.  Also complete `arguments`."""
     if not arguments.peer and not arguments.interface:
         raise UsageError("--peer or --interface: at least one is needed")
@@ -389,7 +392,7 @@ def _check(arguments: argparse.Namespace) -> None:
         raise UsageError("--listen: contradicts --interface")
     if arguments.passive and arguments.listen is None:
         raise UsageError("--passive: needs --listen")
-    _check_health(arguments)
+    _validate_health_flags(arguments)
     for warning in _find_without_effect(arguments):
         print(f"announce: warning: {warning}", file=sys.stderr)
     if arguments.bfd is not None and arguments.minimum_ttl is not None:
@@ -420,7 +423,7 @@ def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
         yield "--restart keeps no routes without --graceful-restart"
 
 
-def _check_health(arguments: argparse.Namespace) -> None:
+def _validate_health_flags(arguments: argparse.Namespace) -> None:
     if arguments.check == "":
         print(
             "announce: warning: --check is empty, so routes stay although the service fails", file=sys.stderr
@@ -471,13 +474,13 @@ def _wait_for_router_ids(configs: list[PeerConfig], report: Report) -> list[Peer
 
     A router that cannot be reached yet gets the ID of another session, so that it does not delay that one.
     """
-    if not any(found := [_router_id(config) for config in configs]):
+    if not any(router_ids := [_router_id(config) for config in configs]):
         report("waiting", why="no IPv4 address towards a router yet; --router-id starts without one")
-    while not any(found):
+    while not any(router_ids):
         time.sleep(NETWORK_INTERVAL)
-        found = [_router_id(config) for config in configs]
-    first = next(filter(None, found))
-    return [replace(config, router_id=own or first) for config, own in zip(configs, found, strict=True)]
+        router_ids = [_router_id(config) for config in configs]
+    first = next(filter(None, router_ids))
+    return [replace(config, router_id=own or first) for config, own in zip(configs, router_ids, strict=True)]
 
 
 def _router_id(config: PeerConfig) -> str:

@@ -101,11 +101,11 @@ def _from_text(file: io.BufferedReader, *, has_name: bool) -> Iterator[dict[str,
     def is_whole(data: bytes) -> bool:
         return not any("error" in message for message in decode(data))
 
-    for found in hexdump.read(file, is_whole, has_name=has_name):
-        if isinstance(found, str):
-            yield {"error": found}
+    for packet_or_error in hexdump.read(file, is_whole, has_name=has_name):
+        if isinstance(packet_or_error, str):
+            yield {"error": packet_or_error}
         else:
-            yield from decode(found)
+            yield from decode(packet_or_error)
 
 
 def messages(data: bytes) -> Iterator[dict[str, Any]]:
@@ -158,22 +158,22 @@ def explain(message: Message) -> dict[str, Any]:
 
 
 def _explain_open(message: Open) -> dict[str, Any]:
-    can = message.capabilities
-    restart = can.graceful_restart
+    capabilities = message.capabilities
+    restart = capabilities.graceful_restart
     return {
         "type": "open",
         "as": message.real_asn,
         "hold_time": message.hold_time,
         "router_id": str(ip_address(message.router_id.to_bytes(4, "big"))),
-        "families": [family.name.lower() for family in sorted(can.families)],
-        "route_refresh": can.route_refresh,
-        "extended_message": can.extended_message,
-        "extended_next_hop": can.extended_next_hop,
+        "families": [family.name.lower() for family in sorted(capabilities.families)],
+        "route_refresh": capabilities.route_refresh,
+        "extended_message": capabilities.extended_message,
+        "extended_next_hop": capabilities.extended_next_hop,
         "graceful_restart": restart.restart_time if restart else None,
         "restarting": bool(restart and restart.restarting),
-        "hostname": can.hostname,
-        "sends_path_ids": [family.name.lower() for family in sorted(can.sends_path_ids)],
-        "receives_path_ids": [family.name.lower() for family in sorted(can.receives_path_ids)],
+        "hostname": capabilities.hostname,
+        "sends_path_ids": [family.name.lower() for family in sorted(capabilities.sends_path_ids)],
+        "receives_path_ids": [family.name.lower() for family in sorted(capabilities.receives_path_ids)],
     }
 
 
@@ -239,32 +239,32 @@ def _as_path(value: bytes, *, wide: bool) -> list[int] | str:
     return value.hex()
 
 
-def _address(octets: bytes) -> str:
-    return str(ip_address(octets)) if len(octets) in (4, 16) else octets.hex()
+def _address(packed: bytes) -> str:
+    return str(ip_address(packed)) if len(packed) in (4, 16) else packed.hex()
 
 
 def _from_capture(file: io.BufferedReader, port: int) -> Iterator[dict[str, Any]]:
     opens: dict[str, Capabilities] = {}
     """The capabilities in the last OPEN of each flow."""
-    found = None
-    for found in streams.find_messages(pcap.read(file, pcap.TCP), port):
-        where = {"flow": found.flow, "time": found.time}
+    captured = None
+    for captured in streams.find_messages(pcap.read(file, pcap.TCP), port):
+        where = {"flow": captured.flow, "time": captured.time}
         # `frame` is a message's type and body, a `PeerError` for an invalid header, or a text about a gap.
-        if isinstance(found.frame, str):
-            yield {**where, "error": found.frame}
+        if isinstance(captured.frame, str):
+            yield {**where, "error": captured.frame}
             continue
         # The opposite direction.  Both OPENs together say whether prefixes have ADD-PATH identifiers.
-        back = " > ".join(reversed(found.flow.split(" > ")))
+        reverse_flow = " > ".join(reversed(captured.flow.split(" > ")))
         try:
-            if isinstance(found.frame, PeerError):
-                raise found.frame
-            decode_prefixes = path_ids.decoder(opens.get(found.flow), opens.get(back))
-            message = decode(*found.frame, decode_prefixes)
+            if isinstance(captured.frame, PeerError):
+                raise captured.frame
+            decode_prefixes = path_ids.decoder(opens.get(captured.flow), opens.get(reverse_flow))
+            message = decode(*captured.frame, decode_prefixes)
         except PeerError as problem:
             yield {**where, **_describe_error(problem)}
             continue
         if isinstance(message, Open):
-            opens[found.flow] = message.capabilities
+            opens[captured.flow] = message.capabilities
         yield {**where, **explain(message)}
-    if found is None:
+    if captured is None:
         print(f"decode: no BGP messages from or to TCP port {port}; see --port", file=sys.stderr)

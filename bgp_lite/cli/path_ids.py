@@ -25,7 +25,7 @@ class PathPrefix(Prefix):
 
 def decode_with_ids(data: bytes, family: Family) -> list[Prefix]:
     """Do the same as `decode_prefixes` for prefixes with path identifiers.  Raises PeerError."""
-    found: list[Prefix] = []
+    prefixes: list[Prefix] = []
     at = 0
     while at < len(data):
         start = at + _SIZE
@@ -36,8 +36,8 @@ def decode_with_ids(data: bytes, family: Family) -> list[Prefix]:
         at = start + 1 + (data[start] + 7) // 8
         with_id = PathPrefix(*decode_prefixes(data[start:at], family)[0])
         (with_id.path_id,) = struct.unpack_from("!I", data, start - _SIZE)
-        found.append(with_id)
-    return found
+        prefixes.append(with_id)
+    return prefixes
 
 
 def decode_either(data: bytes, family: Family) -> list[Prefix]:

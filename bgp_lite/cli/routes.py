@@ -1,6 +1,10 @@
 """The routes of `announce`: reads their texts, and announces those whose service works.
 
-A service is what a health check or a file decides about.  Several routes can depend on the same one.
+A *service* is a health check, a file whose existence disables routes, or both.  These two lines share one,
+and both routes are withdrawn when the check fails:
+
+    + 192.0.2.10/32 check=tcp://localhost:80
+    + 192.0.2.11/32 check=tcp://localhost:80 community=64500:1
 """
 
 from __future__ import annotations
@@ -97,7 +101,7 @@ class Routes:
         """
         self._ribs, self._base, self._start = ribs, base, start
         self._defaults = {"check": [check], "disable-file": [disable_file]}
-        self._known: dict[tuple[str, ...], tuple[Path, Service | None]] = {}
+        self._parsed_options: dict[tuple[str, ...], tuple[Path, Service | None]] = {}
         """Path and service by the texts of the options, because most routes have the same."""
         self._services: dict[tuple[str, str], Service] = {}
         self._owners: dict[Prefix, Service] = {}
@@ -109,8 +113,8 @@ class Routes:
 
     def read_line(self, line: str) -> None:
         """Announce or withdraw a route.  Raises UsageError for an invalid line."""
-        if "#" in line and (found := _BEFORE_COMMENT.match(line)):
-            line = found[0]
+        if "#" in line and (before_comment := _BEFORE_COMMENT.match(line)):
+            line = before_comment[0]
         # The decoder has put this replacement character in place of invalid bytes.
         if "\ufffd" in line:
             raise UsageError(f"{line.strip()!r}: not UTF-8; save the file as UTF-8")
@@ -138,10 +142,10 @@ class Routes:
 
     def _announce(self, prefix_text: str, options: Sequence[str]) -> None:
         key = tuple(options)
-        known = self._known.get(key)
-        if known is None:
-            known = self._known[key] = self._read_options(options)
-        path, service = known
+        parsed = self._parsed_options.get(key)
+        if parsed is None:
+            parsed = self._parsed_options[key] = self._read_options(options)
+        path, service = parsed
         prefix = parse_prefix(prefix_text)
         if self._owners:
             self._forget(prefix)

@@ -40,7 +40,7 @@ class _Stream:
     """The sequence number that comes next, or None before the first segment."""
     opened_at: int | None = None
     """The sequence number of the OPEN."""
-    late: dict[int, bytes] = field(default_factory=dict)
+    out_of_order: dict[int, bytes] = field(default_factory=dict)
     """Segments that were captured before an earlier one, by their sequence numbers."""
     data: bytearray = field(default_factory=bytearray)
     """The beginning of the next message."""
@@ -58,16 +58,16 @@ class _Stream:
         if self.expected is None:
             self.expected = segment.sequence
             self.in_message = segment.payload.startswith(MARKER[: len(segment.payload)])
-        if len(segment.payload) > len(self.late.get(segment.sequence, b"")):
-            self.late[segment.sequence] = segment.payload
+        if len(segment.payload) > len(self.out_of_order.get(segment.sequence, b"")):
+            self.out_of_order[segment.sequence] = segment.payload
         self._join()
-        if sum(map(len, self.late.values())) > MAX_LATE:
+        if sum(map(len, self.out_of_order.values())) > MAX_LATE:
             yield from self._skip_gap()
         yield from self._messages()
 
     def end(self) -> Iterator[Found]:
         """Yield what is left when the stream has ended."""
-        while self.late:
+        while self.out_of_order:
             yield from self._skip_gap()
             yield from self._messages()
         if self.data and self.in_message:
@@ -83,12 +83,12 @@ class _Stream:
     def _join(self) -> None:
         """Append the segments that follow each other without a gap."""
         assert self.expected is not None
-        for sequence in sorted(self.late, key=self._distance):
+        for sequence in sorted(self.out_of_order, key=self._distance):
             distance = self._distance(sequence)
             if distance > 0:
                 break
             # A negative distance is the number of bytes that were seen already.  Skip them.
-            new = self.late.pop(sequence)[-distance:]
+            new = self.out_of_order.pop(sequence)[-distance:]
             self.data += new
             self.expected = (self.expected + len(new)) % 2**32
 
@@ -99,7 +99,7 @@ class _Stream:
 
     def _skip_gap(self) -> Iterator[Found]:
         """Continue behind bytes that are not in the capture."""
-        first = min(self.late, key=self._distance)
+        first = min(self.out_of_order, key=self._distance)
         yield self._found(f"{self._distance(first)} bytes are missing in the capture")
         self.data.clear()
         self.expected, self.in_message = first, False

@@ -266,24 +266,25 @@ class Driver:
         lost: OSError | None = None
         async with anyio.create_task_group() as tasks:
             # Runs one of the three tasks below.  When any of them ends, the connection is over.
-            async def carry(octets: Callable[[Connection], Awaitable[None]]) -> None:
+            async def run_until_lost(task: Callable[[Connection], Awaitable[None]]) -> None:
                 nonlocal lost
                 try:
-                    await octets(stream)
+                    await task(stream)
                 except ConnectionLost as failure:
                     lost = failure.problem
                 tasks.cancel_scope.cancel()
 
-            tasks.start_soon(carry, self._follow_addresses)
-            tasks.start_soon(carry, self._read)
-            tasks.start_soon(carry, self._write)
+            tasks.start_soon(run_until_lost, self._follow_addresses)
+            tasks.start_soon(run_until_lost, self._read)
+            tasks.start_soon(run_until_lost, self._write)
         bfd_awaited = self._hears_waiting_bfd()
         self.perform(self.session.lost(self._now(), lost, bfd_awaited=bfd_awaited))
 
     def _hears_waiting_bfd(self) -> bool:
-        """Return True if the router has sent BFD packets since its last refusal, and its BFD session is down.
+        """Return True if the router seems to refuse BGP because it waits for BFD, as some versions of FRR do.
 
-        Without CAP_NET_RAW, this is unknown.
+        The first refused connection starts a listener for BFD packets, which needs CAP_NET_RAW.  Later calls
+        read it.
         """
         if self.session.state is not State.OPEN_SENT or self.peer_address is None:
             self._stop_listening()
@@ -320,11 +321,11 @@ class Driver:
                 return self._router_finder.problem or f"no router advertisement heard at {config.interface}"
             if self._router_finder is not None:
                 self._router_finder.lost()
-            return connect_failed(config, _place(config, peer), None)
+            return connect_failed(config, _describe_peer(config, peer), None)
         except OSError as problem:
             if self._router_finder is not None and problem.errno == errno.EHOSTUNREACH:
                 self._router_finder.lost()
-            return connect_failed(config, _place(config, peer), problem)
+            return connect_failed(config, _describe_peer(config, peer), problem)
         return ""
 
     async def _follow_addresses(self, stream: Connection) -> None:
@@ -340,17 +341,17 @@ class Driver:
             await anyio.sleep_forever()  # the next hops then stay as they are
         with watch:
             while True:
-                known = _known_addresses()
-                interfaces = addresses.interfaces_with(local, known)
+                host_addresses = _list_host_addresses()
+                interfaces = addresses.interfaces_with(local, host_addresses)
                 # If the kernel lists no addresses at all, assume that the address is still there.
-                if interfaces or not known:
+                if interfaces or not host_addresses:
                     gone_at = math.inf
                 elif self._now() >= gone_at + ADDRESS_GONE:
                     why = f"this host has lost its address {local}"
                     raise ConnectionLost(OSError(errno.EADDRNOTAVAIL, why))
                 else:
                     gone_at = min(gone_at, self._now())
-                hops = addresses.next_hops(local, known, self._local)
+                hops = addresses.next_hops(local, host_addresses, self._local)
                 if interfaces and hops != self._local:
                     self._local = hops
                     self.perform(self.session.moved(hops))
@@ -438,10 +439,10 @@ def local_address(stream: Connection) -> addresses.Ip:
 
 def local_addresses(stream: Connection) -> dict[Family, bytes]:
     """Return the local addresses that routes in this connection get as next hops."""
-    return addresses.next_hops(local_address(stream), _known_addresses())
+    return addresses.next_hops(local_address(stream), _list_host_addresses())
 
 
-def _known_addresses() -> list[addresses.Address]:
+def _list_host_addresses() -> list[addresses.Address]:
     """Return this host's addresses, or [] if the kernel does not list them."""
     try:
         return addresses.addresses()
@@ -451,9 +452,12 @@ def _known_addresses() -> list[addresses.Address]:
 
 def is_distant(stream: Connection) -> bool:
     """Return True if the router is not on one of this host's networks."""
-    router, known = ipaddress.ip_address(peer_address(stream).partition("%")[0]), _known_addresses()
-    return bool(known) and not addresses.on_link(router, known)
+    router, host_addresses = (
+        ipaddress.ip_address(peer_address(stream).partition("%")[0]),
+        _list_host_addresses(),
+    )
+    return bool(host_addresses) and not addresses.on_link(router, host_addresses)
 
 
-def _place(config: PeerConfig, peer: str) -> str:
+def _describe_peer(config: PeerConfig, peer: str) -> str:
     return peer if config.interface is None else f"{peer} at {config.interface}"

@@ -81,21 +81,23 @@ def next_hops(
     """
     version = local.version
     hops = {_family(local): local.packed}
-    owners = interfaces_with(local, known)
-    others = [
+    interfaces = interfaces_with(local, known)
+    other_family = [
         address
         for address in known
-        if address.index in owners and address.ip.version != version and address.universal
+        if address.index in interfaces and address.ip.version != version and address.universal
     ]
     used = set(present.values())
     # The best first: a preferred address, then one that is in use as a next hop, then a permanent one.
-    others.sort(
+    other_family.sort(
         key=lambda address: (not address.preferred, address.ip.packed not in used, not address.permanent)
     )
     # Do not begin to use an IPv6 address that is tentative or expires soon, because traffic to it would be
     # lost.
-    if others and (others[0].preferred or others[0].ip.version == 4 or others[0].ip.packed in used):
-        hops[_family(others[0].ip)] = others[0].ip.packed
+    if other_family and (
+        other_family[0].preferred or other_family[0].ip.version == 4 or other_family[0].ip.packed in used
+    ):
+        hops[_family(other_family[0].ip)] = other_family[0].ip.packed
     return hops
 
 
@@ -128,12 +130,12 @@ def _address(payload: bytes) -> Address | None:
     if _IFA_FLAGS in values:
         (flags,) = struct.unpack("=I", values[_IFA_FLAGS])
     # On a point-to-point link IFA_ADDRESS is the address of the other end, and IFA_LOCAL is the local one.
-    octets = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS)
-    if octets is None or flags & _DAD_FAILED:  # another host has the address
+    packed = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS)
+    if packed is None or flags & _DAD_FAILED:  # another host has the address
         return None
     return Address(
         index,
-        ipaddress.ip_address(octets),
+        ipaddress.ip_address(packed),
         length,
         universal=scope == _GLOBAL_SCOPE,
         preferred=not flags & _UNUSABLE,

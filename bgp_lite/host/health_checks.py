@@ -218,12 +218,12 @@ def _refuse_shell_syntax(command: str) -> None:
     Otherwise `/bin/a && /bin/b` would run `/bin/a` with three arguments, and could succeed always.
     """
     for match in _SYNTAX.finditer(command):
-        found = match["operator"] or match["variable"]
+        syntax = match["operator"] or match["variable"]
         # A variable in double quotes is a mistake too, unless the text goes to a shell such as `/bin/sh -c`.
         if match["quoted"] and not _SHELL.search(command, 0, match.start()):
-            found = "".join(_VARIABLE.findall(match["quoted"])[:1])
-        if found:
-            raise ValueError(f"{found!r} needs a shell: write /bin/sh -c '...', or put it in single quotes")
+            syntax = "".join(_VARIABLE.findall(match["quoted"])[:1])
+        if syntax:
+            raise ValueError(f"{syntax!r} needs a shell: write /bin/sh -c '...', or put it in single quotes")
 
 
 async def run_once(check: Check, timeout: float) -> str:

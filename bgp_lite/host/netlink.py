@@ -112,7 +112,7 @@ def _read_dump(
     sock: socket.socket, sequence: int, keep: Callable[[Message], bool], most: int | None
 ) -> tuple[list[Message], bool]:
     """Return the response to a request, and whether it is complete."""
-    found: list[Message] = []
+    kept: list[Message] = []
     is_complete = True
     while True:
         for message in messages(sock.recv(MAX_DATAGRAM)):
@@ -120,13 +120,13 @@ def _read_dump(
                 continue
             is_complete = is_complete and not message.flags & INTERRUPTED
             if message.kind == DONE:
-                return found, is_complete
+                return kept, is_complete
             if message.kind == ERROR:
                 raise read_error(message)
             if keep(message):
-                found.append(message)
-            if len(found) == most:
-                return found, True
+                kept.append(message)
+            if len(kept) == most:
+                return kept, True
 
 
 def attributes(body: bytes, at: int = 0) -> Iterator[tuple[int, bytes]]:

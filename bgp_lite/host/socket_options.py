@@ -87,11 +87,11 @@ def tune(sock: socket.socket, config: PeerConfig) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     # The kernel must close a dead connection after the hold time, not after 15 minutes.  If the hold timer is
     # off, only TCP keepalives notice a router without power.
-    patience = config.hold_time or DEFAULT_HOLD_TIME
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, patience * 1000)
+    timeout = config.hold_time or DEFAULT_HOLD_TIME
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout * 1000)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
-        sock.setsockopt(socket.IPPROTO_TCP, option, max(1, min(patience // 3, MAX_KEEPALIVE)))
+        sock.setsockopt(socket.IPPROTO_TCP, option, max(1, min(timeout // 3, MAX_KEEPALIVE)))
     set_ttl(sock)
     mark(sock)
     if config.ttl_security and sock.family == socket.AF_INET6:

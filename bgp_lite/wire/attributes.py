@@ -134,8 +134,8 @@ def fits_into_message(path: Path) -> bool:
     standard = len(path.communities) - (GRACEFUL_SHUTDOWN in path.communities)  # `_ROOM` allows for this one
     large = len(path.large_communities)
     # A peer that supports only 2-octet AS numbers gets the path twice, with 2 and with 4 bytes.
-    octets = 4 * standard + 12 * large + 6 * path.prepend
-    return max(standard, large) <= MAX_COMMUNITIES and octets <= _ROOM
+    size = 4 * standard + 12 * large + 6 * path.prepend
+    return max(standard, large) <= MAX_COMMUNITIES and size <= _ROOM
 
 
 def graceful_shutdown_path(path: Path) -> Path:

@@ -77,7 +77,7 @@ def decode(parameters: bytes) -> Capabilities:
     """
     families: set[tuple[int, int]] = set()
     asn: int | None = None
-    flags: set[int] = set()
+    other_codes: set[int] = set()
     extended_next_hop = False
     restart: GracefulRestart | None = None
     hostname = ""
@@ -98,19 +98,19 @@ def decode(parameters: bytes) -> Capabilities:
             case Capability.FQDN if value and len(value) > value[0]:
                 hostname = _hostname(value)
             case _:
-                flags.add(code)
+                other_codes.add(code)
     supported = {(int(family), UNICAST) for family in Family}
-    spoken = {Family(afi) for afi, _ in families & supported}
+    known_families = {Family(afi) for afi, _ in families & supported}
     return Capabilities(
         # RFC 4760 §8: without this capability the peer speaks IPv4 unicast.
-        families=frozenset(spoken if families else {Family.IPV4}),
+        families=frozenset(known_families if families else {Family.IPV4}),
         other_families=frozenset(families - supported),
         asn=asn,
-        route_refresh=Capability.ROUTE_REFRESH in flags,
-        enhanced_refresh=Capability.ENHANCED_REFRESH in flags,
-        extended_message=Capability.EXTENDED_MESSAGE in flags,
+        route_refresh=Capability.ROUTE_REFRESH in other_codes,
+        enhanced_refresh=Capability.ENHANCED_REFRESH in other_codes,
+        extended_message=Capability.EXTENDED_MESSAGE in other_codes,
         extended_next_hop=extended_next_hop,
-        link_local_next_hop=Capability.LINK_LOCAL_NEXT_HOP in flags,
+        link_local_next_hop=Capability.LINK_LOCAL_NEXT_HOP in other_codes,
         graceful_restart=restart,
         hostname=hostname,
         sends_path_ids=_families_with(_SENDS, path_ids),

@@ -200,8 +200,8 @@ def _raw_attributes(data: bytes) -> list[RawAttribute]:
     attributes: list[RawAttribute] = []
     at = 0
     while at < len(data):
-        wide = 2 if data[at] & EXTENDED_LENGTH else 1
-        start = at + 2 + wide
+        length_size = 2 if data[at] & EXTENDED_LENGTH else 1
+        start = at + 2 + length_size
         length = int.from_bytes(data[at + 2 : start], "big")
         if start > len(data) or start + length > len(data):
             raise PeerError(Code.UPDATE, 1, "path attribute cut short")

@@ -87,10 +87,10 @@ def run(args: argparse.Namespace) -> int:
 
 def _keyring(args: argparse.Namespace) -> Keyring | None:
     """Return a keyring with all keys.  If a text is valid hexadecimal and valid base64, it has both keys."""
-    octets = [key for text in args.key for key in options.from_text(text)]
+    keys = [key for text in args.key for key in options.from_text(text)]
     for readings in options.from_file(args.secret_file, metallb=args.metallb_key):
-        octets += readings
-    return Keyring(octets) if octets else None
+        keys += readings
+    return Keyring(keys) if keys else None
 
 
 # --- one input, one result --------------------------------------------------------------------------------
@@ -112,8 +112,8 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
     def is_whole(data: bytes) -> bool:
         return not decode(data).keys() & {"error", "problems"}
 
-    for found in hexdump.read(file, is_whole, has_name=args.file is not None):
-        yield {"error": found} if isinstance(found, str) else decode(found)
+    for packet_or_error in hexdump.read(file, is_whole, has_name=args.file is not None):
+        yield {"error": packet_or_error} if isinstance(packet_or_error, str) else decode(packet_or_error)
 
 
 def _from_pcap(
@@ -149,8 +149,12 @@ def decode_packet(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
         return {"error": hint}
     if opened.problems and not opened.messages:
         return {"error": opened.problems[0]}
-    lost = {"problems": opened.problems} if opened.problems else {}
-    return {"layers": opened.layers, "messages": [describe(message) for message in opened.messages], **lost}
+    problems = {"problems": opened.problems} if opened.problems else {}
+    return {
+        "layers": opened.layers,
+        "messages": [describe(message) for message in opened.messages],
+        **problems,
+    }
 
 
 def decode_stream(data: bytes, wire: Wire, *, any_label: bool = True) -> Description:

@@ -1,8 +1,10 @@
 """Reads packets from text, as people copy them: hexadecimal digits, or a dump of another program.
 
-Each line of digits is a packet.  `xxd -p` breaks a long packet into several lines, which are joined again.
-Each line of a dump begins with its offset, as Wireshark, tcpdump, xxd, hexdump and od print it.  Wireshark
-also copies packets as source text for C.
+The `decode` commands accept all of these:
+
+    0b81a553                                 one packet on each line; the broken lines of `xxd -p` are joined
+    0000  0b 81 a5 53   ...S                 a dump with offsets: Wireshark, tcpdump, xxd, hexdump or od
+    0x0b, 0x81, 0xa5, 0x53                   source text for C, as Wireshark copies it
 
 The commands of two independent libraries share this file: `bgp_lite/cli/hexdump.py` is a symbolic link to
 `memberlist/cli/hexdump.py`.
@@ -33,7 +35,7 @@ _XXD_PLAIN: Final = 30
 _MARGIN: Final = "\ufeff\u200b\u200e\u200f\u2060\xa0 \t\r\n\f\v\"'"
 """Characters around a line that mean nothing.  Web pages and editors add some of them."""
 
-_EVIDENCE: Final = re.compile(r"^\W*(?:(?:0x|\\x)?[0-9A-Fa-f]{2,}[\s:.,_\\-]*){3}", re.MULTILINE)
+_BEGINS_WITH_HEX: Final = re.compile(r"^\W*(?:(?:0x|\\x)?[0-9A-Fa-f]{2,}[\s:.,_\\-]*){3}", re.MULTILINE)
 """Matches a line that begins with hexadecimal bytes, which shows that a file may have packets."""
 _OFFSET: Final = re.compile(r"(?:0[xX])?([0-9A-Fa-f]{4,16})(:?)(\s+|$)")
 """The offset at the start of a dump's line.  The groups: its digits, a colon, and the space after it."""
@@ -71,7 +73,7 @@ def read(
     beginning of the file has no packet, because the user has probably named a wrong one.
     """
     head = file.peek(_HEAD)[:_HEAD]
-    if has_name and not _EVIDENCE.search(head.decode(_encoding(head), "replace")):
+    if has_name and not _BEGINS_WITH_HEX.search(head.decode(_encoding(head), "replace")):
         kind = "neither a capture (pcap, pcapng) nor hexadecimal text" if head else "empty"
         raise PcapError(f"the file is {kind}")
     return _Reader(is_whole).read(_read_lines(file, _encoding(head)))
@@ -106,22 +108,22 @@ class _Dump:
     """A packet, as far as the lines of its dump were read."""
 
     def __init__(self, offset: str) -> None:
-        self._first = offset
-        self._octets = bytearray()
+        self._first_offset = offset
+        self._data = bytearray()
         self._is_swapped = False
 
     @property
     def is_full(self) -> bool:
-        return len(self._octets) >= MAX_LINE
+        return len(self._data) >= MAX_LINE
 
     def continues_at(self, offset: str) -> bool:
         """Return whether the next line has this offset, which is hexadecimal or, from od, octal."""
-        return len(self._octets) in self._distances(offset)
+        return len(self._data) in self._distances(offset)
 
     def _distances(self, offset: str) -> set[int]:
-        may_be_octal = len(offset) == 7 and re.fullmatch("[0-7]+", offset + self._first)
+        may_be_octal = len(offset) == 7 and re.fullmatch("[0-7]+", offset + self._first_offset)
         bases = (16, 8) if may_be_octal else (16,)
-        return {int(offset, base) - int(self._first, base) for base in bases}
+        return {int(offset, base) - int(self._first_offset, base) for base in bases}
 
     def add(self, offset: str, columns: str) -> None:
         """Add the bytes of a line.  The columns after them show the same bytes as characters."""
@@ -140,21 +142,21 @@ class _Dump:
             count -= 1
         if count <= 1:
             count = len(groups)
-        self._octets += bytes.fromhex("".join(groups[:count]))
+        self._data += bytes.fromhex("".join(groups[:count]))
         # hexdump and od -x print words, in the order of the processor.
         self._is_swapped = len(offset) == 7 and bool(groups) and len(groups[0]) == 4
 
     def end(self, offset: str = "") -> bytes:
         """Return the whole packet.  `offset`: that of its end, if the dump has it on a line of its own."""
-        octets = self._octets
+        data = self._data
         if self._is_swapped:
-            octets[::2], octets[1::2] = octets[1::2], octets[::2]
-        if offset and len(octets) - 1 in self._distances(offset):
-            octets.pop()  # hexdump fills the last word
-        return bytes(octets)
+            data[::2], data[1::2] = data[1::2], data[::2]
+        if offset and len(data) - 1 in self._distances(offset):
+            data.pop()  # hexdump fills the last word
+        return bytes(data)
 
 
-def _shows(text: str, octets: bytes) -> bool:
+def _shows(text: str, data: bytes) -> bool:
     """Return whether a text is empty or shows these bytes as characters."""
     text = text.strip()
     if text.startswith("|") and text.endswith("|"):
@@ -163,14 +165,14 @@ def _shows(text: str, octets: bytes) -> bool:
     if not text:
         return True
     # A dump shows a space as a dot, or as a space, which the text has lost above.
-    return _matches(text, octets.replace(b" ", b".")) or _matches(text, octets.replace(b" ", b""))
+    return _matches(text, data.replace(b" ", b".")) or _matches(text, data.replace(b" ", b""))
 
 
-def _matches(text: str, octets: bytes) -> bool:
+def _matches(text: str, data: bytes) -> bool:
     """Return whether a text has one character for each byte, and the right one for each printable byte."""
-    if len(text) != len(octets):
+    if len(text) != len(data):
         return False
-    return all(shown == chr(octet) for shown, octet in zip(text, octets, strict=True) if 0x20 < octet < 0x7F)
+    return all(shown == chr(byte) for shown, byte in zip(text, data, strict=True) if 0x20 < byte < 0x7F)
 
 
 class _Reader:
@@ -197,8 +199,8 @@ class _Reader:
                 yield from self._read_dump(match[1], text[match.end() :])
             elif "\\x" in text or (_SOURCE.search(text) and ("," in text or self._source)):
                 yield from self._read_source(text)
-            elif (octets := parse_digits(text)) is not None:
-                yield from self._read_digits(octets)
+            elif (data := parse_digits(text)) is not None:
+                yield from self._read_digits(data)
             else:
                 yield from self._end()
                 self._non_hex_lines += 1
@@ -247,19 +249,19 @@ class _Reader:
         if not text.endswith((",", "\\")):
             yield from self._end()
 
-    def _read_digits(self, octets: bytes) -> Iterator[bytes | str]:
+    def _read_digits(self, data: bytes) -> Iterator[bytes | str]:
         if self._lines:
             width = len(self._lines[0])
             # The lines of one packet have the same width, and only the last may be shorter.
-            if len(self._lines[-1]) < width or len(octets) > width or len(self._lines) == MAX_LINES:
+            if len(self._lines[-1]) < width or len(data) > width or len(self._lines) == MAX_LINES:
                 yield from self._end()
         if self._dump is not None or self._source:
             yield from self._end()
         yield from self._errors()
-        if not self._lines and len(octets) != _XXD_PLAIN and self._is_whole(octets):
-            yield octets  # at once, because the next line may come much later
+        if not self._lines and len(data) != _XXD_PLAIN and self._is_whole(data):
+            yield data  # at once, because the next line may come much later
         else:
-            self._lines.append(octets)
+            self._lines.append(data)
 
     def _end(self) -> Iterator[bytes | str]:
         """Yield the packet that ends here, if there is one."""

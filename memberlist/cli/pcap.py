@@ -108,9 +108,9 @@ def find_datagram(packet: bytes, protocol: int) -> Datagram | None:
         version = ip[0] >> 4 if len(ip) >= 20 else 0
         length = int.from_bytes(ip[2:4], "big") if version == 4 else 40 + int.from_bytes(ip[4:6], "big")
         if version in (4, 6) and 0 <= len(ip) - length <= _LONGEST_PADDING:
-            found = _datagram(0, packet, link, protocol)
-            if found is not None and not found.problem:
-                return found
+            datagram = _datagram(0, packet, link, protocol)
+            if datagram is not None and not datagram.problem:
+                return datagram
     return None
 
 
@@ -162,12 +162,12 @@ def _pcapng_frames(file: BinaryIO) -> Iterator[tuple[float, bytes, int]]:
         if size < 4:
             raise PcapError("a block is too short")
         block = _exactly(file, size)[:-4]
-        number = struct.unpack(order + "I", kind)[0]
+        block_type = struct.unpack(order + "I", kind)[0]
         try:
-            if number == _INTERFACE:
+            if block_type == _INTERFACE:
                 interfaces.append((struct.unpack_from(order + "H", block)[0], _read_unit(block[8:], order)))
-            elif number in (_PACKET, _OLD_PACKET, _SIMPLE_PACKET):
-                yield _read_packet(number, block, order, interfaces)
+            elif block_type in (_PACKET, _OLD_PACKET, _SIMPLE_PACKET):
+                yield _read_packet(block_type, block, order, interfaces)
         except (struct.error, IndexError):
             raise PcapError("a block is not valid") from None
         kind = file.read(4)
@@ -176,14 +176,14 @@ def _pcapng_frames(file: BinaryIO) -> Iterator[tuple[float, bytes, int]]:
 
 
 def _read_packet(
-    number: int, block: bytes, order: str, interfaces: list[tuple[int, float]]
+    block_type: int, block: bytes, order: str, interfaces: list[tuple[int, float]]
 ) -> tuple[float, bytes, int]:
-    if number == _SIMPLE_PACKET:  # the first interface, and no time
+    if block_type == _SIMPLE_PACKET:  # the first interface, and no time
         link, time = interfaces[0][0], 0.0
         start, size = 4, min(len(block) - 4, struct.unpack_from(order + "I", block)[0])
     else:
         interface, high, low, size = struct.unpack_from(
-            order + ("4I" if number == _PACKET else "H2x3I"), block
+            order + ("4I" if block_type == _PACKET else "H2x3I"), block
         )
         link, unit = interfaces[interface]
         start, time = 20, (high << 32 | low) * unit
@@ -249,13 +249,13 @@ def _ipv6(time: float, packet: bytes, wanted: int) -> Datagram | None:
         return None
     (length,) = struct.unpack_from("!H", packet, 4)
     length = length or len(packet) - 40  # as with IPv4, segmentation offload can leave it at 0
-    following, at = packet[6], 40
+    next_header, at = packet[6], 40
     ends = f"[{ipaddress.IPv6Address(packet[8:24])}]", f"[{ipaddress.IPv6Address(packet[24:40])}]"
-    while following in _IPV6_OPTIONS and at + 2 <= len(packet):
-        following, at = packet[at], at + 8 * (packet[at + 1] + 1)
-    if following == _IPV6_FRAGMENT:
+    while next_header in _IPV6_OPTIONS and at + 2 <= len(packet):
+        next_header, at = packet[at], at + 8 * (packet[at + 1] + 1)
+    if next_header == _IPV6_FRAGMENT:
         return Datagram(time, ends[0], 0, ends[1], 0, b"", "a fragment of an IP packet")
-    if following != wanted:
+    if next_header != wanted:
         return None
     return _transport(time, *ends, packet[at : 40 + length], 40 + length - at, wanted)
 

@@ -131,5 +131,5 @@ def _ipv4_addresses(probe: socket.socket) -> Iterator[tuple[bytes, str]]:
 
 def _ipv6_addresses() -> Iterator[tuple[bytes, str]]:
     for line in Path("/proc/net/if_inet6").read_text("ascii").splitlines():
-        octets, *_, name = line.split()
-        yield name.encode(), str(ipaddress.ip_address(bytes.fromhex(octets)))
+        hex_digits, *_, name = line.split()
+        yield name.encode(), str(ipaddress.ip_address(bytes.fromhex(hex_digits)))

@@ -2,7 +2,8 @@
 
 `HostMonitor` decides when to ping, and which host is silent.  This module does the I/O with raw sockets, in a
 thread of its own, and wakes up the event loop only when the state of a host changes.  The thread takes a
-third of the CPU time that a task of the event loop would take.
+third of the CPU time that a task of the event loop would take.  While all hosts reply, it runs a shorter loop
+that bypasses the monitor.
 """
 
 from __future__ import annotations
@@ -268,10 +269,10 @@ class HostPings:
 
     def _open(self, addresses: Collection[str], hosts: dict[int, _PingSocket], readable: select.poll) -> None:
         """Open sockets for the hosts with these addresses, and close all others."""
-        for number, host in tuple(hosts.items()):
+        for fd, host in tuple(hosts.items()):
             if host.address not in addresses:
-                readable.unregister(number)
-                hosts.pop(number).socket.close()
+                readable.unregister(fd)
+                hosts.pop(fd).socket.close()
         for address in set(addresses) - {host.address for host in hosts.values()}:
             with suppress(OSError):  # IPv6 is disabled
                 host = _PingSocket(address, self._local)
@@ -282,15 +283,15 @@ class HostPings:
         self, ready: list[tuple[int, int]], wakeup: int, hosts: dict[int, _PingSocket], monitor: HostMonitor
     ) -> None:
         """Read one packet from each descriptor that is ready."""
-        for number, _event in ready:
-            if number == wakeup:
-                os.eventfd_read(number)
+        for fd, _event in ready:
+            if fd == wakeup:
+                os.eventfd_read(fd)
                 continue
-            has_replied = hosts[number].read()
+            has_replied = hosts[fd].read()
             if has_replied is True:
-                self._forward(monitor.reply_received(hosts[number].address))
+                self._forward(monitor.reply_received(hosts[fd].address))
             elif has_replied is False:
-                self._forward(monitor.port_unreachable_received(hosts[number].address))
+                self._forward(monitor.port_unreachable_received(hosts[fd].address))
 
     def _now(self) -> float:
         """Return the time on the event loop's clock."""

@@ -45,6 +45,5 @@ async def in_own_task(context: AbstractAsyncContextManager[T]) -> AsyncIterator[
         has_failed = holder.done() and entered.done()
         ended.set()
         if has_failed:  # `report` has cancelled the opener; `await holder` raises the real error instead
-            # Undo the cancellation of `report`, because `await holder` raises the real error instead.
             opener.uncancel()
         await holder

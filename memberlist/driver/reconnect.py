@@ -1,8 +1,8 @@
 """Joins the configured addresses (seeds) again whenever no member has them, for example after a partition.
 
-After a partition, each side has declared the other one dead.  SWIM itself would not join them again.
-
-To *dial* is to connect to a seed and try to join it.
+After a partition, each side has declared the other one dead, and SWIM itself would not join them again.  So
+each member's `Reconnector` *dials* the seeds that are missing from its member list: it connects and tries to
+join.
 """
 
 from __future__ import annotations

@@ -180,10 +180,10 @@ async def exchange(
         await exchange(to, Ping(0, ""), wire, timeout=timeout, connect_timeout=connect_timeout)
     form = wire.peer_forms.last(to)
     reply = await _exchange(to, message, wire, form, timeout, connect_timeout, expects_reply=expects_reply)
-    if has_several_forms and isinstance(reply, Error) and (other := wire.peer_forms.last(to)) != form:
+    if has_several_forms and isinstance(reply, Error) and (peer_form := wire.peer_forms.last(to)) != form:
         # The member has refused the message in its own form of the key.
         reply = await _exchange(
-            to, message, wire, other, timeout, connect_timeout, expects_reply=expects_reply
+            to, message, wire, peer_form, timeout, connect_timeout, expects_reply=expects_reply
         )
     return reply
 

@@ -1,17 +1,17 @@
 """Recovers from a forged message that gives the local member an incarnation which it cannot exceed.
 
-In SWIM, a member refutes a suspect or dead message with a higher incarnation number.  So one forged message
-with the highest number would make it dead for ever.  This library ignores such a message, but its earlier
-versions and hashicorp/memberlist accept it.  They then ignore all lower incarnations, with one exception: a
-member that has left may return with another address and any incarnation.  So the local member
+An *incarnation* is the version number of a member's state.  A member refutes a suspect or dead message with a
+higher one.  So one forged message with the highest number would make it dead for ever.  This library ignores
+such a message, but its earlier versions and hashicorp/memberlist accept it.  They then ignore all lower
+incarnations, with one exception: a member that has left may return with another address and any incarnation.
+So the local member
 
 1. leaves with the forged incarnation, and waits until its peers no longer gossip this message,
 2. returns with another port and a low incarnation,
 3. leaves with this low incarnation,
 4. returns with its own port and the next incarnation.
 
-Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore
-them.
+Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore them.
 """
 
 from __future__ import annotations

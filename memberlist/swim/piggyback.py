@@ -33,7 +33,7 @@ class Piggyback:
         self._config, self._table, self._delegate = config, table, delegate
         self.queue = Broadcasts()
         label = config.label.encode("utf-8", "surrogateescape")
-        self._label_octets = 2 + len(label) if label else 0
+        self._label_size = 2 + len(label) if label else 0
         """Bytes of the label, the cluster's name in front of each packet, with its type and length."""
 
     @property
@@ -73,7 +73,7 @@ class Piggyback:
         encrypting = config.keyring is not None and len(config.keyring) and config.verify_outgoing
         # Protocol version 1 uses the older format of encryption, version 0.
         version = 0 if config.protocol_version == 1 else 1
-        return self._label_octets + (OVERHEAD[version] if encrypting else 0)
+        return self._label_size + (OVERHEAD[version] if encrypting else 0)
 
     def _take(self, room: int) -> list[bytes]:
         """Return broadcasts that fit into `room` bytes: first the protocol's, then the application's."""

@@ -1,4 +1,8 @@
-"""One suspicion: how long a suspect may refute before it is declared dead (Lifeguard, section V)."""
+"""The timer of one suspicion, which `MemberTable` starts for a silent member (Lifeguard, section V).
+
+The suspect is declared dead unless it *refutes* the suspicion in time, by announcing that it is alive.  In a
+LAN cluster of ten, it gets 24 s if only one member suspects it, and 4 s once two others have confirmed that.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +15,10 @@ MAX_NOTICES: Final = 2
 
 
 class Suspicion:
-    """The time that one suspect has to refute.  It is declared dead at `due_at`.
+    """The time that one suspect has left.  It is declared dead at `due_at`.
 
-    Each other member that confirms the suspicion shortens the time, from `longest` down to `shortest`
-    seconds. The suspect itself may not know that it is suspected.  So it gets a message `notice` seconds
-    before the end.
+    The suspect itself may not know that it is suspected.  So it gets a message `notice` seconds before the
+    end.
     """
 
     __slots__ = (

@@ -21,11 +21,11 @@ def incompatible(claims: Iterable[Claim]) -> str | None:
     alive = [vsn for _, state, vsn in claims if state == State.ALIVE and len(vsn) >= 6]
     # `vsn` has the lowest, highest and current version: from byte 0 for the protocol, from byte 3 for the
     # application.
-    for what, at in (("protocol", 0), ("delegate", 3)):
-        low = max((vsn[at] for vsn in alive), default=0)
-        high = min((vsn[at + 1] for vsn in alive), default=255)
+    for layer, offset in (("protocol", 0), ("delegate", 3)):
+        low = max((vsn[offset] for vsn in alive), default=0)
+        high = min((vsn[offset + 1] for vsn in alive), default=255)
         for name, _, vsn in claims:
-            current = vsn[at + 2] if len(vsn) >= 6 else 0
+            current = vsn[offset + 2] if len(vsn) >= 6 else 0
             if not low <= current <= high:
-                return f"{name} speaks {what} version {current}, the cluster needs {low} to {high}"
+                return f"{name} speaks {layer} version {current}, the cluster needs {low} to {high}"
     return None

@@ -1,8 +1,9 @@
 """Assigns watchers, the few members that ping a member for the fast failure detector.
 
-It uses rendezvous hashing, so all members compute the same result.  For each member, all other members are
-ranked by a hash of both names.  The first reachable ones, three by default, are its watchers.  If a member
-joins or leaves, only few assignments change.
+It uses rendezvous hashing, so all members compute the same result without messages.  To find the watchers of
+node-1, each other member is ranked by a hash of "node-1" and its own name.  The first reachable ones, three
+by default, are the watchers.  If one of them leaves, the fourth takes its place, and no other assignment
+changes.
 """
 
 from __future__ import annotations

@@ -373,7 +373,7 @@ class FailureDetector:
 
     def _send_due_pings(self, now: float) -> list[Effect]:
         """Send the pings that are due.  If a regular one is due, also send those that will be due soon."""
-        coalescing = COALESCING if any(each.ping_at <= now for each in self._watched.values()) else 0
+        coalescing = COALESCING if any(watched.ping_at <= now for watched in self._watched.values()) else 0
         effects: list[Effect] = []
         for watched in self._watched.values():
             interval = watched.ping_interval
@@ -639,8 +639,8 @@ class FailureDetector:
     def _monitor_hosts(self) -> list[Effect]:
         """Ping the hosts of the watched members, if the configuration allows it."""
         # If several members share a host, the one with the shortest time comes last, and counts.
-        longest_first = sorted(self._watched.values(), key=lambda each: -each.timing.failover_time)
-        hosts = {each.member.to[0]: each.timing.host for each in longest_first}
+        longest_first = sorted(self._watched.values(), key=lambda watched: -watched.timing.failover_time)
+        hosts = {watched.member.to[0]: watched.timing.host for watched in longest_first}
         if hosts == self._hosts or not self._config.ping_hosts:
             return []
         self._hosts = hosts

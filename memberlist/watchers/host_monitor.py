@@ -1,13 +1,12 @@
 """Decides when to ping the hosts of watched members (ICMP echo), and reports which hosts have fallen silent.
 
 A host's kernel replies even while the member's process is busy or stopped.  So a host that is silent for a
-short time has probably failed, and the fast failure detector can decide sooner.  This module does no I/O:
-`driver/host_pings.py` sends the pings.
+short time has probably failed, and the fast failure detector can decide sooner.  A member is *watched* if the
+local member is one of the few that ping it often.  This module does no I/O: `driver/host_pings.py` sends the
+pings.
 
-Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*, in which the host
-has replied to all pings.
-
-A member is *watched* if the local member is one of the few that ping it often.
+Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*: it must have
+replied to all pings for 0.5 s, and for twice as long after each silence.
 """
 
 from __future__ import annotations

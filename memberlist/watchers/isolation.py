@@ -1,14 +1,12 @@
 """Notices that the local member itself is cut off, so that its fast failure detector accuses no healthy peer.
 
-When a watched member falls silent, the detector also pings a few other members: a *network test*. If no
-packet arrives at all, the local member is *isolated*, and its peers are *lost*: unreachable, although nobody
-has voted against them.
+For example, the cable of node-1 is pulled.  Its detector pings a few *watched* members often, once in each
+*watch interval*, and finds node-2 silent.  Before it *votes* against node-2, by telling all members of a
+failure, it pings some other members: a *network test*.  No packet arrives at all.  So node-1 is *isolated*,
+and counts all its peers as *lost*: unreachable, although nobody has voted against them.
 
-The packet that ends the isolation shows only that its sender is reachable.  Other peers may be behind a
+When the cable is back, the first packet shows only that its sender is reachable.  Other peers may be behind a
 partition.  So each lost member is pinged until it replies.
-
-A *watched* member is one of the few that this member pings often, once in each *watch interval*.  A *vote* is
-this member's message to all that a watched member has failed.
 """
 
 from __future__ import annotations

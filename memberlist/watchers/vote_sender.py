@@ -71,17 +71,19 @@ class VoteSender:
 
     def send_to_all(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Send the vote to all members, and schedule its repetition."""
-        interval, number = self._config.watch_interval, state.votes_sent
-        later = REPEAT_INTERVAL
+        interval, rounds_sent = self._config.watch_interval, state.votes_sent
+        later_interval = REPEAT_INTERVAL
         if member.unreachable:  # the votes have sufficed, and SWIM needs longer in a larger cluster
-            later *= max(1, len(self._table.members) / MAX_REPEATED)
-        state.vote_at = now + (REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else later)
+            later_interval *= max(1, len(self._table.members) / MAX_REPEATED)
+        state.vote_at = now + (
+            REPEAT_AFTER[rounds_sent] * interval if rounds_sent < len(REPEAT_AFTER) else later_interval
+        )
         state.votes_sent += 1
         if member.gone:
             return []
         self._votes.add(self.vote(member), now)
         # Only the first round also carries the votes of the other watchers.
-        return self._send(member, self._find_receivers(member), now, alone=number > 0)
+        return self._send(member, self._find_receivers(member), now, alone=rounds_sent > 0)
 
     def _find_receivers(self, suspect: MemberEntry) -> list[MemberEntry]:
         return [other for other in self._table.others() if not other.gone and other is not suspect]

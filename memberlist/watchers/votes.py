@@ -1,7 +1,8 @@
 """Counts the votes of the fast failure detector, and decides which members are unreachable.
 
 A few members, its watchers, ping each member.  A *vote* is a SWIM suspect message from one of them.  A member
-is unreachable if at least half of its watchers vote against it.  Every member counts the votes for itself.
+is unreachable if at least half of its watchers vote against it, usually two of three.  So one broken link
+makes no member unreachable.  Every member counts the votes for itself.
 """
 
 from __future__ import annotations
@@ -117,7 +118,9 @@ class WatcherVotes:
     def _is_suspected(self, name: str, now: float) -> bool:
         """Return True if at least one of the member's watchers suspects it."""
         votes = self._current_votes(name, now)
-        return bool(votes) and any(name in votes for name in self._assignment.watchers(name, self._table))
+        return bool(votes) and any(
+            watcher in votes for watcher in self._assignment.watchers(name, self._table)
+        )
 
     def _current_votes(self, name: str, now: float) -> dict[str, tuple[int, float]]:
         """Return the votes against a member that still count.  Remove votes that are refuted or too old."""

@@ -99,14 +99,14 @@ def measure(data: bytes | bytearray, start: int = 0) -> int | None:
     # `pending` counts the items that are still to be skipped.  The first byte of an item gives its type:
     # below 0x80 and from 0xE0 a small integer, 0x8_ a short map, 0x9_ a short array, and 0xA0 to 0xBF a short
     # text, each with its length in the low bits.
-    at, pending, seen = start, 1, 0
+    at, pending, skipped = start, 1, 0
     while pending:
         if at >= len(data):
             return None
         head = data[at]
         at += 1
         pending -= 1
-        seen += 1
+        skipped += 1
         if head < 0x80 or head >= 0xE0:
             continue
         if head < 0x90:
@@ -118,16 +118,16 @@ def measure(data: bytes | bytearray, start: int = 0) -> int | None:
         elif head == 0xC1:
             raise DecodeError("bad MessagePack: byte c1")
         else:
-            length_size, beside, items = _SIZES[head]
+            length_size, fixed_size, items_per_count = _SIZES[head]
             count = int.from_bytes(data[at : at + length_size], "big")
             if len(data) < at + length_size:
                 return None
-            at += length_size + beside
-            if items:
-                pending += items * count
+            at += length_size + fixed_size
+            if items_per_count:
+                pending += items_per_count * count
             else:
                 at += count
-        if pending + seen > MAX_ELEMENTS:
+        if pending + skipped > MAX_ELEMENTS:
             raise DecodeError(f"an object of more than {MAX_ELEMENTS} items")
     return at if at <= len(data) else None
 
@@ -192,7 +192,7 @@ def _decode_bool(value: object) -> bool:
     raise DecodeError("not a bool")
 
 
-def _decode_octets(value: object) -> bytes | None:
+def _decode_bytes(value: object) -> bytes | None:
     if value is None or type(value) is bytes:
         return value
     if type(value) is list:
@@ -208,11 +208,11 @@ def _encode_text(value: str) -> bytes:
 
 
 def _decode_text(value: object) -> str:
-    octets = value if type(value) is bytes else _decode_octets(value)
-    return octets.decode("utf-8", "surrogateescape") if octets else ""
+    data = value if type(value) is bytes else _decode_bytes(value)
+    return data.decode("utf-8", "surrogateescape") if data else ""
 
 
-def _octets(is_valid: Callable[[int], bool], rule: str, *, has_nil: bool = False) -> FieldCodec:
+def _bytes_codec(is_valid: Callable[[int], bool], rule: str, *, has_nil: bool = False) -> FieldCodec:
     """Return the codec of bytes.  Their length is checked unless it is 0; `rule` is the error text.
 
     With `has_nil`, None is a value of its own.  Otherwise, empty bytes are sent as nil.
@@ -224,16 +224,16 @@ def _octets(is_valid: Callable[[int], bool], rule: str, *, has_nil: bool = False
         return pack(value if value or has_nil else None)
 
     def decode(value: object) -> bytes | None:
-        octets = _decode_octets(value)
-        if octets and not is_valid(len(octets)):
-            raise DecodeError(f"{len(octets)} bytes; {rule}")
-        return octets if octets or has_nil else b""
+        data = _decode_bytes(value)
+        if data and not is_valid(len(data)):
+            raise DecodeError(f"{len(data)} bytes; {rule}")
+        return data if data or has_nil else b""
 
     return FieldCodec(encode, decode, nil_when_empty=not has_nil)
 
 
 # hashicorp/memberlist crashes on one to five bytes, and ignores all after the sixth.
-_VERSIONS: Final = _octets(lambda length: length >= 6, "versions are six")
+_VERSIONS: Final = _bytes_codec(lambda length: length >= 6, "versions are six")
 
 # The types of the fields in `messages`.
 U8: TypeAlias = Annotated[int, _integer(0, MAX_U8, pack)]
@@ -241,10 +241,13 @@ U16: TypeAlias = Annotated[int, _integer(0, MAX_U16, pack)]
 U32: TypeAlias = Annotated[int, _integer(0, MAX_U32, pack)]
 Bool: TypeAlias = Annotated[bool, FieldCodec(pack, _decode_bool)]
 Text: TypeAlias = Annotated[str, FieldCodec(_encode_text, _decode_text)]
-Octets: TypeAlias = Annotated[bytes | None, FieldCodec(pack, _decode_octets)]
-IpAddress: TypeAlias = Annotated[bytes, _octets(lambda length: length in (4, 16), "an address has 4 or 16")]
+Octets: TypeAlias = Annotated[bytes | None, FieldCodec(pack, _decode_bytes)]
+IpAddress: TypeAlias = Annotated[
+    bytes, _bytes_codec(lambda length: length in (4, 16), "an address has 4 or 16")
+]
 Meta: TypeAlias = Annotated[
-    bytes | None, _octets(lambda length: length <= MAX_META, f"at most {MAX_META} are allowed", has_nil=True)
+    bytes | None,
+    _bytes_codec(lambda length: length <= MAX_META, f"at most {MAX_META} are allowed", has_nil=True),
 ]
 Versions: TypeAlias = Annotated[bytes, _VERSIONS]
 # Missing versions in a push/pull crash Go programs that have a merge delegate.  So they are sent as zeros.

@@ -76,7 +76,7 @@ class MetallbKey(bytes):
 
 def metallb_key(secret: bytes) -> MetallbKey:
     """Return the AES-256 key that MetalLB's speakers derive from their secret, with its other forms."""
-    _check_octets("secret", secret)
+    _check_bytes("secret", secret)
     key = MetallbKey((secret + hashlib.sha256().digest())[:32])
     key.second_form = hashlib.sha256(secret).digest()
     if _GENERATED_SECRET.fullmatch(secret):
@@ -123,7 +123,7 @@ class Keyring:
     @classmethod
     def metallb(cls, secret: bytes) -> Keyring:
         """Return the keyring of a MetalLB cluster with this secret.  An empty secret means no encryption."""
-        _check_octets("secret", secret)
+        _check_bytes("secret", secret)
         return cls([metallb_key(secret)]) if secret else cls()
 
     def __repr__(self) -> str:
@@ -151,7 +151,7 @@ class Keyring:
 
     def add(self, key: bytes) -> None:
         """Add a key for decryption.  The first key of an empty ring becomes the primary key."""
-        _check_octets("keyring", key)
+        _check_bytes("keyring", key)
         if len(key) not in KEY_SIZES:
             raise ConfigError(f"keyring: a key has {len(key)} bytes; it must have 16, 24 or 32")
         if key not in self._ciphers:
@@ -173,7 +173,7 @@ class Keyring:
 
     def use(self, key: bytes) -> None:
         """Make a key of the ring the primary key.  Raises ConfigError if the ring does not contain it."""
-        _check_octets("keyring", key)
+        _check_bytes("keyring", key)
         if key not in self._ciphers:
             raise ConfigError("keyring: the key to use is not in the ring")
         first = {own: ciphers for own, ciphers in self._ciphers.items() if own == key}
@@ -181,7 +181,7 @@ class Keyring:
 
     def remove(self, key: bytes) -> None:
         """Remove a key if the ring contains it.  Raises ConfigError for the primary key."""
-        _check_octets("keyring", key)
+        _check_bytes("keyring", key)
         if key == self.primary:
             raise ConfigError("keyring: the primary key cannot be removed; use another first")
         self._ciphers = self._without(key)
@@ -255,7 +255,7 @@ class Keyring:
         return False
 
 
-def _check_octets(name: str, value: object) -> None:
+def _check_bytes(name: str, value: object) -> None:
     """Refuse a text.  The error does not contain it, because it may be a secret."""
     if not isinstance(value, bytes):
         raise ConfigError(

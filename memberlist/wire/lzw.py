@@ -21,7 +21,7 @@ _END: Final = 257
 _MIN_WIDTH: Final = 9
 _MAX_WIDTH: Final = 12
 _LAST_CODE: Final = (1 << _MAX_WIDTH) - 1
-_LITERALS: Final = tuple(bytes((octet,)) for octet in range(256))
+_LITERALS: Final = tuple(bytes((byte,)) for byte in range(256))
 _STEP: Final = 4096
 """Bytes that are read in one step."""
 
@@ -57,14 +57,14 @@ def _codes(data: bytes) -> Steps[list[int]]:
         for start in range(1, len(data), _STEP):
             if start > 1:
                 yield True
-            for octet in data[start : start + _STEP]:
-                extended = code << 8 | octet
-                known = find(extended)
-                if known is not None:
-                    code = known
+            for byte in data[start : start + _STEP]:
+                extended = code << 8 | byte
+                longer_code = find(extended)
+                if longer_code is not None:
+                    code = longer_code
                     continue
                 emit(code)
-                code = octet
+                code = byte
                 highest += 1
                 if highest == _LAST_CODE:
                     emit(_CLEAR)
@@ -101,15 +101,15 @@ def _pack(codes: list[int]) -> Steps[bytes]:
     pending = pending_bits = 0
     for start, stop, width in _runs(len(codes)):
         whole = stop - (stop - start) % 8
-        octets, mask = width, (1 << 8 * width) - 1
+        group_size, mask = width, (1 << 8 * width) - 1
         for at in range(start, whole, 8):  # eight codes of `width` bits fill exactly `width` bytes
             a, b, c, d, e, f, g, h = codes[at : at + 8]
             eight = h << width | g
             eight = (eight << width | f) << width | e
             eight = ((eight << width | d) << width | c) << width | b
             pending |= (eight << width | a) << pending_bits
-            output += (pending & mask).to_bytes(octets, "little")
-            pending >>= 8 * octets
+            output += (pending & mask).to_bytes(group_size, "little")
+            pending >>= 8 * group_size
         for code in codes[whole:stop]:
             pending |= code << pending_bits
             pending_bits += width
@@ -144,8 +144,8 @@ def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:  # noqa: C901 
     for start in range(0, len(data), _STEP):
         if start:
             yield True
-        for octet in data[start : start + _STEP]:
-            bits |= octet << bit_count
+        for byte in data[start : start + _STEP]:
+            bits |= byte << bit_count
             bit_count += 8
             if bit_count < width:
                 continue

@@ -82,12 +82,12 @@ class Wire:
     label_octets: bytes = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
-        octets = self.label.encode("utf-8", "surrogateescape")
-        if len(octets) > MAX_LABEL:
-            raise ConfigError(f"label: {len(octets)} bytes; at most {MAX_LABEL} are allowed")
+        label_bytes = self.label.encode("utf-8", "surrogateescape")
+        if len(label_bytes) > MAX_LABEL:
+            raise ConfigError(f"label: {len(label_bytes)} bytes; at most {MAX_LABEL} are allowed")
         if self.encryption_version not in (0, 1):
             raise ConfigError(f"encryption_version: {self.encryption_version}; it must be 0 or 1")
-        object.__setattr__(self, "label_octets", octets)
+        object.__setattr__(self, "label_octets", label_bytes)
 
     @property
     def encrypting(self) -> bool:
@@ -101,8 +101,8 @@ class Wire:
 
     @property
     def label_header(self) -> bytes:
-        octets = self.label_octets
-        return b"%c%c%b" % (MessageType.LABEL, len(octets), octets) if octets else b""
+        label_bytes = self.label_octets
+        return b"%c%c%b" % (MessageType.LABEL, len(label_bytes), label_bytes) if label_bytes else b""
 
     def choose_forms(self, to: Address, now: float) -> Sequence[int]:
         """Return the forms of the key in which to send a packet to this address.  See `PeerForms`.
@@ -185,7 +185,7 @@ class Wire:
 class OpenedPacket:
     """The messages of a datagram, its layers, and the errors in it."""
 
-    __slots__ = ("_commands", "_inflated", "form", "layers", "messages", "problems")
+    __slots__ = ("_message_count", "_inflated", "form", "layers", "messages", "problems")
 
     def __init__(self) -> None:
         self.messages: list[PacketMessage] = []
@@ -195,7 +195,7 @@ class OpenedPacket:
         """The reason for each message that was left out."""
         self.form = -1
         """The form of the key that has encrypted the datagram, -1 if it was not encrypted."""
-        self._commands = 0
+        self._message_count = 0
         """Number of messages so far, layers included."""
         self._inflated = 0
         """Number of decompressed bytes so far."""
@@ -211,8 +211,8 @@ class OpenedPacket:
 
         Raises DecodeError if no message can be decoded.
         """
-        self._commands += 1
-        if self._commands > MAX_COMMANDS:
+        self._message_count += 1
+        if self._message_count > MAX_COMMANDS:
             raise DecodeError(f"more than {MAX_COMMANDS} messages in one packet")
         kind = data[0] if data else -1
         if kind == _COMPOUND:
@@ -234,7 +234,7 @@ class OpenedPacket:
             try:
                 self.take(part, depth)
             except DecodeError as problem:
-                if self._commands > MAX_COMMANDS:
+                if self._message_count > MAX_COMMANDS:
                     raise
                 self.problems.append(str(problem))
 

@@ -31,7 +31,7 @@ class PeerForms:
     """Remembers which form of the gossip key each member uses, to encrypt for it in that form."""
 
     def __init__(self) -> None:
-        self._last: dict[Address, int] = {}
+        self._last_form: dict[Address, int] = {}
         """The form of the last message from each address."""
         self._all_forms_until: dict[Address, float] = {}
         """Addresses that have changed their form, and the time until which they get both."""
@@ -40,10 +40,10 @@ class PeerForms:
 
     def record(self, peer: Address, form: int, now: float) -> None:
         """Remember that a message from this address was encrypted in this form."""
-        last = self._last.get(peer)
-        if last == form or (last is None and len(self._last) >= MAX_PEERS):
+        last = self._last_form.get(peer)
+        if last == form or (last is None and len(self._last_form) >= MAX_PEERS):
             return
-        self._last[peer] = form
+        self._last_form[peer] = form
         if last is not None:
             self._all_forms_until[peer] = now + FORM_CHANGE_GRACE_PERIOD
 
@@ -57,19 +57,19 @@ class PeerForms:
 
     def forget(self, peer: Address) -> None:
         """Forget the form of this address, because another program may have started there."""
-        self._last.pop(peer, None)
+        self._last_form.pop(peer, None)
         self._all_forms_until.pop(peer, None)
 
     def knows(self, peer: Address) -> bool:
-        return peer in self._last
+        return peer in self._last_form
 
     def last(self, peer: Address) -> int:
         """Return the form of the last message from this address.  Before the first one, return 0."""
-        return self._last.get(peer, 0)
+        return self._last_form.get(peer, 0)
 
     def choose(self, peer: Address, now: float) -> Sequence[int]:
         """Return the forms in which to send a packet to this address."""
-        last = self._last.get(peer)
+        last = self._last_form.get(peer)
         if peer in self._multi_form_members:
             # Such a member needs only one packet: in its own form, unless that is unknown or the weak one.
             return (last,) if last and last != SHORT else FIRST
