@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from ipaddress import IPv6Address
 from itertools import repeat
 from operator import itemgetter
 from typing import Final
@@ -93,8 +94,7 @@ def session_next_hops(
     """
     hops = dict(local)
     own = hops.get(Family.IPV6, b"")
-    # The address is link-local (fe80::/10).
-    if own[:1] == b"\xfe" and len(own) == 16 and own[1] & 0xC0 == 0x80 and not theirs.link_local_next_hop:
+    if len(own) == 16 and IPv6Address(own).is_link_local and not theirs.link_local_next_hop:
         # Peers without the capability expect two addresses: repeat the link-local one.
         hops[Family.IPV6] = own + own
     if six and theirs.extended_next_hop and Family.IPV6 in hops:

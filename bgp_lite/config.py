@@ -124,14 +124,13 @@ class PeerConfig:
         no_name = f"is not the name of an interface, which has 1 to {MAX_DEVICE} characters"
         if self.interface is None:
             yield "peer", _is_ip(self.peer), f"{self.peer!r} is not an IP address"
-            is_link_local = (
-                _is_ip(self.peer) and ipaddress.ip_address(self.peer.partition("%")[0]).is_link_local
-            )
-            scoped = self.device is not None or "%" in self.peer or ":" not in self.peer
-            yield "device", scoped or not is_link_local, f"needed with the link-local peer {self.peer}"
-            router = _is_ip(self.peer) and ipaddress.ip_address(self.peer.partition("%")[0])
-            impossible = router and (router.is_unspecified or router.is_multicast)
-            yield "peer", not impossible, f"{self.peer} cannot be the address of a router"
+            if _is_ip(self.peer):
+                router = ipaddress.ip_address(self.peer.partition("%")[0])
+                needs_device = router.version == 6 and router.is_link_local and "%" not in self.peer
+                lacks_device = needs_device and self.device is None
+                yield "device", not lacks_device, f"needed with the link-local peer {self.peer}"
+                impossible = router.is_unspecified or router.is_multicast
+                yield "peer", not impossible, f"{self.peer} cannot be the address of a router"
             scope = self.peer.partition("%")[2]
             yield "peer", "%" not in self.peer or _is_interface(scope), f"{scope!r} {no_name}"
         else:

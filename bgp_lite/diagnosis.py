@@ -105,7 +105,7 @@ def describe(notification: Notification) -> str:
     code, subcode, data = notification.code, notification.subcode, notification.data
     names = _NAMES.get(code, ("Unknown Error",))
     subname = names[subcode] if 0 < subcode < len(names) else ""
-    text = f"{names[0]}{subname and '/'}{subname} ({code}/{subcode})"
+    text = f"{names[0]}{'/' if subname else ''}{subname} ({code}/{subcode})"
     match code, subcode:
         # Administrative Shutdown or Reset: a length and a text.
         case 6, 2 | 4 if data:
@@ -173,13 +173,8 @@ def connect_failed(config: PeerConfig, router: str, problem: OSError | None) -> 
             cause, remedy = "there is no interface {scope}", "correct the interface or VRF"
     # Remove the address that trio puts in front of the kernel's text, because `where` has it already.
     what = f"cannot connect to {where}: {reason.rpartition('): ')[2]}"
-    is_here = problem.errno in (
-        errno.ECONNREFUSED,
-        errno.EHOSTUNREACH,
-        errno.ENETUNREACH,
-        errno.EADDRNOTAVAIL,
-    )
     is_guess = problem.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
+    is_here = is_guess or problem.errno in (errno.ENETUNREACH, errno.EADDRNOTAVAIL)
     return _explain(
         what, cause, remedy, is_here=is_here, is_guess=is_guess, source=config.source, scope=config.scope
     )

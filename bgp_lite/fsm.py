@@ -59,35 +59,36 @@ UNEXPECTED_SUBCODE: Final = {State.OPEN_SENT: 1, State.OPEN_CONFIRM: 2, State.ES
 
 Row = dict[Event, tuple[Action, State]]
 
-_S, _A, _E = State, Action, Event
 _CONNECTED: Final[Row] = {
-    **dict.fromkeys((_E.OPEN, _E.KEEPALIVE, _E.UPDATE, _E.REFRESH), (_A.UNEXPECTED, _S.ACTIVE)),
-    _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
-    _E.STOP: (_A.NOTIFY, _S.IDLE),
-    _E.FAILED: (_A.CLOSE, _S.ACTIVE),
-    _E.NOTIFICATION: (_A.CLOSE, _S.ACTIVE),
-    _E.HOLD_EXPIRED: (_A.NOTIFY, _S.ACTIVE),
-    _E.BROKEN: (_A.NOTIFY, _S.ACTIVE),
+    **dict.fromkeys(
+        (Event.OPEN, Event.KEEPALIVE, Event.UPDATE, Event.REFRESH), (Action.UNEXPECTED, State.ACTIVE)
+    ),
+    Event.ACCEPTED: (Action.CONFIRM, State.OPEN_CONFIRM),
+    Event.STOP: (Action.NOTIFY, State.IDLE),
+    Event.FAILED: (Action.CLOSE, State.ACTIVE),
+    Event.NOTIFICATION: (Action.CLOSE, State.ACTIVE),
+    Event.HOLD_EXPIRED: (Action.NOTIFY, State.ACTIVE),
+    Event.BROKEN: (Action.NOTIFY, State.ACTIVE),
 }
 """The transitions of all states with a connection.  Each state overrides the messages that it expects."""
 
 TRANSITIONS: Final[dict[State, Row]] = {
-    _S.IDLE: {_E.START: (_A.CONNECT, _S.CONNECT)},
-    _S.CONNECT: {
-        _E.STOP: (_A.CLOSE, _S.IDLE),
-        _E.CONNECTED: (_A.SEND_OPEN, _S.OPEN_SENT),
-        _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
-        _E.FAILED: (_A.CLOSE, _S.ACTIVE),
+    State.IDLE: {Event.START: (Action.CONNECT, State.CONNECT)},
+    State.CONNECT: {
+        Event.STOP: (Action.CLOSE, State.IDLE),
+        Event.CONNECTED: (Action.SEND_OPEN, State.OPEN_SENT),
+        Event.ACCEPTED: (Action.CONFIRM, State.OPEN_CONFIRM),
+        Event.FAILED: (Action.CLOSE, State.ACTIVE),
     },
-    _S.ACTIVE: {
-        _E.STOP: (_A.CLOSE, _S.IDLE),
-        _E.RETRY: (_A.CONNECT, _S.CONNECT),
-        _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
+    State.ACTIVE: {
+        Event.STOP: (Action.CLOSE, State.IDLE),
+        Event.RETRY: (Action.CONNECT, State.CONNECT),
+        Event.ACCEPTED: (Action.CONFIRM, State.OPEN_CONFIRM),
     },
-    _S.OPEN_SENT: {**_CONNECTED, _E.OPEN: (_A.CONFIRM, _S.OPEN_CONFIRM)},
-    _S.OPEN_CONFIRM: {**_CONNECTED, _E.KEEPALIVE: (_A.ESTABLISH, _S.ESTABLISHED)},
-    _S.ESTABLISHED: {
+    State.OPEN_SENT: {**_CONNECTED, Event.OPEN: (Action.CONFIRM, State.OPEN_CONFIRM)},
+    State.OPEN_CONFIRM: {**_CONNECTED, Event.KEEPALIVE: (Action.ESTABLISH, State.ESTABLISHED)},
+    State.ESTABLISHED: {
         **_CONNECTED,
-        **dict.fromkeys((_E.KEEPALIVE, _E.UPDATE, _E.REFRESH), (_A.ALIVE, _S.ESTABLISHED)),
+        **dict.fromkeys((Event.KEEPALIVE, Event.UPDATE, Event.REFRESH), (Action.ALIVE, State.ESTABLISHED)),
     },
 }

@@ -506,7 +506,7 @@ class Session:
 
     def _drop(self, last: bytes, now: float) -> list[Effect]:
         """Close the present connection, if there is one, and reset all values that were negotiated on it."""
-        had_connection = self.state >= State.CONNECT and self.state is not State.ACTIVE
+        had_connection = self.state not in (State.IDLE, State.ACTIVE)
         if self._established_at is not None and now - self._established_at >= (self.hold_time or OPEN_HOLD):
             # The session was stable, so start again with short pauses.
             self._failures, self._trying_since = 0, None
@@ -591,14 +591,14 @@ class Session:
                 restarting=config.restarted and self._first_open,
                 forwarding=config.families,
             )
+        has_ipv6_next_hop = self._over_ipv6 or len(config.next_hops.get(Family.IPV4, b"")) > 4
         capabilities = Capabilities(
             families=config.families,
             asn=config.local_as,
             route_refresh=True,
             enhanced_refresh=True,
             extended_message=True,
-            extended_next_hop=Family.IPV4 in config.families
-            and (self._over_ipv6 or len(config.next_hops.get(Family.IPV4, b"")) > 4),
+            extended_next_hop=Family.IPV4 in config.families and has_ipv6_next_hop,
             graceful_restart=restart,
             hostname=config.hostname,
         )

@@ -63,13 +63,13 @@ class Broadcasts:
         """
         taken: list[int] = []
         used = 0
-        for key in self._order:
+        for _, negated_length, negated_number in self._order:
             if used + overhead >= limit:
                 break
-            # The key has both values negated: `-key[1]` is the message's length, and `-key[2]` its number.
-            if used + overhead - key[1] <= limit:
-                taken.append(-key[2])
-                used += overhead - key[1]
+            size = overhead - negated_length
+            if used + size <= limit:
+                taken.append(-negated_number)
+                used += size
         messages = []
         for number in taken:
             item = self._items[number]
@@ -85,7 +85,8 @@ class Broadcasts:
     def prune(self, keep: int) -> None:
         """Remove messages until `keep` remain.  Those that were sent most often go first."""
         while len(self._order) > keep:
-            self._remove(-self._order[-1][2])
+            _, _, negated_number = self._order[-1]
+            self._remove(-negated_number)
 
     def finished(self) -> list[int]:
         """Return the tokens of all messages that have left the queue since the last call."""

@@ -188,7 +188,8 @@ class Core:
         config = self.config
         rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
         # Without rounds of gossip, broadcasts travel only with the probes.
-        return 1 + rounds * ((config.gossip_nodes and config.gossip_interval) or config.probe_interval)
+        has_gossip = config.gossip_nodes > 0 and config.gossip_interval > 0
+        return 1 + rounds * (config.gossip_interval if has_gossip else config.probe_interval)
 
     def send_user(self, names: Iterable[str], payload: bytes) -> list[Effect]:
         """Send a user message in one datagram to each of these members that is in the table."""

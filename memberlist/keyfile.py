@@ -47,7 +47,7 @@ def possible(path: str | PathLike[str], *, metallb: bool = False) -> list[list[b
         text = "\n".join(text_lines(secret))
         if keys := from_text(text):
             # One key as text.  If the file has the length of a key, its raw bytes are a further reading.
-            return [keys + [secret] * (len(secret) in KEY_SIZES)]
+            return [[*keys, secret] if len(secret) in KEY_SIZES else keys]
         return _several(text) or [readings(secret)]
     except ConfigError as problem:
         raise ConfigError(f"{path}: {problem}") from None

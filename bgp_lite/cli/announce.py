@@ -80,25 +80,11 @@ def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> No
     add("--interface", action="append", default=[], metavar="NAME", help="unnumbered: the router there")
     prefix = "prefix to announce, with its options in the same argument; repeatable; stdin is not read then"
     add("--prefix", action="append", default=[], metavar="'PREFIX [OPTION=VALUE]...'", help=prefix)
-    add(
-        "--check",
-        metavar="CHECK",
-        help="announce only while this succeeds; for routes without check=",
-    )
-    add(
-        "--check-interval",
-        type=float,
-        default=1.0,
-        metavar="S",
-        help="seconds between two checks, 0.1..3600 (1)",
-    )
-    add(
-        "--rise",
-        type=int,
-        default=3,
-        metavar="N",
-        help="successes after which a failed service works again (3)",
-    )
+    add("--check", metavar="CHECK", help="announce only while this succeeds; for routes without check=")
+    interval = "seconds between two checks, 0.1..3600 (1)"
+    add("--check-interval", type=float, default=1.0, metavar="S", help=interval)
+    rise = "successes after which a failed service works again (3)"
+    add("--rise", type=int, default=3, metavar="N", help=rise)
     add("--fall", type=int, default=2, metavar="N", help="failures after which routes are withdrawn (2)")
     disable = "withdraw while this file exists; for routes without disable-file="
     add("--disable-file", default="", metavar="FILE", help=disable)
@@ -353,7 +339,7 @@ async def _read_lines(
     routes: Routes,
     expect_input_within: Callable[[float], None] = lambda _: None,
 ) -> None:
-    """Apply the lines on stdin.  `expect_input_within` gets the seconds in which further routes are expected."""
+    """Apply the lines on stdin.  `expect_input_within` gets the seconds to wait for further routes."""
     rest = ""
     async for data in _read_stdin():
         *lines, rest = LINE_END.split((rest + data).replace("\ufeff", ""))  # `cat` joins files

@@ -10,7 +10,6 @@ import argparse
 import random
 import signal
 import sys
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -43,8 +42,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.minimum_ttl is not None and not arguments.multihop:
         print("bfd: warning: --minimum-ttl has no effect without --multihop", file=sys.stderr)
     try:
-        profile = replace(
-            Profile(),
+        profile = Profile(
             transmit_interval=arguments.transmit / 1000,
             receive_interval=arguments.receive / 1000,
             detect_multiplier=arguments.multiplier,

@@ -51,7 +51,7 @@ class _Stream:
     def add(self, segment: Datagram) -> Iterator[Found]:
         self.time = segment.time
         # The last byte of a message's header is its type.
-        is_open = segment.payload.startswith(MARKER) and segment.payload[HEADER - 1 :][:1] == _OPEN
+        is_open = segment.payload.startswith(MARKER) and segment.payload[HEADER - 1 : HEADER] == _OPEN
         if is_open and segment.sequence != self.opened_at:  # a new connection, perhaps between the same ports
             yield from self.end()
             self.expected = self.opened_at = segment.sequence

@@ -92,12 +92,11 @@ def next_hops(
     other_family.sort(
         key=lambda address: (not address.preferred, address.ip.packed not in used, not address.permanent)
     )
-    # Do not begin to use an IPv6 address that is tentative or expires soon, because traffic to it would be
-    # lost.
-    if other_family and (
-        other_family[0].preferred or other_family[0].ip.version == 4 or other_family[0].ip.packed in used
-    ):
-        hops[_family(other_family[0].ip)] = other_family[0].ip.packed
+    if other_family:
+        best = other_family[0]
+        # Do not begin to use an IPv6 address that is tentative or expires soon: traffic to it would be lost.
+        if best.preferred or best.ip.version == 4 or best.ip.packed in used:
+            hops[_family(best.ip)] = best.ip.packed
     return hops
 
 

@@ -100,15 +100,13 @@ class Discovery:
             return
         if hop_limit != HOP_LIMIT:
             return
-        match decode(data):
-            # `ADVERTISEMENT`.  A pattern cannot name a plain constant.
-            case 134 if address.is_link_local:
-                self.router = str(address)
-                self._solicit_at = math.inf
-            # `SOLICITATION`: reply with an advertisement soon.
-            case 133:
-                soon = now + self._rng.uniform(0, MAX_REPLY_DELAY)
-                self._advertise_at = min(self._advertise_at, max(soon, self._last_advertised + BURST_PAUSE))
+        kind = decode(data)
+        if kind == ADVERTISEMENT and address.is_link_local:
+            self.router = str(address)
+            self._solicit_at = math.inf
+        elif kind == SOLICITATION:  # reply with an advertisement soon
+            soon = now + self._rng.uniform(0, MAX_REPLY_DELAY)
+            self._advertise_at = min(self._advertise_at, max(soon, self._last_advertised + BURST_PAUSE))
 
     def lost(self, now: float) -> None:
         """Forget the router and search again, because it did not reply at its address."""

@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final
 
 from memberlist.driver.clock import clock
@@ -50,6 +51,14 @@ class _Protocol:
 
 _ICMP: Final = _Protocol(socket.AF_INET, socket.IPPROTO_ICMP, 8, 0, b"\x03\x03")
 _ICMPV6: Final = _Protocol(socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, 129, b"\x01\x04")
+
+
+class _Received(Enum):
+    ECHO_REPLY = auto()
+    PORT_CLOSED = auto()
+    """The host has refused a packet of this member, because no process has the port."""
+    NOTHING = auto()
+    """There is no packet, or an unrelated one."""
 
 
 class _PingSocket:
@@ -95,22 +104,18 @@ class _PingSocket:
         except OSError:
             return  # there is no route, or the host does not reply to ARP requests
 
-    def read(self) -> bool | None:
-        """Read one packet, and return True if the host has replied to a ping.
-
-        Return False if it has refused a packet of this member because the port is closed.  Return None for
-        any other packet, and if there is none.
-        """
+    def read(self) -> _Received:
+        """Read one packet."""
         try:
             packet = self.socket.recv(_MAX_PACKET)
         except OSError:
-            return None  # there is no packet, or the kernel reports that it cannot reach the host
+            return _Received.NOTHING  # or the kernel reports that it cannot reach the host
         if packet.endswith(self._identity):
-            return True
+            return _Received.ECHO_REPLY
         message = packet[_ipv4_header(packet) :] if self._protocol is _ICMP else packet
         # An ICMP error has 8 bytes of header, and then quotes the refused packet.
         is_error = message.startswith(self._protocol.port_closed) and self._is_own_packet(message[8:])
-        return False if is_error else None
+        return _Received.PORT_CLOSED if is_error else _Received.NOTHING
 
     def _is_own_packet(self, quoted: bytes) -> bool:
         """Return whether the packet that an ICMP error quotes came from the local member's port."""
@@ -252,14 +257,13 @@ class HostPings:
                 is_readable = host.readable.poll(reply_timeout_ms)
                 if not is_readable and not reply_timeout_ms:  # `poll` cannot wait for a part of a millisecond
                     is_readable = _wait(host.readable, reply_timeout)
-                has_replied = host.read() if is_readable else None
-                # None: no reply.  False: the member's port is closed.  Bring the monitor up to date, which
-                # has seen none of these pings, and let the general loop go on.
-                if not has_replied:
+                received = host.read() if is_readable else _Received.NOTHING
+                # Bring the monitor up to date, which has seen none of these pings, and leave this loop.
+                if received is not _Received.ECHO_REPLY:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:
                         monitor.missed(unread.address, pinged_at + self._clock_offset)
-                    if has_replied is False:
+                    if received is _Received.PORT_CLOSED:
                         self._forward(monitor.port_unreachable_received(host.address))
                     return
             # This waits for the next round.  Any other packet, or a wake-up, ends the fast loop.
@@ -287,10 +291,10 @@ class HostPings:
             if fd == wakeup:
                 os.eventfd_read(fd)
                 continue
-            has_replied = hosts[fd].read()
-            if has_replied is True:
+            received = hosts[fd].read()
+            if received is _Received.ECHO_REPLY:
                 self._forward(monitor.reply_received(hosts[fd].address))
-            elif has_replied is False:
+            elif received is _Received.PORT_CLOSED:
                 self._forward(monitor.port_unreachable_received(hosts[fd].address))
 
     def _now(self) -> float:

@@ -389,8 +389,7 @@ class Member:
                 return True
             host = sender[0]
             if self._ipv6 and host.startswith("::ffff:") and "." in host:
-                # An IPv4 sender on a dual-stack socket: remove the prefix `::ffff:`.
-                host = host[7:]
+                host = host.removeprefix("::ffff:")  # an IPv4 sender on a dual-stack socket
             source = (host, sender[1])
             if allowed and not any(ipaddress.ip_address(source[0]) in network for network in allowed):
                 continue
@@ -446,8 +445,9 @@ class Member:
                         waiting.set()
                 case PingAcked():
                     if (pinged := self._pending_pings.get(effect.seq_no)) is not None:
-                        pinged[1].append(effect.rtt)
-                        pinged[0].set()
+                        acked, rtts = pinged
+                        rtts.append(effect.rtt)
+                        acked.set()
 
     def _send(self, effect: SendPacket) -> None:
         parts = [part if isinstance(part, bytes) else codec.encode(part) for part in effect.parts]

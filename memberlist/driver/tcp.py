@@ -126,9 +126,7 @@ class Listener:
     async def _read(self, connection: socket.socket) -> tuple[StreamMessage | None, int]:
         """Read the peer's message, or return None after a timeout.  Also return the form of its key.
 
-        Raises DecodeError and OSError.
-
-        The form is -1 if the message was not encrypted.
+        The form is -1 if the message was not encrypted.  Raises DecodeError and OSError.
         """
         buffered = 0
         reader = stream.Reader(self._wire, accepted=True, max_nodes=MAX_MEMBERS)
@@ -139,9 +137,8 @@ class Listener:
                     self._buffered += len(data)
                     if self._buffered > MAX_BUFFERED:
                         raise DecodeError("too much is waiting on all connections together")
-                    if (
-                        message := await _run_steps(reader.feed_in_steps(data), self._large_message_lock)
-                    ) is not None:
+                    message = await _run_steps(reader.feed_in_steps(data), self._large_message_lock)
+                    if message is not None:
                         return message, reader.form
         except stream.Refused as problem:
             await self._send_reply(connection, Error(str(problem)))

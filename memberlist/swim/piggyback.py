@@ -14,6 +14,7 @@ from memberlist.config import Config
 from memberlist.delegate import SafeDelegate
 from memberlist.effects import SendPacket
 from memberlist.swim import timing
+from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable
 from memberlist.wire import codec
 from memberlist.wire.keyring import OVERHEAD
@@ -43,13 +44,12 @@ class Piggyback:
 
     def gossip(self, now: float) -> list[SendPacket]:
         """Send broadcasts to a few random members.  Members that died recently can be among them."""
-        dead_time = self._config.gossip_to_the_dead_time
-        targets = self._table.sample(
-            self._config.gossip_nodes,
-            lambda member: (
-                not member.gone or (member.state is State.DEAD and now - member.changed_at <= dead_time)
-            ),
-        )
+        died_after = now - self._config.gossip_to_the_dead_time
+
+        def is_target(member: MemberEntry) -> bool:
+            return not member.gone or (member.state is State.DEAD and member.changed_at >= died_after)
+
+        targets = self._table.sample(self._config.gossip_nodes, is_target)
         packets: list[SendPacket] = []
         for member in targets:
             messages = self._take(self._config.udp_buffer_size - 2 - self.overhead())
@@ -70,7 +70,7 @@ class Piggyback:
     def overhead(self) -> int:
         """Return how many bytes the label and the encryption add to a packet."""
         config = self._config
-        encrypting = config.keyring is not None and len(config.keyring) and config.verify_outgoing
+        encrypting = bool(config.keyring) and config.verify_outgoing
         # Protocol version 1 uses the older format of encryption, version 0.
         version = 0 if config.protocol_version == 1 else 1
         return self._label_size + (OVERHEAD[version] if encrypting else 0)

@@ -39,8 +39,9 @@ class Suspicion:
         """Start the timer for `sender`'s suspicion.  `wanted` confirmations shorten it to `shortest`."""
         self.started_at = now
         self.confirmed = 0
-        self._notice, self._notices, self._notified_at = notice, 0, now
+        self._notice = notice
         """Seconds before `due_at` at which the suspect gets its first message; 0 sends none."""
+        self._notices, self._notified_at = 0, now
         self._wanted, self._shortest, self._longest = wanted, shortest, longest
         self._senders = {sender}
         """The members that have reported the suspicion, each of which counts once."""

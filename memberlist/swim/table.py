@@ -286,7 +286,7 @@ class MemberTable:
     def accuses(self, message: Alive | Suspect | Dead) -> bool:
         """Return whether this message is this member's own suspicion of another member."""
         name = self._config.name
-        return not isinstance(message, Alive) and message.sender == name != message.node
+        return not isinstance(message, Alive) and message.sender == name and message.node != name
 
     def merge(self, state: PushNodeState, now: float) -> list[MembershipEffect]:
         """Handle one entry of a member list from a push/pull.

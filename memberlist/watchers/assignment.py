@@ -2,8 +2,7 @@
 
 It uses rendezvous hashing, so all members compute the same result without messages.  To find the watchers of
 node-1, each other member is ranked by a hash of "node-1" and its own name.  The first reachable ones, three
-by default, are the watchers.  If one of them leaves, the fourth takes its place, and no other assignment
-changes.
+by default, are the watchers.  If one of them leaves, the fourth takes its place, and the other two stay.
 """
 
 from __future__ import annotations

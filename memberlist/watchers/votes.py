@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable, is_current
@@ -25,14 +25,19 @@ MAX_DECISIONS_PER_CALL: Final = 4
 """Limit for the members that one call of `decide` checks.  Each one takes up to 4 ms in a cluster of 500."""
 
 
+class _Vote(NamedTuple):
+    incarnation: int
+    at: float
+
+
 class WatcherVotes:
     """The watchers' votes against each member."""
 
     def __init__(self, name: str, table: MemberTable, assignment: WatcherAssignment) -> None:
         """Start without votes.  `name` is the name of the local member."""
         self._name, self._table, self._assignment = name, table, assignment
-        self._votes: dict[str, dict[str, tuple[int, float]]] = {}
-        """For each member and watcher, the suspected incarnation and the time of the vote."""
+        self._votes: dict[str, dict[str, _Vote]] = {}
+        """By the suspect, and then by the watcher."""
         self._changed = False
         """True if `decide` must check all members with votes again."""
         self._undecided: dict[str, None] = {}
@@ -52,7 +57,7 @@ class WatcherVotes:
         votes = self._votes.setdefault(message.node, {})
         # Remove it first, so that the oldest vote is always the first.
         votes.pop(message.sender, None)
-        votes[message.sender] = (message.incarnation, now)
+        votes[message.sender] = _Vote(message.incarnation, now)
         if len(votes) > MAX_VOTES:
             del votes[next(iter(votes))]
         self._changed = True
@@ -61,9 +66,9 @@ class WatcherVotes:
         """Return the votes against a member that watchers other than the local one have sent since then."""
         votes = self._votes.get(name, {})
         return [
-            Suspect(votes[watcher.name][0], name, watcher.name)
+            Suspect(votes[watcher.name].incarnation, name, watcher.name)
             for watcher in self._assignment.other_watchers(name, self._table)
-            if watcher.name in votes and votes[watcher.name][1] >= since
+            if watcher.name in votes and votes[watcher.name].at >= since
         ]
 
     def withdraw(self, name: str) -> None:
@@ -122,7 +127,7 @@ class WatcherVotes:
             watcher in votes for watcher in self._assignment.watchers(name, self._table)
         )
 
-    def _current_votes(self, name: str, now: float) -> dict[str, tuple[int, float]]:
+    def _current_votes(self, name: str, now: float) -> dict[str, _Vote]:
         """Return the votes against a member that still count.  Remove votes that are refuted or too old."""
         votes = self._votes.get(name, {})
         member = self._table.members[name]

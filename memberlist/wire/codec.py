@@ -96,8 +96,7 @@ def encode(message: PacketMessage) -> bytes:
     Raises ValueError if a field is invalid, for example metadata of more than 512 bytes.
     """
     if isinstance(message, User):
-        # `MessageType.USER`.
-        return b"\x08" + message.payload
+        return b"\x08" + message.payload  # `MessageType.USER`
     kind, layout = _PACKET_TYPES[type(message)]
     return kind + layout.encode(message)
 

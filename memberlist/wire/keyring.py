@@ -157,9 +157,8 @@ class Keyring:
         if key not in self._ciphers:
             ciphers = [_Cipher(key, AESGCM(key))]
             if isinstance(key, MetallbKey | SuccessorKey):
-                ciphers.append(
-                    _Cipher(key.second_form, AESGCM(key.second_form), isinstance(key, SuccessorKey))
-                )
+                is_earlier = isinstance(key, SuccessorKey)
+                ciphers.append(_Cipher(key.second_form, AESGCM(key.second_form), is_earlier))
             if isinstance(key, MetallbKey) and key.short_form is not None:
                 ciphers.append(_Cipher(key.short_form, AESGCM(key.short_form)))
             self._ciphers = {**self._ciphers, key: tuple(ciphers)}

@@ -185,7 +185,7 @@ class Wire:
 class OpenedPacket:
     """The messages of a datagram, its layers, and the errors in it."""
 
-    __slots__ = ("_message_count", "_inflated", "form", "layers", "messages", "problems")
+    __slots__ = ("_inflated", "_message_count", "form", "layers", "messages", "problems")
 
     def __init__(self) -> None:
         self.messages: list[PacketMessage] = []

@@ -94,11 +94,6 @@ def encode_in_steps(
     return wire.label_header + data if dialling else data
 
 
-def encode_plain(message: StreamMessage) -> bytes:
-    """Encode a message without label, encryption and compression.  Raises ValueError if it is invalid."""
-    return finish(_encode_plain(message))
-
-
 def _encode_plain(message: StreamMessage) -> Steps[bytes]:
     match message:
         case Ping() | Ack():

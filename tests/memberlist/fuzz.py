@@ -21,7 +21,8 @@ from memberlist.wire import codec, lzw
 from memberlist.wire.gomsgpack import StructCodec, measure
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire, deflate
-from memberlist.wire.stream import Reader, encode_plain
+from memberlist.wire.stream import Reader
+from tests.memberlist.wire.samples import encode_plain
 from tests.tools.fuzzing import Fuzzer, Target
 
 HERE: Final = Path(__file__).parent

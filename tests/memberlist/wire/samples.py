@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from memberlist.wire import codec
+from memberlist.wire import codec, stream
 from memberlist.wire.keyring import Keyring
-from memberlist.wire.messages import Nack
+from memberlist.wire.messages import Nack, StreamMessage
 from memberlist.wire.packet import Wire
 
 NONCE = bytes(range(12))
@@ -15,6 +15,11 @@ NACK = codec.encode(Nack(8))
 
 def ring(size: int = 16) -> Keyring:
     return Keyring([bytes(range(size))])
+
+
+def encode_plain(message: StreamMessage) -> bytes:
+    """Encode a message for TCP without label, encryption and compression."""
+    return stream.encode(message, Wire(compress=False), dialling=False, nonce=b"")
 
 
 LABELS = st.sampled_from(["", "blue", "x" * 255, "é", "\udcff"])

@@ -18,10 +18,10 @@ from memberlist.wire.gomsgpack import MAX_BODY, MAX_ELEMENTS
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ack, Error, Ping, PushNodeState, PushPull, StreamMessage, User
 from memberlist.wire.packet import Wire, deflate
-from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused, encode, encode_plain
+from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused, encode
 from tests.memberlist.messages import STREAM_MESSAGES
 from tests.memberlist.wire.lzw_codes import pack as pack_codes
-from tests.memberlist.wire.samples import NONCE, STEPS, WIRES, ring
+from tests.memberlist.wire.samples import NONCE, STEPS, WIRES, encode_plain, ring
 
 PLAIN = Wire(compress=False)
 

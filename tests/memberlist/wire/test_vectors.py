@@ -13,6 +13,7 @@ from memberlist.wire import codec, packet, stream
 from memberlist.wire.gomsgpack import StructCodec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
+from tests.memberlist.wire.samples import encode_plain
 from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, leaves, name_of
 
 BODIES = [vector for vector in VECTORS if vector["kind"] == "codec" and "inner_len" not in vector["decoded"]]
@@ -58,7 +59,7 @@ def test_streams(vector: Vector) -> None:
         assert message is not None
         described = describe(message, on_stream=True)
         assert described == {key: vector["decoded"][key] for key in described}
-        assert stream.encode_plain(message).hex() == vector["decoded"]["plain_hex"]
+        assert encode_plain(message).hex() == vector["decoded"]["plain_hex"]
 
     at = len(wire.label_header) * dialling
     version, nonce = (data[at + 5], data[at + 6 : at + 18]) if "key" in vector else (1, b"")
