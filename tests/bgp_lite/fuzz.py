@@ -3,6 +3,9 @@
     python -m tests.bgp_lite.fuzz [--seconds N] [--seed S] [--target NAME] [--save]
 
 Inputs are mutations of the corpus and of messages of real routers.
+
+Each target is a function that decodes some bytes.  It may raise the decoder's one exception, or returns a
+summary of the result; the fuzzer keeps inputs with a new summary.
 """
 
 from __future__ import annotations
@@ -63,9 +66,14 @@ def open_body(data: bytes) -> Hashable:
     if len(message.capabilities.hostname.encode()) <= 64:
         kind, body = _frame(encode(message))
         assert decode(kind, body) == message
-    can = message.capabilities
-    given = (can.asn, can.graceful_restart, can.extended_next_hop, can.hostname)
-    return len(can.families), tuple(map(bool, given))
+    capabilities = message.capabilities
+    given = (
+        capabilities.asn,
+        capabilities.graceful_restart,
+        capabilities.extended_next_hop,
+        capabilities.hostname,
+    )
+    return len(capabilities.families), tuple(map(bool, given))
 
 
 def update_body(data: bytes) -> Hashable:
@@ -100,8 +108,8 @@ def session(data: bytes) -> Hashable:
     before = (b"", ROUTERS[0], ROUTERS[1] + encode(Keepalive()))[data[0] % 3 if data else 0]
     effects = core.received(before, 0.0) + core.received(data[1:], 0.0)
     state = core.state
-    said = core.next_octets(1.0) + b"".join(each.last for each in effects if isinstance(each, Close))
-    answers = _read([said])
+    sent = core.next_octets(1.0) + b"".join(each.last for each in effects if isinstance(each, Close))
+    answers = _read([sent])
     assert answers[1] is None, "the session sent an invalid message"
     core.stop(2.0)
     assert core.state is State.IDLE
@@ -137,27 +145,27 @@ def neighbour(data: bytes) -> Hashable:
 _ALL: Final[list[Target]] = [open_body, update_body, stream, session, explained, bfd, neighbour]
 
 
-def _frame(octets: bytes) -> tuple[Type, bytes]:
+def _frame(encoded: bytes) -> tuple[Type, bytes]:
     framer = Framer()
     framer.max_message = MAX_EXTENDED
-    framer.feed(octets)
-    got = framer.next_frame()
-    assert got is not None
-    return got
+    framer.feed(encoded)
+    frame = framer.next_frame()
+    assert frame is not None
+    return frame
 
 
 def _read(chunks: list[bytes]) -> tuple[list[object], PeerError | None]:
     framer = Framer()
     framer.max_message = MAX_EXTENDED
-    heard: list[object] = []
+    decoded: list[object] = []
     try:
         for chunk in chunks:
             framer.feed(chunk)
-            while got := framer.next_frame():
-                heard.append(decode(*got))
+            while frame := framer.next_frame():
+                decoded.append(decode(*frame))
     except PeerError as problem:
-        return heard, problem
-    return heard, None
+        return decoded, problem
+    return decoded, None
 
 
 def more_seeds(name: str) -> list[bytes]:
@@ -172,7 +180,7 @@ FUZZER: Final = Fuzzer(
     targets={target.__name__: target for target in _ALL},
     errors=(PeerError, BadPacket),
     more_seeds=more_seeds,
-    interesting=tuple(bytes((octet,)) for octet in bytes.fromhex("000102107f20ff")),
+    interesting=tuple(bytes((byte,)) for byte in bytes.fromhex("000102107f20ff")),
     longest=5000,
 )
 

@@ -22,10 +22,10 @@ from bgp_lite.wire.messages import (
 def prefixes(draw: st.DrawFn, family: Family | None = None) -> Prefix:
     chosen = family or draw(st.sampled_from(Family))
     length = draw(st.integers(0, chosen.bits))
-    octets = bytearray(draw(st.binary(min_size=(length + 7) // 8, max_size=(length + 7) // 8)))
+    packed = bytearray(draw(st.binary(min_size=(length + 7) // 8, max_size=(length + 7) // 8)))
     if spare := -length % 8:
-        octets[-1] &= 0xFF << spare & 0xFF
-    return Prefix(chosen, bytes((length, *octets)))
+        packed[-1] &= 0xFF << spare & 0xFF
+    return Prefix(chosen, bytes((length, *packed)))
 
 
 families = st.frozensets(st.sampled_from(Family), min_size=1)

@@ -1,4 +1,9 @@
-"""Tests the Adj-RIB-Out with a model of the peer.  In the end, the peer must have the wanted routes."""
+"""Tests `AdjRibOut`, which turns the wanted routes for one BGP peer into UPDATEs.
+
+`session_up(families)` starts a session, with an end-of-RIB due for each of these families.
+`rib.messages(encoding)` yields the UPDATEs for all changes since the last call.  `GOLDEN` has the expected
+UPDATEs for some routes, in hex and without their marker.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ from hypothesis import strategies as st
 
 from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
 from bgp_lite.prefix import Family, Prefix, parse_prefix
-from bgp_lite.wire.attributes import AsNumbers, Path
+from bgp_lite.wire.attributes import AsNumbers, Attribute, Path
 from bgp_lite.wire.codec import MAX_MESSAGE, Framer, decode
 from bgp_lite.wire.messages import RawAttribute, Type, Update
 from tests.bgp_lite.strategies import paths, prefixes
@@ -26,14 +31,14 @@ def encoding(
     return SessionEncoding(AsNumbers(65001, 65001 if internal else 65000, four_octet_as=True), hops, families)
 
 
-def read(octets: bytes) -> Update:
-    assert len(octets) <= MAX_MESSAGE
+def decode_update(message: bytes) -> Update:
+    assert len(message) <= MAX_MESSAGE
     framer = Framer()
-    framer.feed(octets)
-    got = framer.next_frame()
-    assert got is not None
-    assert got[0] is Type.UPDATE
-    update = decode(*got)
+    framer.feed(message)
+    frame = framer.next_frame()
+    assert frame is not None
+    assert frame[0] is Type.UPDATE
+    update = decode(*frame)
     assert isinstance(update, Update)
     return update
 
@@ -45,8 +50,8 @@ class Peer:
         self.routes: dict[Prefix, tuple[RawAttribute, ...]] = {}
         self.ended: list[Family] = []
 
-    def hear(self, octets: bytes) -> None:
-        update = read(octets)
+    def receive(self, message: bytes) -> None:
+        update = decode_update(message)
         for prefix in update.withdrawn:
             assert prefix in self.routes, "withdrawn twice, or never announced"
             del self.routes[prefix]
@@ -58,7 +63,7 @@ class Peer:
 
 def communities(attributes: tuple[RawAttribute, ...]) -> tuple[int, ...]:
     for attribute in attributes:
-        if attribute.type == 8:
+        if attribute.type == Attribute.COMMUNITIES:
             return struct.unpack(f"!{len(attribute.value) // 4}I", attribute.value)
     return ()
 
@@ -70,10 +75,10 @@ steps = st.lists(
     st.one_of(
         st.tuples(st.just("announce"), pool, paths),
         st.tuples(st.just("withdraw"), pool, st.none()),
-        st.tuples(st.just("take"), st.integers(0, 4), st.none()),
+        st.tuples(st.just("read some"), st.integers(0, 4), st.none()),
         st.tuples(st.just("refresh"), st.sampled_from(Family), st.none()),
         st.tuples(st.just("next hop"), st.sampled_from(Family), st.booleans()),
-        st.tuples(st.just("lose"), st.none(), st.none()),
+        st.tuples(st.just("new session"), st.none(), st.none()),
     ),
     max_size=40,
 )  # fmt: skip
@@ -90,10 +95,10 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
                 rib.announce(prefix, path)
             case "withdraw", Prefix() as prefix, _:
                 rib.withdraw(prefix)
-            case "take", int() as count, _:
+            case "read some", int() as count, _:
                 batches = rib.messages(encoding(hops=dict(hops)))
-                for _, octets in zip(range(count), batches, strict=False):
-                    peer.hear(octets)
+                for _, message in zip(range(count), batches, strict=False):
+                    peer.receive(message)
                 batches.close()  # type: ignore[attr-defined]
             case "refresh", Family() as family, _:
                 rib.refresh(family)
@@ -104,8 +109,8 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
             case _:
                 peer = Peer()
                 rib.session_up(Family)
-    for octets in rib.messages(encoding(hops=hops)):
-        peer.hear(octets)
+    for message in rib.messages(encoding(hops=hops)):
+        peer.receive(message)
     assert not rib.pending
     assert peer.routes.keys() == rib.sent.keys()
     assert {p: communities(a) for p, a in peer.routes.items()} == {
@@ -116,13 +121,13 @@ def test_the_peer_ends_with_the_wanted_routes(history: list[tuple[str, object, o
 
 @given(st.sets(prefixes(Family.IPV4), max_size=3000), paths, st.booleans())
 @settings(max_examples=30)
-def test_packing_never_exceeds_a_message(some: set[Prefix], path: Path, internal: bool) -> None:
+def test_packing_never_exceeds_a_message(wanted: set[Prefix], path: Path, internal: bool) -> None:
     rib, peer = AdjRibOut(), Peer()
     rib.session_up([])
-    rib.replace(dict.fromkeys(some, path))
-    for octets in rib.messages(encoding(internal=internal)):
-        peer.hear(octets)
-    assert peer.routes.keys() == some
+    rib.replace(dict.fromkeys(wanted, path))
+    for message in rib.messages(encoding(internal=internal)):
+        peer.receive(message)
+    assert peer.routes.keys() == wanted
 
 
 def test_ten_thousand_host_routes_are_thirteen_messages() -> None:
@@ -159,8 +164,8 @@ def test_a_family_without_next_hop_is_not_announced() -> None:
 
 
 MARKER = "ff" * 16
-TEN = bytes((10, 9, 0, 2))
-SIX = bytes.fromhex("fd090000000000000000000000000002")
+IPV4_HOP = bytes((10, 9, 0, 2))
+IPV6_HOP = bytes.fromhex("fd090000000000000000000000000002")
 GOLDEN = {
     "eBGP, IPv4, communities of both kinds": (
         AsNumbers(65001, 65000, four_octet_as=True),
@@ -177,7 +182,7 @@ GOLDEN = {
         ["203.0.113.0/24", "198.51.100.0/22"],
         "0034 02 0000 0015 40010100 400200 400304 0a090002 400504 00000064 18cb0071 16c63364",
     ),
-    "a peer of two bytes: AS_TRANS, and the real number beside it": (
+    "a peer with 2-octet AS numbers: AS_TRANS, and the real number beside it": (
         AsNumbers(4200000001, 65000, four_octet_as=False),
         Path(),
         ["203.0.113.9"],
@@ -189,7 +194,7 @@ GOLDEN = {
         ["203.0.113.9"],
         "0038 02 0000 001c 40010100 40020e 0203 0000fde90000fde90000fde9 400304 0a090002 20cb007109",
     ),
-    "a longer AS path for a peer of two bytes": (
+    "a longer AS path for a peer with 2-octet AS numbers": (
         AsNumbers(4200000001, 65000, four_octet_as=False),
         Path(prepend=1),
         ["203.0.113.9"],
@@ -209,7 +214,7 @@ GOLDEN = {
     ),
     "IPv4 by way of IPv6 (RFC 8950)": (
         AsNumbers(65001, 65000, four_octet_as=True),
-        Path(next_hop=SIX),
+        Path(next_hop=IPV6_HOP),
         ["203.0.113.9"],
         (
             "0041 02 0000 002a 800e1a 0001 01 10 fd090000000000000000000000000002 00 20cb007109"
@@ -220,23 +225,23 @@ GOLDEN = {
 
 
 @pytest.mark.parametrize("name", GOLDEN)
-def test_golden_updates(name: str) -> None:
+def test_updates_have_the_expected_bytes(name: str) -> None:
     as_numbers, path, prefixes_, text = GOLDEN[name]
     rib = AdjRibOut()
     rib.session_up([])
     rib.replace({parse_prefix(each): path for each in prefixes_})
-    hops = {Family.IPV4: TEN, Family.IPV6: SIX}
-    (octets,) = rib.messages(SessionEncoding(as_numbers, hops, frozenset(Family)))
-    assert octets.hex() == MARKER + text.replace(" ", "")
+    hops = {Family.IPV4: IPV4_HOP, Family.IPV6: IPV6_HOP}
+    (message,) = rib.messages(SessionEncoding(as_numbers, hops, frozenset(Family)))
+    assert message.hex() == MARKER + text.replace(" ", "")
 
 
-def test_golden_withdrawals() -> None:
+def test_withdrawals_have_the_expected_bytes() -> None:
     rib = AdjRibOut()
     rib.session_up([])
     rib.replace({parse_prefix(each): Path() for each in ("203.0.113.9", "2001:db8::9")})
     list(rib.messages(encoding()))
     rib.replace({})
-    assert [octets.hex() for octets in rib.messages(encoding())] == [
+    assert [message.hex() for message in rib.messages(encoding())] == [
         MARKER + "001c0200 0520cb007109 0000".replace(" ", ""),
         MARKER + "002e 02 0000 0017 800f14 0002 01 80 20010db8000000000000000000000009".replace(" ", ""),
     ]
@@ -249,7 +254,7 @@ def test_draining_asks_the_peer_to_prefer_other_paths() -> None:
     rib.announce(parse_prefix("203.0.113.9"), Path(communities=(7,), local_pref=150))
     list(rib.messages(encoding(internal=True)))
     rib.drain()
-    (update,) = [read(octets) for octets in rib.messages(encoding(internal=True))]
+    (update,) = [decode_update(message) for message in rib.messages(encoding(internal=True))]
     values = {attribute.type: attribute.value for attribute in update.attributes}
-    assert values[8].hex() == "00000007ffff0000"
-    assert values[5] == bytes(4)
+    assert values[Attribute.COMMUNITIES].hex() == "00000007ffff0000"
+    assert values[Attribute.LOCAL_PREF] == bytes(4)

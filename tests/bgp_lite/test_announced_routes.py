@@ -1,4 +1,10 @@
-"""Tests which routes `announce` sends while services fail, recover and are disabled by a file."""
+"""Tests which routes `announce` sends while services fail, recover and are disabled by a file.
+
+A `Service` is a health check, a disable file, or both, with the routes that depend on it.
+`service.checked("")` reports a success, and any other text a failure.  `set_disabled(exists, now, graceful)`
+reports the file; routes then carry GRACEFUL_SHUTDOWN for `graceful` seconds before they are withdrawn.
+`table.update` applies this to `rib.wanted`, the routes to announce.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +123,7 @@ def test_a_failed_or_new_service_is_disabled_at_once() -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "error"),
     [
         ("+ 192.0.2.80 check=/usr/bin/check -q", "'-q': expected community, .* quote an option"),
         ("+ 192.0.2.80 check=check-web", "check: 'check-web' is no URL"),
@@ -125,8 +131,8 @@ def test_a_failed_or_new_service_is_disabled_at_once() -> None:
         ("* 192.0.2.80", "a line is"),
     ],
 )
-def test_an_invalid_line_is_refused(line: str, said: str) -> None:
-    with pytest.raises(UsageError, match=said):
+def test_an_invalid_line_is_refused(line: str, error: str) -> None:
+    with pytest.raises(UsageError, match=error):
         Table().routes.read_line(line)
 
 
@@ -185,9 +191,11 @@ def test_the_command_follows_a_port_and_a_file(tmp_path: FilePath) -> None:
         assert announcer.returncode == 0
 
 
-async def test_routes_do_not_delay_bfd_with_a_router_that_is_found_later(
+async def test_routes_are_hidden_from_the_garbage_collector_before_bfd_has_found_its_router(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    """A collection over many routes would delay BFD's packets."""
+
     async def stdin() -> AsyncIterator[str]:
         yield "\n"
 
@@ -201,7 +209,7 @@ async def test_routes_do_not_delay_bfd_with_a_router_that_is_found_later(
     assert frozen
 
 
-def test_comments_and_routes_without_a_sign() -> None:
+def test_comments_are_ignored_and_a_route_needs_no_plus_sign() -> None:
     table = Table()
     for line in (
         "# Ada's servers",
@@ -221,7 +229,7 @@ def test_the_name_of_a_service_has_no_password() -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-async def test_files_as_editors_save_them(
+async def test_passwords_and_routes_are_read_in_any_encoding_and_with_any_line_ends(
     encoding: str, end: str, tmp_path: FilePath, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "file"
@@ -250,6 +258,10 @@ async def test_files_as_editors_save_them(
 async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
     line: str, stays_open: int, complete_at: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The line comes after 10 s, and a check takes 2 s.  An open stdin gets 5 s more, or 120 s without
+    routes.
+    """
+
     async def stdin() -> AsyncIterator[str]:
         await trio.sleep(10)
         yield f"{line}\n"
@@ -294,6 +306,7 @@ def test_the_command_waits_for_the_network_but_not_for_each_router(monkeypatch: 
 async def test_bfd_waits_for_the_network_but_not_for_its_port(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The attempts fail with ENODEV, with ENETUNREACH and with EADDRINUSE.  Only the last error is raised."""
     errors = [errno.EADDRINUSE, errno.ENETUNREACH, errno.ENODEV]
 
     def add(*_: object) -> None:

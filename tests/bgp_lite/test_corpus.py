@@ -1,4 +1,9 @@
-"""Tests the decoders with the inputs that the fuzzer has stored, and with some new ones."""
+"""Tests the decoders with the inputs that the fuzzer has stored, and with some new ones.
+
+`FUZZER.targets` has a function for each decoder.  `load` returns its stored inputs, each with the kind of
+result that it had.  `outcome` decodes one input, and `some` tries random mutations; both fail on any
+exception but the decoder's own.  `fuzz.ROUTERS` has OPENs that were recorded from FRR, BIRD and GoBGP.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,12 @@ def test_kept_inputs_have_the_same_result(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", fuzz.FUZZER.targets)
-def test_some_hundred_new_inputs(name: str) -> None:
+def test_new_inputs_are_decoded_or_refused(name: str) -> None:
     fuzz.FUZZER.some(name, 300)
 
 
 def test_the_opens_of_real_routers_are_understood() -> None:
-    frr, bird, gobgp = (fuzz._read([octets])[0][0] for octets in fuzz.ROUTERS)
+    frr, bird, gobgp = (fuzz._read([encoded])[0][0] for encoded in fuzz.ROUTERS)
     for message, hold in ((frr, 9), (bird, 240), (gobgp, 9)):
         assert isinstance(message, Open)
         assert (message.real_asn, message.hold_time) == (65000, hold)

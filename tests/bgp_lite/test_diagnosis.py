@@ -80,6 +80,6 @@ def test_a_failed_connection_has_its_cause_and_remedy(
 
 
 @pytest.mark.parametrize(("hold_time", "cause"), [(90, "full-sized packets are lost"), (0, "is down")])
-def test_a_router_that_does_not_acknowledge(hold_time: int, cause: str) -> None:
+def test_missing_tcp_acks_point_to_the_mtu_unless_the_hold_timer_is_off(hold_time: int, cause: str) -> None:
     problem = OSError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
     assert cause in str(diagnosis.connection_lost(problem, hold_time=hold_time))

@@ -1,3 +1,5 @@
+"""Tests the table of BGP's state machine: `TRANSITIONS[state][event]` is the action and the next state."""
+
 from __future__ import annotations
 
 import itertools
@@ -9,7 +11,8 @@ from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
 
 @pytest.mark.parametrize(("state", "event"), list(itertools.product(State, Event)), ids=str)
 def test_messages_count_only_with_a_connection(state: State, event: Event) -> None:
-    has_connection = state in UNEXPECTED_SUBCODE
+    has_connection = state in (State.OPEN_SENT, State.OPEN_CONFIRM, State.ESTABLISHED)
+    assert (state in UNEXPECTED_SUBCODE) is has_connection
     action, new = TRANSITIONS[state].get(event, (None, state))
     if event in (Event.OPEN, Event.KEEPALIVE, Event.UPDATE, Event.REFRESH, Event.NOTIFICATION, Event.BROKEN):
         assert (action is not None) is has_connection
@@ -19,7 +22,7 @@ def test_messages_count_only_with_a_connection(state: State, event: Event) -> No
         assert new is State.IDLE
 
 
-def test_every_state_can_be_reached_and_left() -> None:
+def test_every_state_can_be_reached() -> None:
     reached, frontier = {State.IDLE}, [State.IDLE]
     while frontier:
         for _, new in TRANSITIONS[frontier.pop()].values():

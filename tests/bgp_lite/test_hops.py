@@ -1,6 +1,10 @@
 """Tests sessions and BFD over several hops, TTL security, and a router with 2-octet AS numbers.
 
-FRR, BIRD (10.9.0.3, .4) --- 10.9.0.10 --- 10.11.0.2 --- 10.12.0.2
+    FRR (10.9.0.3), BIRD (10.9.0.4) --- near (10.9.0.10) --- middle (10.11.0.2) --- far (10.12.0.2)
+
+FRR has the neighbors `FAR` with multihop, `GUARDED` with TTL security, and `OPEN` without it.  BIRD has
+`OLD`, without 4-octet AS numbers.  An `Announcer` is a process of `bgp_lite announce`.  `say` writes lines to
+its stdin ("+ PREFIX" announces), and `states` lists its sessions' states so far.
 """
 
 from __future__ import annotations
@@ -64,7 +68,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         yield Stage(lan)
 
 
-def test_a_session_and_its_bfd_over_three_hops(stage: Stage) -> None:
+def test_bgp_works_over_three_hops_and_bfd_only_with_a_low_enough_minimum_ttl(stage: Stage) -> None:
     """BFD drops packets whose TTL is too low (RFC 5883).  The BGP session stays up."""
     words = ("--peer", FRR, "--source", FAR, "--hold", "90", "--multihop")
     announcer = Announcer(stage.lan, stage.far, *words, "--next-hop", "10.9.0.10")
@@ -74,10 +78,10 @@ def test_a_session_and_its_bfd_over_three_hops(stage: Stage) -> None:
     wait_until(lambda: [each["multihop"] for each in stage.bfd()] == [True])
     # The router sends TTL 255, and two hosts forward the packets.
     with _bfd(stage, "254") as output:
-        wait_until(output.read_text, lambda said: f"BFD packets from {FRR} arrive with TTL 253" in said)
+        wait_until(output.read_text, lambda text: f"BFD packets from {FRR} arrive with TTL 253" in text)
     assert '"new": "UP"' not in output.read_text()
     with _bfd(stage, "253", "--passive", "--multiplier", "255") as output:
-        wait_until(output.read_text, lambda said: '"new": "UP"' in said)
+        wait_until(output.read_text, lambda text: '"new": "UP"' in text)
         wait_until(lambda: [each["status"] for each in stage.bfd()] == ["up"])
     assert announcer.states().count("ESTABLISHED") == 1
     announcer.stop()
@@ -101,7 +105,9 @@ def _bfd(stage: Stage, minimum: str, *more: str) -> Iterator[Path]:
     [(GUARDED, False, True), (GUARDED, True, True), (OPEN, False, True), (OPEN, True, False)],
     ids=["theirs", "both", "neither", "ours"],
 )
-def test_ttl_security(stage: Stage, address: str, ours: bool, up: bool) -> None:
+def test_ttl_security_refuses_only_a_router_that_does_not_use_it(
+    stage: Stage, address: str, ours: bool, up: bool
+) -> None:
     """With TTL security, this end drops FRR's packets if FRR does not use it, because they have TTL 1."""
     ip("-n", stage.near, "addr", "replace", f"{address}/24", "dev", "eth0")
     words = ["--peer", FRR, "--source", address, "--hold", "9", *(["--ttl-security"] if ours else [])]
@@ -122,7 +128,7 @@ def _dropped(host: str) -> int:
     return int(dict(zip(names, values, strict=True))["TCPMinTTLDrop"])
 
 
-def test_a_router_with_2_octet_as_numbers(stage: Stage) -> None:
+def test_a_router_with_2_octet_as_numbers_learns_our_4_octet_one(stage: Stage) -> None:
     ip("-n", stage.near, "addr", "replace", f"{OLD}/24", "dev", "eth0")
     words = ("--peer", "10.9.0.4", "--source", OLD, "--hold", "9")
     announcer = Announcer(stage.lan, stage.near, *words, local_as="4200000001")
@@ -140,12 +146,12 @@ def test_tcp_gives_up_after_the_hold_time(family: socket.AddressFamily, hold_tim
     config = PeerConfig(
         peer=peer, local_as=65001, peer_as=65000, router_id="1.1.1.1", hold_time=hold_time, ttl_security=True
     )
-    with socket.socket(family, socket.SOCK_STREAM) as found:
-        options.tune(found, config)
-        assert found.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == timeout * 1000
-        assert found.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
-        assert found.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == timeout // 3
+    with socket.socket(family, socket.SOCK_STREAM) as sock:
+        options.tune(sock, config)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == timeout * 1000
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == timeout // 3
         if family is socket.AF_INET:
-            assert found.getsockopt(socket.IPPROTO_IP, options.IP_MINTTL) == 255
+            assert sock.getsockopt(socket.IPPROTO_IP, options.IP_MINTTL) == 255
         else:
-            assert found.getsockopt(socket.IPPROTO_IPV6, options.IPV6_MINHOPCOUNT) == 255
+            assert sock.getsockopt(socket.IPPROTO_IPV6, options.IPV6_MINHOPCOUNT) == 255

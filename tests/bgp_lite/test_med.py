@@ -1,4 +1,8 @@
-"""Tests the MULTI_EXIT_DISC of a session's routes."""
+"""Tests the MULTI_EXIT_DISC of a session's routes.
+
+`Router` plays the peer of `router.session`, without sockets.  `establish` brings the session up, and
+`perform` carries out its effects and collects what it sends in `received_messages`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ ROUTES = {parse_prefix(text): Path() for text in ("192.0.2.1/32", "192.0.2.2/32"
 
 
 def take_meds(router: Router) -> dict[object, list[RawAttribute]]:
-    """Return the attributes of type 4 for each prefix that was announced since the last call."""
+    """Return the MED attributes (type 4) for each prefix that was announced since the last call."""
     updates = [each for each in router.received_messages if isinstance(each, Update)]
     router.received_messages.clear()
     return {
@@ -30,11 +34,11 @@ def test_a_new_med_sends_all_routes_again() -> None:
     assert router.session.set_med(0x01020304) == []
     router.establish()
     assert take_meds(router) == {prefix: [RawAttribute(0x80, 4, b"\1\2\3\4")] for prefix in ROUTES}
-    router.do(router.session.set_med(0x01020304))
+    router.perform(router.session.set_med(0x01020304))
     assert take_meds(router) == {}
-    router.do(router.session.set_med(0))
+    router.perform(router.session.set_med(0))
     assert take_meds(router) == {prefix: [RawAttribute(0x80, 4, bytes(4))] for prefix in ROUTES}
-    router.do(router.session.set_med(None))
+    router.perform(router.session.set_med(None))
     assert take_meds(router) == {prefix: [] for prefix in ROUTES}
     assert router.session.rib.sent == ROUTES
 
@@ -45,7 +49,7 @@ def test_many_routes_share_few_updates_in_sorted_order() -> None:
     router.session.rib.replace(dict(reversed(routes.items())))
     router.establish()
     router.received_messages.clear()
-    router.do(router.session.set_med(1))
+    router.perform(router.session.set_med(1))
     assert len(router.received_messages) == 13
     assert list(take_meds(router)) == list(routes)
 

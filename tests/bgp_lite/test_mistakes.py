@@ -1,4 +1,8 @@
-"""Tests that the library refuses a wrong argument in the call that has it, not later in a running session."""
+"""Tests that the library refuses a wrong argument in the call that has it, not later in a running session.
+
+`rib(method, ...)` and `config(field=...)` return a call of `AdjRibOut` or `PeerConfig` for later.  In an
+expected text, `...` stands for any text.  `OUR_CONFIG` is a valid `PeerConfig`.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +35,9 @@ from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.driver import Peer
 from bgp_lite.bfd.session import Profile
 from bgp_lite.wire.attributes import AsNumbers
-from tests.bgp_lite.simulated_router import ROUTER_OPEN, US, Router
+from tests.bgp_lite.simulated_router import OUR_CONFIG, ROUTER_OPEN, Router
 
-FOUR, SIX = parse_prefix("192.0.2.9"), parse_prefix("2001:db8::9")
+PREFIX_4, PREFIX_6 = parse_prefix("192.0.2.9"), parse_prefix("2001:db8::9")
 HOP_4, HOP_6 = ip_address("192.0.2.2").packed, ip_address("2001:db8::2").packed
 MANY = tuple(range(255))
 RNG = random.Random(1)
@@ -44,27 +48,30 @@ def rib(method: str, *arguments: Any) -> Callable[[], object]:
 
 
 def config(**settings: Any) -> Callable[[], object]:
-    return lambda: replace(US, **settings)
+    return lambda: replace(OUR_CONFIG, **settings)
 
 
 @pytest.mark.parametrize(
-    ("call", "said"),
+    ("call", "error"),
     [
         (rib("announce", "192.0.2.9/32", Path()), "'192.0.2.9/32' is not a Prefix; parse_prefix"),
-        (rib("announce", FOUR, None), "None is not a Path"),
-        (rib("announce", FOUR, (64500 << 16,)), "is not a Path"),
-        (rib("announce", SIX, Path(next_hop=HOP_4)), "2001:db8::9/128: an IPv6 route cannot have an IPv4"),
-        (rib("announce", FOUR, Path(MANY, tuple((1, 2, n) for n in MANY))), "do not fit into a message"),
+        (rib("announce", PREFIX_4, None), "None is not a Path"),
+        (rib("announce", PREFIX_4, (64500 << 16,)), "is not a Path"),
+        (
+            rib("announce", PREFIX_6, Path(next_hop=HOP_4)),
+            "2001:db8::9/128: an IPv6 route cannot have an IPv4",
+        ),
+        (rib("announce", PREFIX_4, Path(MANY, tuple((1, 2, n) for n in MANY))), "do not fit into a message"),
         (rib("withdraw", "192.0.2.9"), "'192.0.2.9' is not a Prefix"),
         (rib("replace", {"192.0.2.9": Path()}), "'192.0.2.9' is not a Prefix"),
-        (rib("replace", {FOUR: Path(), SIX: "x"}), "'x' is not a Path"),
-        (rib("replace", {SIX: Path(next_hop=HOP_4)}), "an IPv6 route cannot have an IPv4"),
-        (rib("replace", {FOUR: Path(MANY, tuple((1, 2, n) for n in MANY))}), "do not fit into a message"),
-        (rib("replace", [FOUR]), "list is not a mapping"),
+        (rib("replace", {PREFIX_4: Path(), PREFIX_6: "x"}), "'x' is not a Path"),
+        (rib("replace", {PREFIX_6: Path(next_hop=HOP_4)}), "an IPv6 route cannot have an IPv4"),
+        (rib("replace", {PREFIX_4: Path(MANY, tuple((1, 2, n) for n in MANY))}), "do not fit into a message"),
+        (rib("replace", [PREFIX_4]), "list is not a mapping"),
         (rib("announce", Prefix(Family.IPV4, "192.0.2.0/24"), Path()), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("announce", Prefix(4, b"\x18\xc0\0\2"), Path()), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("withdraw", Prefix(Family.IPV4, HOP_4)), "is not a valid Prefix"),
-        (rib("replace", {FOUR: Path(), Prefix(Family.IPV4, HOP_4): Path()}), "is not a valid Prefix"),
+        (rib("replace", {PREFIX_4: Path(), Prefix(Family.IPV4, HOP_4): Path()}), "is not a valid Prefix"),
         (rib("replace", {Prefix(Family.IPV4, "192.0.2.0/24"): Path()}), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("replace", {Prefix(Family.IPV4, b""): Path()}), "is not a valid Prefix"),
         (lambda: parse_prefix(3232235521), "is not a text"),  # type: ignore[arg-type]
@@ -106,11 +113,11 @@ def config(**settings: Any) -> Callable[[], object]:
         (config(hostname=b"node"), "hostname: must be a text, not bytes"),
         (config(hostname="\udc80"), "hostname: "),
         (lambda: Session("192.0.2.1", rng=RNG), "str is not a PeerConfig"),  # type: ignore[arg-type]
-        (lambda: Session(US, rng=RNG).change(None), "NoneType is not a PeerConfig"),  # type: ignore[arg-type]
-        (lambda: Session(US, rng=RNG).stop(0, "maintenance"), "'maintenance' is not a Cease"),  # type: ignore[arg-type]
-        (lambda: Session(US, rng=RNG).stop(0, Cease.ADMIN_SHUTDOWN, b"bye"), "text: b'bye'"),  # type: ignore[arg-type]
-        (lambda: Driver(US), "PeerConfig is not a Session"),  # type: ignore[arg-type]
-        (lambda: Driver(Session(US, rng=RNG), synced=True), "synced: True is not a function"),  # type: ignore[arg-type]
+        (lambda: Session(OUR_CONFIG, rng=RNG).change(None), "NoneType is not a PeerConfig"),  # type: ignore[arg-type]
+        (lambda: Session(OUR_CONFIG, rng=RNG).stop(0, "maintenance"), "'maintenance' is not a Cease"),  # type: ignore[arg-type]
+        (lambda: Session(OUR_CONFIG, rng=RNG).stop(0, Cease.ADMIN_SHUTDOWN, b"bye"), "text: b'bye'"),  # type: ignore[arg-type]
+        (lambda: Driver(OUR_CONFIG), "PeerConfig is not a Session"),  # type: ignore[arg-type]
+        (lambda: Driver(Session(OUR_CONFIG, rng=RNG), synced=True), "synced: True is not a function"),  # type: ignore[arg-type]
         (lambda: Listener(port="179"), "port: '179' is not in"),  # type: ignore[arg-type]
         (lambda: Listener(port=70000), "port: 70000 is not in"),
         (lambda: Profile(detect_multiplier=3.5), "detect_multiplier: 3.5"),  # type: ignore[arg-type]
@@ -119,14 +126,14 @@ def config(**settings: Any) -> Callable[[], object]:
         (lambda: Peer("192.0.2.1", local="eth0"), "local: 'eth0' is not the text of an IP address"),
     ],
 )
-def test_a_mistake_is_refused_at_once(call: Callable[[], object], said: str) -> None:
+def test_a_mistake_is_refused_at_once(call: Callable[[], object], error: str) -> None:
     with pytest.raises(UsageError) as refused:
         call()
-    assert all(part in str(refused.value) for part in said.split("...")), refused.value
+    assert all(part in str(refused.value) for part in error.split("...")), refused.value
 
 
-async def test_wrong_arguments_of_running_drivers() -> None:
-    driver = Driver(Session(US, rng=RNG))
+async def test_drivers_and_listeners_refuse_wrong_arguments() -> None:
+    driver = Driver(Session(OUR_CONFIG, rng=RNG))
     with pytest.raises(UsageError, match="'maintenance' is not a Cease"):
         await driver.stop("maintenance", graceful=1)  # type: ignore[arg-type]
     with pytest.raises(UsageError, match="graceful: '1' is not a number"):
@@ -134,7 +141,7 @@ async def test_wrong_arguments_of_running_drivers() -> None:
     with pytest.raises(UsageError, match="timeout: nan is not a number"):
         await driver.wait_sent(float("nan"))
     with pytest.raises(UsageError, match="changed: an async function would never run"):
-        Driver(Session(US, rng=RNG), driver.wait_sent)
+        Driver(Session(OUR_CONFIG, rng=RNG), driver.wait_sent)
     with pytest.raises(UsageError, match="changed: None is not a function"):
         BfdDriver(rng=RNG).add(Peer("127.0.0.1"), Profile(), None)  # type: ignore[arg-type]
     unnumbered = PeerConfig(interface="eth0", local_as=1, peer_as=2, router_id="10.0.0.1")
@@ -145,17 +152,17 @@ async def test_wrong_arguments_of_running_drivers() -> None:
     await trio.lowlevel.checkpoint()
 
 
-def test_other_forms_of_right_values_are_read() -> None:
+def test_lists_and_sets_are_accepted_for_tuples() -> None:
     path = Path(communities=[3, 1, 3], large_communities={(1, 2, 3)})  # type: ignore[arg-type]
     assert path == Path((1, 3), ((1, 2, 3),))
-    assert replace(US, families=[Family.IPV6]).families == {Family.IPV6}  # type: ignore[arg-type]
+    assert replace(OUR_CONFIG, families=[Family.IPV6]).families == {Family.IPV6}  # type: ignore[arg-type]
 
 
 def test_the_longest_path_fits_into_a_message() -> None:
     table = AdjRibOut()
     table.session_up([])
     path = Path(MANY, tuple((1, 2, n) for n in range(150)), prepend=190, next_hop=HOP_6 * 2)
-    table.announce(SIX, path)
+    table.announce(PREFIX_6, path)
     table.drain()
     old_router = AsNumbers(2**31, 65000, four_octet_as=False)
     (update,) = table.messages(SessionEncoding(old_router, {}, frozenset(Family)))
@@ -164,7 +171,7 @@ def test_the_longest_path_fits_into_a_message() -> None:
 
 def test_a_next_hop_that_the_router_cannot_read_is_reported() -> None:
     router = Router()
-    router.session.rib.announce(FOUR, Path(next_hop=HOP_6))
+    router.session.rib.announce(PREFIX_4, Path(next_hop=HOP_6))
     theirs = replace(ROUTER_OPEN.capabilities, extended_next_hop=False)
     router.establish(replace(ROUTER_OPEN, capabilities=theirs))
     assert router.session.synced
@@ -181,15 +188,17 @@ def test_the_package_lists_its_names() -> None:
 
 def test_an_address_is_a_text_or_an_object() -> None:
     one, two = ip_address("192.0.2.1"), ip_address("192.0.2.2")
-    texts = replace(US, peer=str(one), source=str(two), router_id=str(two), next_hops={Family.IPV4: str(two)})
-    assert texts == replace(US, peer=one, source=two, router_id=two, next_hops={Family.IPV4: two})
+    texts = replace(
+        OUR_CONFIG, peer=str(one), source=str(two), router_id=str(two), next_hops={Family.IPV4: str(two)}
+    )
+    assert texts == replace(OUR_CONFIG, peer=one, source=two, router_id=two, next_hops={Family.IPV4: two})
     assert texts.next_hops == {Family.IPV4: HOP_4}
     assert Path(next_hop=two) == Path(next_hop=str(two)) == Path(next_hop=HOP_4)
     assert Peer(one, two) == Peer(str(one), str(two))
-    driver = Driver(Session(US, rng=RNG))
-    for prefix in (ip_address("192.0.2.9"), ip_network("2001:db8::9/128"), FOUR):
+    driver = Driver(Session(OUR_CONFIG, rng=RNG))
+    for prefix in (ip_address("192.0.2.9"), ip_network("2001:db8::9/128"), PREFIX_4):
         driver.announce(prefix)
-    assert driver.session.rib.wanted.keys() == {FOUR, SIX}
+    assert driver.session.rib.wanted.keys() == {PREFIX_4, PREFIX_6}
 
 
 def test_a_path_takes_each_result_of_parse_community() -> None:

@@ -18,11 +18,11 @@ from bgp_lite.config import PeerConfig
 from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.session import Close, Effect, Session
-from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.attributes import Attribute, Path
 from bgp_lite.wire.codec import Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, RawAttribute, RouteRefresh, Update
 
-US = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", hold_time=90)
+OUR_CONFIG = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", hold_time=90)
 LOCAL = {Family.IPV4: bytes((10, 0, 0, 2)), Family.IPV6: bytes(15) + b"\x02"}
 PREFIXES = [parse_prefix(f"10.{n >> 8}.{n & 255}.0/24") for n in range(1600)] + [
     parse_prefix(f"2001:db8:{n:x}::/48") for n in range(600)
@@ -33,6 +33,7 @@ PATHS = [
     Path(large_communities=((65001, 1, 2),)),
     Path(communities=tuple(range(200))),
 ]
+STEPS = ("lose", "connect", "read all", *["refresh", "read one"] * 2, *["change routes"] * 3)
 
 
 @dataclass
@@ -71,10 +72,10 @@ class Router:
             if not data:
                 return
             self._framer.feed(data)
-            while got := self._framer.next_frame():  # raises on a message of more than 4,096 bytes
-                self._hear(*got)
+            while frame := self._framer.next_frame():  # raises on a message of more than 4,096 bytes
+                self._handle(*frame)
 
-    def _hear(self, *frame: object) -> None:
+    def _handle(self, *frame: object) -> None:
         message = decode(*frame)  # type: ignore[arg-type]
         self.messages += 1
         match message:
@@ -86,7 +87,7 @@ class Router:
                 if message.end_of_rib is not None:
                     self.ended.add(message.end_of_rib)
             case Notification():
-                raise AssertionError(f"we were told {message}")
+                raise AssertionError(f"the session has sent {message}")
             case _:
                 pass
 
@@ -106,22 +107,22 @@ class Router:
 
 def change(session: Session, rng: random.Random) -> None:
     """Change one, many or all of the wanted routes at random."""
-    some, path = rng.sample(PREFIXES, rng.choice((1, 3, 50, 900))), rng.choice(PATHS)
+    prefixes, path = rng.sample(PREFIXES, rng.choice((1, 3, 50, 900))), rng.choice(PATHS)
     match rng.randrange(4):
         case 0:
-            session.rib.replace(dict.fromkeys(some, path))
+            session.rib.replace(dict.fromkeys(prefixes, path))
         case 1:
-            for prefix in some:
+            for prefix in prefixes:
                 session.rib.withdraw(prefix)
         case _:
-            for prefix in some:
+            for prefix in prefixes:
                 session.rib.announce(prefix, path)
 
 
-def same(session: Session, router: Router) -> None:
+def assert_router_has_wanted_routes(session: Session, router: Router) -> None:
     assert router.routes.keys() == session.rib.wanted.keys() == session.rib.sent.keys()
     for prefix, path in session.rib.wanted.items():
-        communities = [each.value for each in router.routes[prefix] if each.type == 8]
+        communities = [each.value for each in router.routes[prefix] if each.type == Attribute.COMMUNITIES]
         expected = b"".join(each.to_bytes(4, "big") for each in path.communities)
         assert b"".join(communities) == expected
     assert router.ended == set(Family)
@@ -134,40 +135,40 @@ def _one_message_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @settings(max_examples=80, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
-@given(st.integers(0, 2**32), st.lists(st.integers(0, 9), max_size=25))
-def test_the_router_ends_with_the_wanted_routes(seed: int, story: list[int]) -> None:
+@given(st.integers(0, 2**32), st.lists(st.sampled_from(STEPS), max_size=25))
+def test_the_router_ends_with_the_wanted_routes(seed: int, steps: list[str]) -> None:
     rng = random.Random(seed)
-    router = Router(Session(US, rng=rng))
-    for what in story:
-        match what:
-            case 0:
+    router = Router(Session(OUR_CONFIG, rng=rng))
+    for step in steps:
+        match step:
+            case "lose":
                 router.lose()
-            case 1 | 2 if router.session.state is State.ESTABLISHED:
+            case "refresh" if router.session.state is State.ESTABLISHED:
                 router.refresh(rng.choice(list(Family)))
-            case 3 if router.session.state is not State.ESTABLISHED:
+            case "connect" if router.session.state is not State.ESTABLISHED:
                 router.connect()
-            case 4 | 5:
+            case "read one":
                 router.read(1)  # a slow reader: part of a table, then changes come in between
-            case 6:
+            case "read all":
                 router.read_all()
-                same(router.session, router)
+                assert_router_has_wanted_routes(router.session, router)
             case _:
                 change(router.session, rng)
     router.read_all()
-    same(router.session, router)
+    assert_router_has_wanted_routes(router.session, router)
 
 
 def test_a_route_that_is_withdrawn_before_it_was_sent_is_never_announced() -> None:
     """The router reads half of the routes.  Then the others are withdrawn before they were sent."""
-    session = Session(US, rng=random.Random(1))
+    session = Session(OUR_CONFIG, rng=random.Random(1))
     router = Router(session)
     session.rib.replace({prefix: PATHS[number % 97 % 4] for number, prefix in enumerate(PREFIXES)})
     router.connect()
     router.read(4)
-    told = dict(session.rib.sent)
-    assert 0 < len(told) < len(PREFIXES)
-    session.rib.replace(dict.fromkeys(list(told)[::2], PATHS[1]))
+    sent_before = dict(session.rib.sent)
+    assert 0 < len(sent_before) < len(PREFIXES)
+    session.rib.replace(dict.fromkeys(list(sent_before)[::2], PATHS[1]))
     while not session.synced:
         router.read(1)
-        assert router.routes.keys() <= told.keys()
-    same(session, router)
+        assert router.routes.keys() <= sent_before.keys()
+    assert_router_has_wanted_routes(session, router)

@@ -1,6 +1,9 @@
 """Runs the examples of bgp_lite/README.md with BIRD on the loopback interface of a network namespace.
 
 LIBRARY_PYTHON is the Python that runs them, for example one of a fresh environment that has only the library.
+
+A comment before each code block of the README is its *mark*.  "run: here" needs no router.  Any other mark
+that begins with "run: " ends with the signal that stops the example.
 """
 
 from __future__ import annotations
@@ -94,7 +97,7 @@ def run_until_announced(stage: Stage, script: str, stop: signal.Signals) -> str:
 
 
 @pytest.mark.parametrize("block", RUN, ids=lambda block: block["body"].split("\n")[0][:40])
-def test_an_example(stage: Stage, block: dict[str, str]) -> None:
+def test_an_example_works_as_the_readme_says(stage: Stage, block: dict[str, str]) -> None:
     script = block["body"]
     if block["language"] == "python":
         script = f"exec python -c '{script}'"

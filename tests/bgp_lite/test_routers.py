@@ -1,6 +1,13 @@
 """Tests `python -m bgp_lite announce` with FRR, BIRD and GoBGP.
 
-The three routers are started once for all tests.  Each test uses another host and other prefixes.
+The three routers (AS 65000; 10.9.0.3, .4 and .5) are started once, in network namespaces.  Each test uses
+another host, such as `EBGP`, for which they have fitting settings; BIRD calls that session `n_ebgp`.  `ask`
+runs a router's show command, and `do` FRR's configuration commands.  `routers.line` is the route for a prefix
+in a router's kernel, and `routers.has` waits until that route contains a text.
+
+An `Announcer` is a process of `bgp_lite announce`.  `say` writes lines to its stdin ("+ PREFIX" announces),
+`states` lists its sessions' states so far, and `whys` the reasons that it has printed.  `to` builds its flags
+for some routers.
 """
 
 from __future__ import annotations
@@ -154,7 +161,7 @@ def to(*peers: str, source: str, hold: int = 9) -> list[str]:
     return [*(word for peer in peers for word in ("--peer", peer)), "--source", source, "--hold", str(hold)]
 
 
-def test_ebgp_with_three_routers(routers: Routers, started: ExitStack) -> None:
+def test_three_routers_get_routes_and_withdrawals_over_ebgp(routers: Routers, started: ExitStack) -> None:
     """Routes of both families, communities, and the text of the shutdown arrive over IPv4 sessions."""
     frr, bird, gobgp = routers.frr, routers.bird, routers.gobgp
     announcer = announce(started, routers, EBGP, *to(FRR, BIRD, GOBGP, source=address(EBGP)))
@@ -179,7 +186,7 @@ def test_ebgp_with_three_routers(routers: Routers, started: ExitStack) -> None:
     wait_until(lambda: "198.51.1.0/24" not in gobgp.prefixes())
 
 
-def test_ibgp_over_ipv6_with_three_routers(routers: Routers, started: ExitStack) -> None:
+def test_three_routers_get_both_families_over_ibgp_on_ipv6(routers: Routers, started: ExitStack) -> None:
     """The next hop of IPv4 routes is the session's IPv6 address, also in the routers' kernels (RFC 8950).
 
     BFD runs over IPv6.  GoBGP has no BFD, which does not affect its session.
@@ -204,7 +211,9 @@ def test_ibgp_over_ipv6_with_three_routers(routers: Routers, started: ExitStack)
 
 
 @pytest.mark.parametrize("right", [True, False])
-def test_md5(routers: Routers, started: ExitStack, right: bool) -> None:
+def test_sessions_come_up_only_with_the_right_md5_password(
+    routers: Routers, started: ExitStack, right: bool
+) -> None:
     secret = routers.lan.workdir / "secret"
     secret.write_text(f"{SECRET}\n" if right else "wrong\n")
     key = ("--password-file", str(secret))
@@ -228,7 +237,9 @@ def test_md5(routers: Routers, started: ExitStack, right: bool) -> None:
         assert SECRET not in four.output.read_text()
 
 
-def test_two_thousand_withdrawals_at_once_and_a_route_refresh(routers: Routers, started: ExitStack) -> None:
+def test_two_thousand_withdrawals_and_a_route_refresh_reset_no_session(
+    routers: Routers, started: ExitStack
+) -> None:
     frr, bird, gobgp = routers.frr, routers.bird, routers.gobgp
     announcer = announce(started, routers, SHORT, *to(FRR, BIRD, GOBGP, source=address(SHORT)))
     many = [f"10.64.{n // 256}.{n % 256}" for n in range(2000)]
@@ -373,38 +384,42 @@ def test_bfd_removes_the_failed_one_of_two_paths(routers: Routers, started: Exit
     for announcer in (first, second):
         announcer.say("+ 203.0.113.25")
 
-    def both() -> bool:
+    def has_both_paths() -> bool:
         text = routers.fib("frr")
         return all(f"nexthop via {address(each)}" in text for each in (ECMP, OTHER))
 
-    def watched() -> dict[str, str]:
+    def bfd_states() -> dict[str, str]:
         """Return the last BFD state of each router."""
         return {e["peer"]: e["new"] for e in first.events if e["event"] == "bfd"}
 
-    wait_until(both)
+    wait_until(has_both_paths)
     bfd_up(routers, ECMP)
-    allowed = subprocess.run(["chrt", "-f", "1", "true"], capture_output=True, check=False).returncode == 0
-    urgent = os.sched_getscheduler(first.process.pid) == os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
-    assert urgent == allowed, "with BFD on board it is not to wait for a processor"
-    wait_until(lambda: watched() == {FRR: "UP", BIRD: "UP"})
+    may_be_realtime = (
+        subprocess.run(["chrt", "-f", "1", "true"], capture_output=True, check=False).returncode == 0
+    )
+    is_realtime = os.sched_getscheduler(first.process.pid) == os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
+    assert is_realtime == may_be_realtime, "with BFD on board it is not to wait for a processor"
+    wait_until(lambda: bfd_states() == {FRR: "UP", BIRD: "UP"})
     states = first.states()
     for command, state in (("shutdown", "DOWN"), ("no shutdown", "UP")):
         routers.frr.do("configure terminal", "bfd", "profile fast", command)
-        wait_until(lambda state=state: watched()[FRR] == state)  # type: ignore[misc]
+        wait_until(lambda state=state: bfd_states()[FRR] == state)  # type: ignore[misc]
     assert first.states() == states, "the router ended BFD on purpose: its path is as good as before"
     bfd_up(routers, ECMP)
     first.process.send_signal(signal.SIGSTOP)  # no FIN, no NOTIFICATION, and 90 s of hold time
-    wait_until(lambda: address(OTHER) in routers.line("frr", "203.0.113.25") and not both())
+    wait_until(lambda: address(OTHER) in routers.line("frr", "203.0.113.25") and not has_both_paths())
     wait_until(lambda: routers.bird.count("n_ecmp") == 0)
     assert routers.frr.neighbor(address(ECMP))["lastNotificationReason"] == "Cease/BFD Down"
     first.process.send_signal(signal.SIGCONT)
     wait_until(lambda: routers.bird.count("n_ecmp") == 1)
-    wait_until(both)
-    wait_until(lambda: watched() == {FRR: "UP", BIRD: "UP"})
+    wait_until(has_both_paths)
+    wait_until(lambda: bfd_states() == {FRR: "UP", BIRD: "UP"})
 
 
 @pytest.mark.parametrize("router_id", ["1.1.1.1", "99.9.9.9"])
-def test_routers_that_connect_to_us(routers: Routers, started: ExitStack, router_id: str) -> None:
+def test_a_session_comes_up_and_returns_if_both_ends_connect(
+    routers: Routers, started: ExitStack, router_id: str
+) -> None:
     """Both ends connect, and one connection stays.  Either end may have the higher router ID."""
     words = to(FRR, BIRD, source=address(LISTENS))
     announcer = announce(started, routers, LISTENS, *words, "--listen", "179", "--router-id", router_id)
@@ -417,7 +432,7 @@ def test_routers_that_connect_to_us(routers: Routers, started: ExitStack, router
     announcer.stop()
 
 
-def test_a_passive_announcer(routers: Routers, started: ExitStack) -> None:
+def test_a_passive_announcer_gets_sessions_without_connecting(routers: Routers, started: ExitStack) -> None:
     words = to(FRR, BIRD, source=address(LISTENS))
     announcer = announce(started, routers, LISTENS, *words, "--listen", "179", "--passive")
     announcer.say("+ 203.0.113.27")
@@ -427,7 +442,7 @@ def test_a_passive_announcer(routers: Routers, started: ExitStack) -> None:
 
 
 @pytest.mark.parametrize("name", ["frr", "bird"])
-def test_unnumbered(routers: Routers, started: ExitStack, name: str) -> None:
+def test_an_unnumbered_peer_gets_routes_and_bfd(routers: Routers, started: ExitStack, name: str) -> None:
     """Both ends find each other by router advertisements.  IPv4 routes have an IPv6 next hop (RFC 8950)."""
     us = routers.host(UNNUMBERED)
     router = getattr(routers, name)
@@ -444,7 +459,9 @@ def test_unnumbered(routers: Routers, started: ExitStack, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["frr", "bird"])
-def test_a_range_of_neighbors_with_twenty_speakers(routers: Routers, started: ExitStack, name: str) -> None:
+def test_twenty_sessions_of_one_process_announce_to_a_range_of_neighbors(
+    routers: Routers, started: ExitStack, name: str
+) -> None:
     us = routers.host(96)
     for number in range(1, crowd.COUNT):
         where = ["ip", "-n", us, "addr", "replace", f"{crowd.source(number)}/24", "dev", "eth0"]
@@ -486,11 +503,11 @@ def test_a_session_uses_its_device(routers: Routers, started: ExitStack) -> None
     subprocess.run(["ip", "-n", us, "addr", "add", "10.9.0.26/24", "dev", "vrf0"], check=True)
     words = to(FRR, source=address(OTHER))
     # No router answers on this device, although the routing table has a way to one.
-    lost = announce(started, routers, OTHER, *words, "--device", "vrf0", "--connect-time", "1")
-    found = announce(started, routers, OTHER, *words, "--device", "eth0")
-    found.wait_up()
-    wait_until(lambda: "cannot connect" in lost.whys() or "no answer" in lost.whys())
-    assert "ESTABLISHED" not in lost.states()
+    on_wrong_device = announce(started, routers, OTHER, *words, "--device", "vrf0", "--connect-time", "1")
+    on_right_device = announce(started, routers, OTHER, *words, "--device", "eth0")
+    on_right_device.wait_up()
+    wait_until(lambda: "cannot connect" in on_wrong_device.whys() or "no answer" in on_wrong_device.whys())
+    assert "ESTABLISHED" not in on_wrong_device.states()
     subprocess.run(["ip", "-n", us, "link", "del", "vrf0"], check=True)
 
 

@@ -1,4 +1,13 @@
-"""Tests a BGP session without sockets, in virtual time."""
+"""Tests a BGP session without sockets, in virtual time.
+
+`Router` plays the peer (AS 65000, 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, 10.0.0.2,
+hold time 9 s).  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
+delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
+effects, and collects what it sends in `received_messages`.
+
+NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
+the hold timer, 5 an unexpected message, and 6 Cease.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +37,7 @@ from bgp_lite.session import (
 from bgp_lite.wire.attributes import Path
 from bgp_lite.wire.codec import decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, RouteRefresh, Type, Update
-from tests.bgp_lite.simulated_router import LOCAL, ROUTER_OPEN, US, Router
+from tests.bgp_lite.simulated_router import LOCAL, OUR_CONFIG, ROUTER_OPEN, Router
 
 
 def test_a_session_comes_up() -> None:
@@ -58,7 +67,7 @@ def test_the_hold_timer_ends_the_session_with_a_silent_peer() -> None:
 
 @pytest.mark.parametrize(("ours", "theirs"), [(90, 3), (3, 90)])
 def test_the_shorter_hold_time_counts(ours: int, theirs: int) -> None:
-    router = Router(replace(US, hold_time=ours))
+    router = Router(replace(OUR_CONFIG, hold_time=ours))
     router.establish(replace(ROUTER_OPEN, hold_time=theirs))
     router.received_messages.clear()
     router.wait(1.0)
@@ -71,17 +80,17 @@ def test_the_shorter_hold_time_counts(ours: int, theirs: int) -> None:
 
 def test_only_the_opens_before_the_first_session_say_that_this_end_has_restarted() -> None:
     """Otherwise the router would not wait for our end-of-RIB (RFC 4724 §4.1)."""
-    router = Router(replace(US, restart_time=60, restarted=True))
+    router = Router(replace(OUR_CONFIG, restart_time=60, restarted=True))
     for attempt in (router.connect, router.establish, router.establish):
         attempt()
-        router.do(router.session.lost(router.now))
+        router.perform(router.session.lost(router.now))
         router.wait(5)
     opens = [each for each in router.received_messages if isinstance(each, Open)]
     restarts = [each.capabilities.graceful_restart for each in opens]
     assert [each and each.restarting for each in restarts] == [True, True, False]
 
 
-def test_unsent_octets_do_not_reach_the_next_connection() -> None:
+def test_unsent_bytes_do_not_reach_the_next_connection() -> None:
     router = Router()
     router.establish()
     router.now = router.session.next_deadline()
@@ -104,14 +113,14 @@ def test_updates_keep_the_hold_timer_from_firing() -> None:
 
 
 def test_hold_time_zero_means_no_timers() -> None:
-    router = Router(replace(US, hold_time=0))
+    router = Router(replace(OUR_CONFIG, hold_time=0))
     router.establish()
     router.wait(10_000)
     assert router.session.state is State.ESTABLISHED
     assert sum(isinstance(each, Keepalive) for each in router.received_messages) == 1
 
 
-def test_a_peer_that_sends_no_open() -> None:
+def test_the_hold_timer_ends_a_connection_without_an_open() -> None:
     router = Router()
     router.connect()
     router.wait(OPEN_HOLD + 0.1)
@@ -120,7 +129,7 @@ def test_a_peer_that_sends_no_open() -> None:
 
 
 def test_the_send_hold_timer_ends_the_session_with_a_peer_that_does_not_read() -> None:
-    session = Session(US, rng=random.Random(1))
+    session = Session(OUR_CONFIG, rng=random.Random(1))
     session.start(0)
     session.connected(0, LOCAL)
     assert session.next_octets(0)
@@ -135,23 +144,17 @@ def test_the_send_hold_timer_ends_the_session_with_a_peer_that_does_not_read() -
     assert session.last_error.startswith("send hold timer expired: ")
 
 
-@pytest.mark.parametrize(
-    ("theirs", "expected"),
-    [
-        (replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, asn=64999)), (2, 2)),
-        (replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, asn=0)), (2, 2)),
-    ],
-)
-def test_an_open_with_a_wrong_as_number(theirs: Open, expected: tuple[int, int]) -> None:
+@pytest.mark.parametrize("asn", [64999, 0])
+def test_an_open_with_a_wrong_as_number_is_refused(asn: int) -> None:
     router = Router()
     router.connect()
-    router.send(theirs)
-    assert router.notifications() == [expected]
-    assert "64999" in router.session.last_error or "AS 0" in router.session.last_error
+    router.send(replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, asn=asn)))
+    assert router.notifications() == [(2, 2)]
+    assert f"the router is AS {asn}," in router.session.last_error
 
 
 def test_our_own_router_id_is_refused_in_the_same_as() -> None:
-    router = Router(replace(US, peer_as=65001))
+    router = Router(replace(OUR_CONFIG, peer_as=65001))
     router.connect()
     capabilities = replace(ROUTER_OPEN.capabilities, asn=65001)
     router.send(Open(65001, 9, 0x0A000002, capabilities))
@@ -167,8 +170,8 @@ def test_our_own_router_id_is_refused_in_the_same_as() -> None:
         ("external", 65001, False),
     ],
 )
-def test_dynamic_as(peer_as: PeerAs, asn: int, fits: bool) -> None:
-    router = Router(replace(US, peer_as=peer_as))
+def test_internal_and_external_accept_only_fitting_as_numbers(peer_as: PeerAs, asn: int, fits: bool) -> None:
+    router = Router(replace(OUR_CONFIG, peer_as=peer_as))
     router.connect()
     router.send(replace(ROUTER_OPEN, asn=asn, capabilities=replace(ROUTER_OPEN.capabilities, asn=asn)))
     assert (router.session.state is State.OPEN_CONFIRM) is fits
@@ -178,7 +181,9 @@ def test_dynamic_as(peer_as: PeerAs, asn: int, fits: bool) -> None:
     ("messages", "subcode"),
     [((Keepalive(),), 1), ((ROUTER_OPEN, ROUTER_OPEN), 2), ((ROUTER_OPEN, Keepalive(), ROUTER_OPEN), 3)],
 )
-def test_a_message_out_of_turn(messages: tuple[Open | Keepalive, ...], subcode: int) -> None:
+def test_an_unexpected_message_gets_the_subcode_of_the_state(
+    messages: tuple[Open | Keepalive, ...], subcode: int
+) -> None:
     router = Router()
     router.connect()
     router.send(*messages)
@@ -187,31 +192,31 @@ def test_a_message_out_of_turn(messages: tuple[Open | Keepalive, ...], subcode: 
 
 def test_retries_are_quick_at_first_and_bounded_later() -> None:
     router = Router()
-    router.do(router.session.start(0))
+    router.perform(router.session.start(0))
     attempts: list[float] = []
     while router.now < 600:
         if router.session.state is State.CONNECT:
             attempts.append(router.now)
-            router.do(router.session.failed(router.now, "refused"))
+            router.perform(router.session.failed(router.now, "refused"))
         router.wait(0.01)
     pauses = [b - a for a, b in itertools.pairwise(attempts)]
     assert pauses[0] <= 0.22
-    assert max(pauses) <= US.connect_time + 0.02
-    assert min(pauses[-5:]) >= 0.75 * US.connect_time - 0.02
-    assert sum(at < 60 for at in attempts) >= 12, "a router that reboots is met soon"
+    assert max(pauses) <= OUR_CONFIG.connect_time + 0.02
+    assert min(pauses[-5:]) >= 0.75 * OUR_CONFIG.connect_time - 0.02
+    assert sum(at < 60 for at in attempts) >= 12, "a router that reboots gets its session soon"
 
 
 def test_after_a_stable_session_the_retries_are_quick_again() -> None:
     router = Router()
-    router.do(router.session.start(0))
+    router.perform(router.session.start(0))
     for _ in range(20):
-        router.do(router.session.failed(router.now, "refused"))
-        router.wait(US.connect_time)
+        router.perform(router.session.failed(router.now, "refused"))
+        router.wait(OUR_CONFIG.connect_time)
     router.establish()
-    for _ in range(US.hold_time):
+    for _ in range(OUR_CONFIG.hold_time):
         router.wait(1)
         router.send(Keepalive())
-    router.do(router.session.lost(router.now))
+    router.perform(router.session.lost(router.now))
     router.wait(FIRST_RETRY)
     assert router.session.state is State.CONNECT
 
@@ -231,8 +236,8 @@ def test_after_a_rejection_the_next_attempt_is_later() -> None:
 
 @pytest.mark.parametrize("hold_time", [0, 9])
 def test_a_session_that_is_refused_as_soon_as_it_is_up_is_retried_less_and_less_often(hold_time: int) -> None:
-    router = Router(replace(US, hold_time=hold_time))
-    router.do(router.session.start(0))
+    router = Router(replace(OUR_CONFIG, hold_time=hold_time))
+    router.perform(router.session.start(0))
     sessions = 0
     while router.now < 20:
         if router.session.state is State.CONNECT:
@@ -245,10 +250,10 @@ def test_a_session_that_is_refused_as_soon_as_it_is_up_is_retried_less_and_less_
 
 def test_bfd_ends_the_connection_and_is_named_as_the_reason() -> None:
     router = Router()
-    router.do(router.session.bfd_down(0))
+    router.perform(router.session.bfd_down(0))
     assert not router.effects, "there is no connection to end"
     router.establish()
-    router.do(router.session.bfd_down(router.now))
+    router.perform(router.session.bfd_down(router.now))
     assert router.notifications()[-1] == (6, 10)
     assert router.session.last_error == "BFD: the path to the router failed"
     router.wait(0.2)
@@ -265,7 +270,7 @@ def test_a_router_of_other_families_gets_no_ipv4_routes() -> None:
     assert "only AFI 25 SAFI 70. Remedy: activate IPv4 unicast" in router.session.last_error
 
 
-def test_a_router_without_capability_1_speaks_ipv4() -> None:
+def test_a_router_without_the_multiprotocol_capability_gets_only_ipv4() -> None:
     router = Router()
     for text in ("203.0.113.1", "2001:db8::1"):
         router.session.rib.announce(parse_prefix(text), Path())
@@ -278,23 +283,23 @@ def test_a_router_without_capability_1_speaks_ipv4() -> None:
 
 
 def test_a_missing_next_hop_is_explained() -> None:
-    router = Router(replace(US, next_hops={}))
+    router = Router(replace(OUR_CONFIG, next_hops={}))
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     router.establish()
     assert not router.session.withheld()
     router.session.rib.announce(parse_prefix("2001:db8::1"), Path())
-    router.do([])
+    router.perform([])
     assert "IPv6 unicast routes are not sent. Likely cause: the interface" in router.session.withheld()
 
 
 def test_a_refusal_explains_connections_that_the_router_closes_after_it() -> None:
     router = Router()
-    router.do(router.session.start(0))
+    router.perform(router.session.start(0))
 
     def closed() -> str:
         router.wait(10)
-        router.do(router.session.connected(router.now, LOCAL))
-        router.do(router.session.lost(router.now))
+        router.perform(router.session.connected(router.now, LOCAL))
+        router.perform(router.session.lost(router.now))
         return router.session.last_error
 
     assert "before it sent an OPEN. Likely cause: it has no neighbor 10.0.0.2" in closed()
@@ -310,16 +315,16 @@ def test_a_refusal_explains_connections_that_the_router_closes_after_it() -> Non
     )
 
 
-def test_stop_with_and_without_a_notification() -> None:
+def test_stop_sends_a_notification_only_with_a_cease_code() -> None:
     router = Router()
     router.establish()
-    router.do(router.session.stop(router.now, Cease.ADMIN_SHUTDOWN, "speaker shutdown on node-1"))
-    said = router.received_messages[-1]
-    assert isinstance(said, Notification)
-    assert describe(said) == "Cease/Administrative Shutdown (6/2): speaker shutdown on node-1"
+    router.perform(router.session.stop(router.now, Cease.ADMIN_SHUTDOWN, "speaker shutdown on node-1"))
+    notification = router.received_messages[-1]
+    assert isinstance(notification, Notification)
+    assert describe(notification) == "Cease/Administrative Shutdown (6/2): speaker shutdown on node-1"
     router.establish()
     received_messages = len(router.received_messages)
-    router.do(router.session.stop(router.now, None))
+    router.perform(router.session.stop(router.now, None))
     assert len(router.received_messages) == received_messages, (
         "a restart says nothing, so that the peer keeps our routes"
     )
@@ -334,7 +339,7 @@ def test_route_refresh_sends_a_family_again() -> None:
     router.received_messages.clear()
     router.send(RouteRefresh(1, 1))
     begins, again, ends = router.received_messages
-    assert (begins, ends) == (RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2)), "RFC 7313: both can do it"
+    assert (begins, ends) == (RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2)), "the markers of RFC 7313"
     assert isinstance(again, Update)
     assert [str(prefix) for prefix in again.announced] == ["203.0.113.1/32"]
     assert router.session.counters.updates_sent == 5
@@ -363,28 +368,25 @@ def test_everything_is_sent_again_in_a_new_session() -> None:
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     for _ in range(2):
         router.establish()
-        router.do(router.session.failed(router.now, "lost"))
+        router.perform(router.session.failed(router.now, "lost"))
         router.wait(1)
     announced = [each for each in router.received_messages if isinstance(each, Update) and each.announced]
     assert len(announced) == 2
-
-
-VALID = [encode(ROUTER_OPEN), encode(Keepalive())]
 
 
 @settings(max_examples=200)
 @given(
     st.lists(st.binary(max_size=60) | st.sampled_from([encode(ROUTER_OPEN), encode(Keepalive())]), max_size=8)
 )
-def test_a_session_can_be_stopped_after_any_octets(chunks: list[bytes]) -> None:
+def test_a_session_can_be_stopped_after_any_bytes(chunks: list[bytes]) -> None:
     router = Router()
-    router.do(router.session.start(0))
+    router.perform(router.session.start(0))
     for chunk in chunks:
         if router.session.state in (State.CONNECT, State.ACTIVE):
-            router.do(router.session.connected(router.now, LOCAL))
-        router.do(router.session.received(chunk, router.now))
+            router.perform(router.session.connected(router.now, LOCAL))
+        router.perform(router.session.received(chunk, router.now))
         router.wait(1)
-    router.do(router.session.stop(router.now))
+    router.perform(router.session.stop(router.now))
     assert router.session.state is State.IDLE
     assert router.session.next_deadline() == float("inf"), "nothing is left ticking"
 
@@ -414,17 +416,17 @@ def test_a_session_can_be_stopped_after_any_octets(chunks: list[bytes]) -> None:
 def test_bad_settings_name_their_field(field: str, value: object) -> None:
     named = "peer" if field == "interface" else field  # both are given: the one contradicts the other
     with pytest.raises(UsageError, match=f"^{named}: "):
-        replace(US, **{field: value})  # type: ignore[arg-type]
+        replace(OUR_CONFIG, **{field: value})  # type: ignore[arg-type]
 
 
 def test_the_password_is_not_in_the_repr() -> None:
-    assert "s3cret" not in repr(replace(US, password=b"s3cret"))
+    assert "s3cret" not in repr(replace(OUR_CONFIG, password=b"s3cret"))
 
 
 def test_connect_is_asked_for_once_per_attempt() -> None:
     router = Router()
-    router.do(router.session.start(0))
-    router.do(router.session.start(0))
+    router.perform(router.session.start(0))
+    router.perform(router.session.start(0))
     assert sum(isinstance(effect, Connect) for effect in router.effects) == 1
 
 
@@ -438,6 +440,6 @@ def test_received_updates_are_counted_and_not_decoded() -> None:
         + bytes(2)
         + (4073).to_bytes(2, "big")
     )
-    router.do(router.session.received(big + bytes(4073), router.now))
+    router.perform(router.session.received(big + bytes(4073), router.now))
     assert router.session.state is State.ESTABLISHED
     assert router.session.counters.updates_received == 1

@@ -1,4 +1,14 @@
-"""Tests the small rules of a BGP session, as its router and its operator see them."""
+"""Tests the details of a BGP session without sockets: retries, timers, changed settings, next hops, errors.
+
+`Router` plays the peer (AS 65000, 10.0.0.1) of `router.session`, which has `OUR_CONFIG` (AS 65001, 10.0.0.2,
+hold time 9 s).  `connect` opens the TCP connection, `establish` also exchanges OPEN and KEEPALIVE, `send`
+delivers messages to the session, and `wait` lets virtual time pass.  `perform` carries out the session's
+effects, and collects what it sends in `received_messages`.  `LOCAL` and `MOVED` are two addresses of this
+host.
+
+NOTIFICATIONs are given as (code, subcode): 1 is an error in the header, 2 in the OPEN and 3 in an UPDATE, 4
+the hold timer, 5 an unexpected message, and 6 Cease.  `RouteRefresh` takes AFI, SAFI and subtype.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +36,7 @@ from bgp_lite.session import (
     Flush,
 )
 from bgp_lite.wire import capabilities
-from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.attributes import Attribute, Path
 from bgp_lite.wire.codec import encode
 from bgp_lite.wire.messages import (
     AS_TRANS,
@@ -38,18 +48,25 @@ from bgp_lite.wire.messages import (
     RouteRefresh,
     Update,
 )
-from tests.bgp_lite.simulated_router import HIGH, LOCAL, ROUTER_OPEN, US, Router, meet
+from tests.bgp_lite.simulated_router import (
+    HIGHER_ID,
+    LOCAL,
+    OUR_CONFIG,
+    ROUTER_OPEN,
+    Router,
+    open_from_router,
+)
 
 ROUTE = parse_prefix("203.0.113.1")
 MOVED = {Family.IPV4: bytes((10, 0, 0, 9))}
-SIX = ip_address("2001:db8::2").packed
+IPV6_HOP = ip_address("2001:db8::2").packed
 
 
-def offering(**fields: Any) -> Open:
+def open_with(**fields: Any) -> Open:
     return replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, **fields))
 
 
-def established(config: PeerConfig = US, theirs: Open = ROUTER_OPEN) -> Router:
+def established(config: PeerConfig = OUR_CONFIG, theirs: Open = ROUTER_OPEN) -> Router:
     """Return a router that has got one route, and has forgotten all messages until now."""
     router = Router(config)
     router.session.rib.announce(ROUTE, Path())
@@ -59,26 +76,28 @@ def established(config: PeerConfig = US, theirs: Open = ROUTER_OPEN) -> Router:
     return router
 
 
-def accept(router: Router, theirs: Open = ROUTER_OPEN, more: bytes = b"") -> None:
+def connect_from_router(router: Router, theirs: Open = ROUTER_OPEN, more: bytes = b"") -> None:
     """Let the router open a connection to another address of this host."""
-    router.do(router.session.accepted(router.now, MOVED, *meet(router.session, theirs, more)))
+    router.perform(
+        router.session.accepted(router.now, MOVED, *open_from_router(router.session, theirs, more))
+    )
 
 
-def pause(router: Router) -> float:
+def wait_for_retry(router: Router) -> float:
     """Wait for the next attempt to connect, and return the seconds until then."""
     before, router.now = router.now, router.session.next_deadline()
-    router.do(router.session.tick(router.now))
+    router.perform(router.session.tick(router.now))
     assert router.session.state is State.CONNECT
     return router.now - before
 
 
-def fail(router: Router, attempts: int) -> list[float]:
+def fail_attempts(router: Router, attempts: int) -> list[float]:
     """Let attempts to connect fail, and return the pauses after them."""
-    router.do(router.session.start(router.now))
+    router.perform(router.session.start(router.now))
     pauses = []
     for _ in range(attempts):
-        router.do(router.session.failed(router.now, "refused"))
-        pauses.append(pause(router))
+        router.perform(router.session.failed(router.now, "refused"))
+        pauses.append(wait_for_retry(router))
     return pauses
 
 
@@ -87,7 +106,12 @@ def updates(router: Router) -> list[Update]:
 
 
 def next_hops(router: Router) -> set[bytes]:
-    return {each.value for update in updates(router) for each in update.attributes if each.type == 3}
+    return {
+        each.value
+        for update in updates(router)
+        for each in update.attributes
+        if each.type == Attribute.NEXT_HOP
+    }
 
 
 def begin_long_update(router: Router) -> None:
@@ -105,7 +129,7 @@ def begin_long_update(router: Router) -> None:
 def test_pauses_are_short_in_the_first_minute_and_never_exceed_the_connect_time(
     connect_time: float, early: float
 ) -> None:
-    pauses = fail(Router(replace(US, connect_time=connect_time)), 2000)
+    pauses = fail_attempts(Router(replace(OUR_CONFIG, connect_time=connect_time)), 2000)
     assert 0.75 * early <= max(pauses[:16]) <= early
     assert 0.75 * connect_time <= min(pauses[100:]) < max(pauses[100:]) <= connect_time
 
@@ -113,16 +137,16 @@ def test_pauses_are_short_in_the_first_minute_and_never_exceed_the_connect_time(
 @pytest.mark.parametrize("reason", ["stop", "stable session", "stable session without hold timer"])
 def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: str) -> None:
     router = Router()
-    fail(router, 30)
+    fail_attempts(router, 30)
     assert router.now > RETRY_EARLY
     if reason == "stop":
-        router.do(router.session.stop(router.now))
+        router.perform(router.session.stop(router.now))
     else:
         router.establish(replace(ROUTER_OPEN, hold_time=0 if "without" in reason else 9))
         router.now += OPEN_HOLD + 1 if "without" in reason else 10
-        router.do(router.session.lost(router.now))
-        pause(router)
-    pauses = fail(router, 15)
+        router.perform(router.session.lost(router.now))
+        wait_for_retry(router)
+    pauses = fail_attempts(router, 15)
     assert pauses[0] <= 2 * FIRST_RETRY
     assert 0.75 * RETRY_EARLY_CAP <= max(pauses) <= RETRY_EARLY_CAP
 
@@ -133,30 +157,34 @@ def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: s
 def test_only_a_rejection_causes_a_long_pause(code: int, subcode: int) -> None:
     router = established()
     router.send(Notification(code, subcode))
-    assert (pause(router) >= 30) == ((code, subcode) in {(6, 1), (6, 2), (6, 5)})
+    rejections = {(6, Cease.MAX_PREFIXES), (6, Cease.ADMIN_SHUTDOWN), (6, Cease.REJECTED)}
+    if (code, subcode) in rejections:
+        assert wait_for_retry(router) >= 30
+    else:
+        assert wait_for_retry(router) < 30
 
 
 def test_a_removed_neighbor_is_a_rejection_only_if_the_router_repeats_it() -> None:
     """FRR sends this NOTIFICATION when it restarts, too."""
     router = established()
-    router.send(Notification(6, 3))
-    assert pause(router) <= 2 * FIRST_RETRY
+    router.send(Notification(6, Cease.DECONFIGURED))
+    assert wait_for_retry(router) <= 2 * FIRST_RETRY
     router.connect()
-    router.send(Notification(6, 3))
-    assert pause(router) >= 30
+    router.send(Notification(6, Cease.DECONFIGURED))
+    assert wait_for_retry(router) >= 30
 
 
 def test_a_rejection_does_not_shorten_long_pauses() -> None:
-    router = Router(replace(US, connect_time=200))
-    fail(router, 30)
+    router = Router(replace(OUR_CONFIG, connect_time=200))
+    fail_attempts(router, 30)
     router.connect()
-    router.send(Notification(6, 5))
-    assert pause(router) >= 150
+    router.send(Notification(6, Cease.REJECTED))
+    assert wait_for_retry(router) >= 150
 
 
 def test_a_stopped_session_has_no_timer_and_closes_only_a_connection_that_exists() -> None:
     router = Router()
-    router.do(router.session.start(0.0))
+    router.perform(router.session.start(0.0))
     assert Close(b"") in router.session.failed(0.0, "refused")
     assert Close(b"") not in router.session.stop(0.0)
     assert router.session.next_deadline() == float("inf")
@@ -164,20 +192,20 @@ def test_a_stopped_session_has_no_timer_and_closes_only_a_connection_that_exists
 
 
 def test_a_passive_session_never_connects() -> None:
-    router = Router(replace(US, passive=True))
-    router.do(router.session.start(0.0))
-    accept(router, more=encode(Keepalive()))
+    router = Router(replace(OUR_CONFIG, passive=True))
+    router.perform(router.session.start(0.0))
+    connect_from_router(router, more=encode(Keepalive()))
     assert router.session.start(0.0) == [], "a second start changes nothing"
-    router.do(router.session.lost(1.0))
+    router.perform(router.session.lost(1.0))
     assert (router.session.state, router.session.next_deadline()) == (State.ACTIVE, float("inf"))
 
 
 def test_a_connection_of_the_router_ends_the_pause() -> None:
     router = established()
-    router.send(Notification(6, 2))
-    accept(router, more=encode(Keepalive()))
-    router.do(router.session.lost(0.0))
-    assert pause(router) < 1
+    router.send(Notification(6, Cease.ADMIN_SHUTDOWN))
+    connect_from_router(router, more=encode(Keepalive()))
+    router.perform(router.session.lost(0.0))
+    assert wait_for_retry(router) < 1
 
 
 # ------------------------------------------------------------------------------------------------- timers
@@ -187,21 +215,21 @@ def test_a_connection_of_the_router_ends_the_pause() -> None:
 def test_keepalives_are_written_as_configured_but_three_times_in_the_hold_time(
     keepalive_time: int, longest: int
 ) -> None:
-    session = established(replace(US, keepalive_time=keepalive_time)).session
+    session = established(replace(OUR_CONFIG, keepalive_time=keepalive_time)).session
     assert 0.75 * longest <= session.next_deadline() <= longest
     assert session.tick(session.next_deadline()) == [Flush()]
 
 
-@pytest.mark.parametrize(("hold_time", "patience"), [(0, MIN_SEND_HOLD), (9, MIN_SEND_HOLD), (90, 180)])
-def test_a_router_may_read_nothing_for_twice_the_hold_time(hold_time: int, patience: float) -> None:
-    router = established(replace(US, hold_time=hold_time), replace(ROUTER_OPEN, hold_time=hold_time))
+@pytest.mark.parametrize(("hold_time", "send_hold_time"), [(0, MIN_SEND_HOLD), (9, MIN_SEND_HOLD), (90, 180)])
+def test_a_router_may_read_nothing_for_twice_the_hold_time(hold_time: int, send_hold_time: float) -> None:
+    router = established(replace(OUR_CONFIG, hold_time=hold_time), replace(ROUTER_OPEN, hold_time=hold_time))
     session = router.session
     begin_long_update(router)
     while session.state is State.ESTABLISHED:
         router.now = session.next_deadline()
         session.received(encode(Keepalive()), router.now)
         session.tick(router.now)
-    assert router.now == patience
+    assert router.now == send_hold_time
     assert "send hold timer" in session.last_error
 
 
@@ -247,7 +275,7 @@ def test_each_message_of_the_handshake_restarts_the_hold_timer(
 def test_new_settings_need_a_new_connection_only_if_the_router_would_notice(
     fields: dict[str, Any], stays: bool
 ) -> None:
-    old = replace(US, restart_time=60)
+    old = replace(OUR_CONFIG, restart_time=60)
     session, new = established(old).session, replace(old, **fields)
     assert session.change(new) is stays
     assert session.config == (new if stays else old)
@@ -257,12 +285,12 @@ def test_only_an_established_session_takes_new_settings() -> None:
     router = Router()
     router.connect()
     router.send(ROUTER_OPEN)
-    assert not router.session.change(replace(US, connect_time=7))
+    assert not router.session.change(replace(OUR_CONFIG, connect_time=7))
 
 
 @pytest.mark.parametrize(("asn", "field"), [(65535, 65535), (65536, AS_TRANS)])
 def test_the_open_has_as_trans_only_for_a_long_as_number(asn: int, field: int) -> None:
-    message = Router(replace(US, local_as=asn)).session.open_message()
+    message = Router(replace(OUR_CONFIG, local_as=asn)).session.open_message()
     assert (message.asn, message.real_asn) == (field, asn)
 
 
@@ -270,7 +298,7 @@ def test_the_open_has_as_trans_only_for_a_long_as_number(asn: int, field: int) -
     ("fields", "offered"),
     [
         ({"next_hops": MOVED}, False),
-        ({"next_hops": {Family.IPV4: SIX}}, True),
+        ({"next_hops": {Family.IPV4: IPV6_HOP}}, True),
         ({"peer": "2001:db8::1"}, True),
         ({"peer": "", "interface": "eth0"}, True),
         ({"peer": "2001:db8::1", "families": frozenset({Family.IPV6})}, False),
@@ -279,12 +307,16 @@ def test_the_open_has_as_trans_only_for_a_long_as_number(asn: int, field: int) -
 def test_extended_next_hops_are_offered_if_ipv4_routes_may_need_them(
     fields: dict[str, Any], offered: bool
 ) -> None:
-    assert Router(replace(US, **fields)).session.open_message().capabilities.extended_next_hop is offered
+    assert (
+        Router(replace(OUR_CONFIG, **fields)).session.open_message().capabilities.extended_next_hop is offered
+    )
 
 
 def test_a_first_start_is_no_restart() -> None:
-    restart = Router(replace(US, restart_time=60)).session.open_message().capabilities.graceful_restart
-    assert restart == GracefulRestart(restart_time=60, restarting=False, forwarding=US.families)
+    restart = (
+        Router(replace(OUR_CONFIG, restart_time=60)).session.open_message().capabilities.graceful_restart
+    )
+    assert restart == GracefulRestart(restart_time=60, restarting=False, forwarding=OUR_CONFIG.families)
 
 
 @pytest.mark.parametrize(
@@ -301,7 +333,7 @@ def test_only_shutdown_and_reset_carry_a_text(cease: Cease, text: str, data: byt
     router = established()
     with pytest.raises(UsageError):
         router.session.stop(0.0, text)  # type: ignore[arg-type]
-    router.do(router.session.stop(0.0, cease, text))
+    router.perform(router.session.stop(0.0, cease, text))
     assert router.received_messages == [Notification(6, cease, data)]
     assert router.session.last_error == (text or "stopped")
 
@@ -310,44 +342,44 @@ def test_only_shutdown_and_reset_carry_a_text(cease: Cease, text: str, data: byt
 
 
 def test_a_family_that_only_the_router_offers_is_not_sent() -> None:
-    router = established(replace(US, families=frozenset({Family.IPV6})))
+    router = established(replace(OUR_CONFIG, families=frozenset({Family.IPV6})))
     assert "does not exchange this family" in router.session.withheld()
 
 
 @pytest.mark.parametrize("supported", [False, True])
 def test_an_ipv4_route_with_an_ipv6_next_hop_needs_the_support_of_the_router(supported: bool) -> None:
-    router = established(theirs=offering(extended_next_hop=supported))
-    router.session.rib.announce(parse_prefix("203.0.113.2"), Path(next_hop=SIX))
-    router.do([])
-    assert [each.next_hop for each in updates(router)] == ([SIX] if supported else [])
+    router = established(theirs=open_with(extended_next_hop=supported))
+    router.session.rib.announce(parse_prefix("203.0.113.2"), Path(next_hop=IPV6_HOP))
+    router.perform([])
+    assert [each.next_hop for each in updates(router)] == ([IPV6_HOP] if supported else [])
     assert ("RFC 8950" in router.session.withheld()) is not supported
 
 
 def test_routes_are_sent_again_only_if_their_next_hop_has_changed() -> None:
     router = established()
     router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
-    router.do([])
+    router.perform([])
     router.received_messages.clear()
     assert router.session.moved(LOCAL) == []
-    router.do(router.session.moved(MOVED))
+    router.perform(router.session.moved(MOVED))
     assert router.effects == [Flush()]
     assert [each.announced for each in updates(router)] == [(ROUTE,)]
     assert next_hops(router) == {MOVED[Family.IPV4]}
 
 
 def test_the_routes_of_both_families_are_sent_again_if_both_addresses_change() -> None:
-    router = established(replace(US, next_hops={}))
+    router = established(replace(OUR_CONFIG, next_hops={}))
     router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
-    router.do(router.session.moved({**LOCAL, Family.IPV6: SIX}))
+    router.perform(router.session.moved({**LOCAL, Family.IPV6: IPV6_HOP}))
     router.received_messages.clear()
-    router.do(router.session.moved({**MOVED, Family.IPV6: ip_address("2001:db8::9").packed}))
+    router.perform(router.session.moved({**MOVED, Family.IPV6: ip_address("2001:db8::9").packed}))
     assert len(updates(router)) == 2
 
 
 def test_no_route_gets_the_old_next_hop_after_a_move_during_a_long_update() -> None:
     router = established()
     begin_long_update(router)
-    router.do(router.session.moved(MOVED))
+    router.perform(router.session.moved(MOVED))
     assert next_hops(router) == {MOVED[Family.IPV4]}
     assert sum(len(each.announced) for each in updates(router)) == BATCH + 6
 
@@ -357,10 +389,10 @@ def test_the_next_connection_gets_nothing_that_was_meant_for_the_last_one() -> N
     begin_long_update(router)
     router.session.received(encode(Keepalive())[:10], 0.0)
     session = router.session
-    router.do(session.lost(0.0))
+    router.perform(session.lost(0.0))
     assert (session.peer_open, session.hold_time, session.synced) == (None, 0, False)
     assert "without a NOTIFICATION" in session.last_error
-    pause(router)
+    wait_for_retry(router)
     router.connect()
     assert session.moved(MOVED) == []
     router.send(ROUTER_OPEN, Keepalive())
@@ -370,9 +402,9 @@ def test_the_next_connection_gets_nothing_that_was_meant_for_the_last_one() -> N
 
 
 def test_a_session_that_is_down_is_not_synced() -> None:
-    router = established(theirs=offering(families=frozenset({Family.IPV6})))
+    router = established(theirs=open_with(families=frozenset({Family.IPV6})))
     assert router.session.withheld_families() == (Family.IPV4,)
-    router.do(router.session.lost(0.0))
+    router.perform(router.session.lost(0.0))
     assert (router.session.synced, router.session.withheld()) == (False, "")
 
 
@@ -384,7 +416,7 @@ def test_only_a_request_for_unicast_routes_gets_an_answer(message: RouteRefresh)
 
 
 def test_a_router_without_enhanced_refresh_gets_the_routes_without_markers() -> None:
-    router = established(theirs=offering(enhanced_refresh=False))
+    router = established(theirs=open_with(enhanced_refresh=False))
     router.send(RouteRefresh(1, 1))
     assert router.effects == [Flush()]
     assert [each.announced for each in updates(router)] == [(ROUTE,)]
@@ -403,9 +435,9 @@ def test_each_step_of_the_handshake_is_written_at_once() -> None:
 
 
 def test_the_open_says_what_this_end_can_do() -> None:
-    assert Router(replace(US, hostname="node")).session.open_message().capabilities == Capabilities(
-        families=US.families,
-        asn=US.local_as,
+    assert Router(replace(OUR_CONFIG, hostname="node")).session.open_message().capabilities == Capabilities(
+        families=OUR_CONFIG.families,
+        asn=OUR_CONFIG.local_as,
         route_refresh=True,
         enhanced_refresh=True,
         extended_message=True,
@@ -414,24 +446,24 @@ def test_the_open_says_what_this_end_can_do() -> None:
 
 
 def test_a_router_without_our_family_learns_which_one_is_missing() -> None:
-    router = Router(replace(US, families=frozenset({Family.IPV6})))
+    router = Router(replace(OUR_CONFIG, families=frozenset({Family.IPV6})))
     router.connect()
-    router.send(offering(families=frozenset({Family.IPV4})))
+    router.send(open_with(families=frozenset({Family.IPV4})))
     missing = capabilities.encode(Capabilities(families=frozenset({Family.IPV6})))
     assert router.received_messages[-1] == Notification(Code.OPEN, 7, missing)
 
 
-def test_a_long_as_number_counts_and_not_as_trans() -> None:
+def test_the_real_4_octet_as_number_counts_and_not_as_trans() -> None:
     asn = 4_200_000_000
-    router = Router(replace(US, local_as=asn, peer_as="internal"))
+    router = Router(replace(OUR_CONFIG, local_as=asn, peer_as="internal"))
     router.session.rib.announce(ROUTE, Path())
-    router.establish(replace(offering(asn=asn), asn=AS_TRANS))
-    as_paths = [each.value for each in updates(router)[0].attributes if each.type == 2]
+    router.establish(replace(open_with(asn=asn), asn=AS_TRANS))
+    as_paths = [each.value for each in updates(router)[0].attributes if each.type == Attribute.AS_PATH]
     assert as_paths == [b""], "the router is in the same AS"
     assert router.session.change(replace(router.session.config, connect_time=7))
     other = Router()
     other.connect()
-    assert other.session.prefers(replace(offering(asn=asn), asn=AS_TRANS, router_id=0x0A000002))
+    assert other.session.prefers(replace(open_with(asn=asn), asn=AS_TRANS, router_id=0x0A000002))
 
 
 @pytest.mark.parametrize(
@@ -442,37 +474,37 @@ def test_a_long_as_number_counts_and_not_as_trans() -> None:
 def test_the_lengths_of_an_update_are_checked(
     extended: bool, body: bytes, errors: list[tuple[int, int]]
 ) -> None:
-    router = established(theirs=offering(extended_message=extended))
-    router.do(router.session.received(b"\xff" * 16 + (19 + len(body)).to_bytes(2) + b"\x02" + body, 0.0))
+    router = established(theirs=open_with(extended_message=extended))
+    router.perform(router.session.received(b"\xff" * 16 + (19 + len(body)).to_bytes(2) + b"\x02" + body, 0.0))
     assert router.notifications() == errors
 
 
 def test_a_second_open_is_out_of_turn_whatever_it_says() -> None:
     router = established()
-    router.send(offering(asn=64999))
+    router.send(open_with(asn=64999))
     assert router.notifications() == [(5, 3)]
 
 
 def test_as_0_is_no_external_as() -> None:
     with pytest.raises(PeerError, match="AS 0"):
-        Router(replace(US, peer_as="external")).session.check(offering(asn=0))
+        Router(replace(OUR_CONFIG, peer_as="external")).session.check(open_with(asn=0))
 
 
 def test_messages_after_the_end_of_a_connection_have_no_effect() -> None:
     router = established()
-    router.send(Notification(6, 4), Notification(6, 2))
-    assert pause(router) < 1
+    router.send(Notification(6, Cease.ADMIN_RESET), Notification(6, Cease.ADMIN_SHUTDOWN))
+    assert wait_for_retry(router) < 1
 
 
 def test_the_counters_include_all_connections() -> None:
     router = Router()
     router.connect()
-    accept(router, replace(ROUTER_OPEN, router_id=HIGH), encode(Keepalive()))
-    router.send(Notification(6, 4))
-    pause(router)
+    connect_from_router(router, replace(ROUTER_OPEN, router_id=HIGHER_ID), encode(Keepalive()))
+    router.send(Notification(6, Cease.ADMIN_RESET))
+    wait_for_retry(router)
     router.establish()
     router.send(RouteRefresh(1, 1), Update())
-    router.do(router.session.stop(router.now))
+    router.perform(router.session.stop(router.now))
     assert router.session.counters == Counters(
         opens_sent=3,
         opens_received=2,
@@ -497,33 +529,33 @@ def test_a_connection_is_refused_if_the_session_stops_before_its_open_arrives() 
 
 def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> None:
     router = Router()
-    fail(router, 1)
-    accept(router)
-    accept(router, more=encode(Keepalive()))
+    fail_attempts(router, 1)
+    connect_from_router(router)
+    connect_from_router(router, more=encode(Keepalive()))
     router.session.rib.announce(ROUTE, Path())
     assert MOVED[Family.IPV4] in router.session.next_octets(router.now), "the next hop of that connection"
-    router.do(router.session.lost(router.now))
-    pause(router)
+    router.perform(router.session.lost(router.now))
+    wait_for_retry(router)
     router.connect()
     with pytest.raises(PeerError, match="preferred"):
-        accept(router)
+        connect_from_router(router)
 
 
 @pytest.mark.parametrize(("ours", "theirs"), [(60, None), (None, GracefulRestart(restart_time=60))])
 def test_a_session_is_kept_unless_both_ends_have_graceful_restart(
     ours: int | None, theirs: GracefulRestart | None
 ) -> None:
-    router = established(replace(US, restart_time=ours), offering(graceful_restart=theirs))
+    router = established(replace(OUR_CONFIG, restart_time=ours), open_with(graceful_restart=theirs))
     with pytest.raises(PeerError, match="preferred"):
-        accept(router, offering(graceful_restart=GracefulRestart(restart_time=60)))
+        connect_from_router(router, open_with(graceful_restart=GracefulRestart(restart_time=60)))
 
 
 # ------------------------------------------------------------------------------------------------ reasons
 
 
-@pytest.mark.parametrize("local", [{}, {Family.IPV6: SIX + SIX}])
-def test_a_reason_needs_no_single_address_of_this_host(local: dict[Family, bytes]) -> None:
-    session = Router(replace(US, peer="2001:db8::1")).session
+@pytest.mark.parametrize("local", [{}, {Family.IPV6: IPV6_HOP + IPV6_HOP}])
+def test_an_error_is_explained_even_without_a_usable_local_address(local: dict[Family, bytes]) -> None:
+    session = Router(replace(OUR_CONFIG, peer="2001:db8::1")).session
     session.start(0.0)
     session.connected(0.0, local)
     session.lost(0.0)
@@ -542,9 +574,9 @@ def test_a_reason_needs_no_single_address_of_this_host(local: dict[Family, bytes
 def test_a_connection_that_ends_before_the_open_is_explained(
     problem: int, distant: bool, bfd_awaited: bool, text: str
 ) -> None:
-    session = Router(replace(US, peer="2001:db8::1")).session
+    session = Router(replace(OUR_CONFIG, peer="2001:db8::1")).session
     session.start(0.0)
-    session.connected(0.0, {**LOCAL, Family.IPV6: SIX}, distant=distant)
+    session.connected(0.0, {**LOCAL, Family.IPV6: IPV6_HOP}, distant=distant)
     session.lost(0.0, OSError(problem, ""), bfd_awaited=bfd_awaited)
     assert text in session.last_error
 
@@ -554,9 +586,9 @@ def test_a_refusal_of_this_end_explains_the_connections_that_the_router_closes_t
     router = Router()
     router.wait(1000)
     router.connect()
-    router.send(offering(asn=64999))
+    router.send(open_with(asn=64999))
     router.wait(seconds)
     router.connect()
-    router.do(router.session.lost(router.now))
+    router.perform(router.session.lost(router.now))
     assert "the router is AS 64999" in router.session.last_error
     assert ("Since then" in router.session.last_error) == (seconds > REFUSAL_LASTS)

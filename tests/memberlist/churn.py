@@ -14,14 +14,14 @@ from memberlist import Died, State, Unreachable
 from memberlist.testing import Simulation
 from memberlist.watchers.pending_pings import MAX_UNANSWERED, Purpose
 
-DISASTERS = 25
-SETTLED = 60.0
+FAULTS = 25
+SETTLE_TIME = 60.0
 """Simulated seconds after the last fault until all members must have the same member list."""
-NOTICED = 2.0
+NOTICE_TIME = 2.0
 """Simulated seconds after a crash until all running members must have noticed it, besides its timeout."""
 
 
-def story(seed: int, size: int) -> Simulation:
+def simulate_churn(seed: int, size: int) -> Simulation:
     """Simulate the history of one seed.  Raises AssertionError with the seed if a check fails."""
     simulation = Simulation(seed=seed, size=size, watch=True)
     rng = random.Random(f"churn {seed}")
@@ -30,29 +30,29 @@ def story(seed: int, size: int) -> Simulation:
     simulation.network.loss, simulation.network.duplicate = 0.02, 0.02
     simulation.network.latency = (0.0001, rng.choice((0.001, 0.005, 0.015)))
     faulty: set[str] = set()
-    for name in _disasters(simulation, rng):
+    for name in _inject_faults(simulation, rng):
         faulty.add(name)
         simulation.run(rng.uniform(0.1, 2.0))
-        bounded(simulation, size, f"seed {seed}")
+        assert_bounded_memory(simulation, size, f"seed {seed}")
     died = {event.node.name for _, _, event in simulation.log if isinstance(event, Died)}
     assert died <= faulty, f"seed {seed}: {died - faulty} never failed"
     simulation.network.loss = simulation.network.duplicate = 0.0
     for name in simulation.running:
         simulation.join(name, simulation.running[0])
-    agreed = simulation.run_until(lambda: agree(simulation), limit=SETTLED, step=0.5)
+    agreed = simulation.run_until(lambda: all_agree(simulation), limit=SETTLE_TIME, step=0.5)
     assert agreed, f"seed {seed}: no agreement"
     simulation.log.clear()
     victim = rng.choice(simulation.running)
-    patience = _find_longest_timeout(simulation, victim)
+    longest_timeout = _find_longest_timeout(simulation, victim)
     simulation.crash(victim)
-    simulation.run(NOTICED + patience)
+    simulation.run(NOTICE_TIME + longest_timeout)
     noticed = {
         who
         for _, who, event in simulation.log
         if isinstance(event, Unreachable) and event.node.name == victim
     }
     assert noticed == set(simulation.running), f"seed {seed}: the crash of {victim}"
-    bounded(simulation, size, f"seed {seed}")
+    assert_bounded_memory(simulation, size, f"seed {seed}")
     return simulation
 
 
@@ -64,9 +64,10 @@ def _find_longest_timeout(simulation: Simulation, name: str) -> float:
     )
 
 
-def _disasters(simulation: Simulation, rng: random.Random) -> Iterator[str]:
+def _inject_faults(simulation: Simulation, rng: random.Random) -> Iterator[str]:
+    """Cause one random fault after the other, and yield the name of the affected member."""
     enough = len(simulation.hosts) // 2 + 1
-    for _ in range(DISASTERS):
+    for _ in range(FAULTS):
         name = rng.choice(sorted(simulation.hosts))
         running = simulation.hosts[name].running
         expendable = running and len(simulation.running) > enough
@@ -93,36 +94,38 @@ def _disasters(simulation: Simulation, rng: random.Random) -> Iterator[str]:
         yield name
 
 
-def agree(simulation: Simulation) -> bool:
+def all_agree(simulation: Simulation) -> bool:
     """Return True if, for each running member, exactly the running members are reachable."""
     running = set(simulation.running)
-    return all(_holds(simulation, name, running) for name in running)
+    return all(_reaches_exactly(simulation, name, running) for name in running)
 
 
-def _holds(simulation: Simulation, name: str, running: set[str]) -> bool:
+def _reaches_exactly(simulation: Simulation, name: str, running: set[str]) -> bool:
     members = simulation.hosts[name].core.table.members
     return {member.name for member in members.values() if member.reachable} == running and all(
         members[name].state is State.ALIVE for name in running
     )
 
 
-def bounded(simulation: Simulation, ever: int, what: str = "") -> None:
+def assert_bounded_memory(simulation: Simulation, size: int, context: str = "") -> None:
     """Check that the tables of a core do not grow without limit."""
     for name in simulation.running:
         core = simulation.hosts[name].core
         detector = core.detector
         assert detector is not None
         watched = detector._watched.values()
-        assert len(core.table.members) == len(core.table._probe_order) <= ever, what
-        assert len(core.broadcasts) <= ever, what
-        assert len(core._ping_server.indirect_pings) < 100, what
-        assert len(watched) <= ever, what
+        assert len(core.table.members) == len(core.table._probe_order) <= size, context
+        assert len(core.broadcasts) <= size, context
+        assert len(core._ping_server.indirect_pings) < 100, context
+        assert len(watched) <= size, context
         to_watched = [
             ping
-            for one in watched
+            for member in watched
             for purpose in (Purpose.WATCH, Purpose.STREAM)
-            for ping in detector._pings.select(purpose, one.member.name)
+            for ping in detector._pings.select(purpose, member.member.name)
         ]
-        assert len(to_watched) <= 2 * MAX_UNANSWERED * len(watched), what
-        assert len(detector._pings) - len(to_watched) <= 100 + ever, what  # network tests, and lost members
-        assert len(detector._votes._votes) <= ever, what
+        assert len(to_watched) <= 2 * MAX_UNANSWERED * len(watched), context
+        assert len(detector._pings) - len(to_watched) <= 100 + size, (
+            context
+        )  # network tests, and lost members
+        assert len(detector._votes._votes) <= size, context

@@ -3,6 +3,10 @@
     python -m tests.memberlist.fuzz [--seconds N] [--seed S] [--target NAME] [--save]
 
 Inputs are mutations of the corpus and of the captured vectors.
+
+Each target is a function that decodes some bytes.  It may raise the decoder's one exception, or returns a
+summary of the result; the fuzzer keeps inputs with a new summary.  A target named `..._within` wraps its
+bytes in valid encryption first, so that they reach the inner decoders.
 """
 
 from __future__ import annotations
@@ -89,7 +93,7 @@ def stream(data: bytes) -> Hashable:
     reader = Reader(PLAIN, accepted=True, max_nodes=1000)
     message = reader.feed(data)
     in_pieces = Reader(PLAIN, accepted=True, max_nodes=1000)
-    pieces = [piece for octet in data if (piece := in_pieces.feed(bytes((octet,)))) is not None]
+    pieces = [piece for byte in data if (piece := in_pieces.feed(bytes((byte,)))) is not None]
     assert pieces == [message] * (message is not None), "whole or in pieces, it is the same"
     if message is not None:
         assert Reader(PLAIN, accepted=True).feed(encode_plain(message)) is not None
@@ -139,7 +143,7 @@ FUZZER: Final = Fuzzer(
     errors=(DecodeError, pcap.PcapError),
     more_seeds=more_seeds,
     interesting=tuple(
-        bytes((octet,)) for octet in bytes.fromhex("000107090a0c7f808190a0c0c1c4c7cfd3d9dbdcdddff4ff")
+        bytes((byte,)) for byte in bytes.fromhex("000107090a0c7f808190a0c0c1c4c7cfd3d9dbdcdddff4ff")
     ),
     longest=20_000,
     accident=r"\b[0-9a-f]{8}\b|\d+",

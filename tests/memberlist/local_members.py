@@ -8,7 +8,7 @@ from memberlist import Config, Event, Member, Reachable, Refuted, Silent, Suspec
 from tests.memberlist.drivers import open_member
 from tests.tools.waiting import PATIENCE, until
 
-DELAYS = (Silent, Unreachable, Reachable, Suspected, Refuted)
+TIMING_EVENTS = (Silent, Unreachable, Reachable, Suspected, Refuted)
 """Events that can come at any time: a busy machine delays a member's answer, or a member is closing."""
 
 
@@ -18,28 +18,28 @@ def config(name: str, host: str = "127.0.0.1", port: int = 0, **settings: Any) -
     return Config.local(name=name, bind=(host, port), **{**patient, **settings})
 
 
-def at(member: Member) -> str:
+def address_of(member: Member) -> str:
     host, port = member.address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def names(member: Member) -> list[str]:
+def member_names(member: Member) -> list[str]:
     return [node.name for node in member.members()]
 
 
 async def next_event(events: AsyncIterator[Event]) -> Event:
-    """Return the next event that is none of `DELAYS`."""
-    while isinstance(event := await anext(events), DELAYS):
+    """Return the next event that is none of `TIMING_EVENTS`."""
+    while isinstance(event := await anext(events), TIMING_EVENTS):
         pass
     return event
 
 
 @asynccontextmanager
-async def cluster(*members: str, **settings: Any) -> AsyncIterator[list[Member]]:
+async def open_cluster(*members: str, **settings: Any) -> AsyncIterator[list[Member]]:
     async with AsyncExitStack() as stack:
         opened = [await stack.enter_async_context(open_member(config(name, **settings))) for name in members]
         for member in opened[1:]:
-            await member.join([at(opened[0])])
+            await member.join([address_of(opened[0])])
         for member in opened:
-            await until(lambda member=member: len(names(member)) == len(opened))  # type: ignore[misc]
+            await until(lambda member=member: len(member_names(member)) == len(opened))  # type: ignore[misc]
         yield opened

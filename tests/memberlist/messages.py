@@ -23,9 +23,7 @@ from memberlist.wire.messages import (
 U16 = st.integers(0, 0xFFFF)
 U32 = st.integers(0, 0xFFFF_FFFF)
 # In Go, a name can contain any bytes.
-NAMES = st.binary(max_size=300).map(lambda octets: octets.decode("utf-8", "surrogateescape")) | st.just(
-    "node-a"
-)
+NAMES = st.binary(max_size=300).map(lambda data: data.decode("utf-8", "surrogateescape")) | st.just("node-a")
 ADDRESSES = st.just(b"") | st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16)
 METAS = st.none() | st.binary(max_size=40) | st.just(bytes(512))
 VERSIONS = st.just(b"") | st.binary(min_size=6, max_size=8)

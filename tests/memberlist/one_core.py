@@ -15,7 +15,8 @@ SENDER = ("10.9.9.9", 999)
 T = TypeVar("T", bound=PacketMessage)
 
 
-def make(delegate: Delegate | None = None, **settings: Any) -> Core:
+def start_core(delegate: Delegate | None = None, **settings: Any) -> Core:
+    """Start the member "me" at 10.0.0.1 at the time 0, with an empty queue of broadcasts."""
     core = Core(
         Config.lan(name="me", **settings),
         address="10.0.0.1",
@@ -29,14 +30,15 @@ def make(delegate: Delegate | None = None, **settings: Any) -> Core:
     return core
 
 
-def meet(core: Core, *names: str, vsn: bytes = VSN, now: float = 0.0) -> Core:
+def add_members(core: Core, *names: str, vsn: bytes = VSN, now: float = 0.0) -> Core:
+    """Let the core know these members, at 10.0.0.2 and so on, and drop the gossip about them."""
     for number, name in enumerate(names):
         core.handle_packet([Alive(1, name, bytes((10, 0, 0, 2 + number)), 7946, None, vsn)], SENDER, now)
     core.broadcasts.prune(0)
     return core
 
 
-def parts(effects: Iterable[Effect]) -> list[tuple[str, PacketMessage]]:
+def sent_messages(effects: Iterable[Effect]) -> list[tuple[str, PacketMessage]]:
     """Return receiver and content of all sent messages."""
     return [
         (effect.to[0], codec.decode(part) if isinstance(part, bytes) else part)
@@ -46,11 +48,12 @@ def parts(effects: Iterable[Effect]) -> list[tuple[str, PacketMessage]]:
     ]
 
 
-def only(kind: type[T], effects: Iterable[Effect]) -> list[tuple[str, T]]:
-    return [(to, message) for to, message in parts(effects) if isinstance(message, kind)]
+def find_sent(kind: type[T], effects: Iterable[Effect]) -> list[tuple[str, T]]:
+    """Return receiver and content of the sent messages of one type."""
+    return [(to, message) for to, message in sent_messages(effects) if isinstance(message, kind)]
 
 
-def run(core: Core, start: float, until: float) -> list[Effect]:
+def run_timers(core: Core, start: float, until: float) -> list[Effect]:
     """Call `tick` at each deadline from `start` to `until`, like a driver."""
     effects, now = [], start
     while (now := max(now, core.next_deadline())) <= until:
@@ -58,10 +61,10 @@ def run(core: Core, start: float, until: float) -> list[Effect]:
     return effects
 
 
-def first_probe(core: Core) -> tuple[float, Ping, list[Effect]]:
+def run_until_probe(core: Core) -> tuple[float, Ping, list[Effect]]:
     """Return the time, the ping and all effects of the first probe."""
     while True:
         now = core.next_deadline()
         effects = core.tick(now)
-        if pings := only(Ping, effects):
+        if pings := find_sent(Ping, effects):
             return now, pings[0][1], effects

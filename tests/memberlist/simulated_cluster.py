@@ -11,23 +11,24 @@ from memberlist import Event, Node, Unreachable
 from memberlist.testing import Simulation
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "3"))
-seeds = pytest.mark.parametrize("seed", range(SEEDS))
+for_each_seed = pytest.mark.parametrize("seed", range(SEEDS))
 
 
-def cluster(seed: int, size: int, *, settle: float = 2.0, **settings: Any) -> Simulation:
+def start_cluster(seed: int, size: int, *, settle: float = 2.0, **settings: Any) -> Simulation:
+    """Return members n0, n1, ... with watchers, after `settle` seconds, and with an empty log."""
     simulation = Simulation(seed=seed, size=size, **{"watch": True, **settings})
     simulation.run(settle)
     simulation.log.clear()
     return simulation
 
 
-def seen(simulation: Simulation, kind: type[Event]) -> dict[tuple[str, str], float]:
+def first_reports(simulation: Simulation, kind: type[Event]) -> dict[tuple[str, str], float]:
     """Return the time of the first event of a kind, by reporting member and by the member it is about."""
-    found: dict[tuple[str, str], float] = {}
+    first_at: dict[tuple[str, str], float] = {}
     for at, who, event in simulation.log:
         if isinstance(event, kind) and isinstance(node := getattr(event, "node", None), Node):
-            found.setdefault((who, node.name), at)
-    return found
+            first_at.setdefault((who, node.name), at)
+    return first_at
 
 
 def wait_until_unreachable(simulation: Simulation, name: str) -> list[float]:
@@ -37,6 +38,6 @@ def wait_until_unreachable(simulation: Simulation, name: str) -> list[float]:
     """
     at = simulation.now
     simulation.run(1.0)
-    unreachable = seen(simulation, Unreachable)
+    unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, name) for who in simulation.running}
     return [when - at for when in unreachable.values()]

@@ -1,4 +1,11 @@
-"""Tests the answers of a member to pings."""
+"""Tests the acks with which a member replies to pings, and what else travels in their packets.
+
+`start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
+others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `find_sent(Type, effects)` lists the
+receiver and the content of each sent message of a type.  `sent_messages` does so for all types.  The number
+in `Alive`, `Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")`
+means that y declares x dead, and `Dead(1, "x", "x")` that x leaves.
+"""
 
 from typing import Any
 
@@ -8,11 +15,11 @@ from memberlist.delegate import Delegate
 from memberlist.effects import SendPacket
 from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.messages import Ack, Alive, Dead, Ping
-from tests.memberlist.one_core import SENDER, make, meet, only, parts
+from tests.memberlist.one_core import SENDER, add_members, find_sent, sent_messages, start_core
 
 
 def test_the_answer_goes_to_the_address_in_the_ping() -> None:
-    core = make()
+    core = start_core()
     ping = Ping(7, "me", bytes((10, 0, 0, 2)), 7000, "x")
     assert core.handle_packet([ping], SENDER, 1.0) == [SendPacket(("10.0.0.2", 7000), (Ack(7),))]
     assert core.handle_packet([Ping(8, "me")], SENDER, 1.0) == [SendPacket(SENDER, (Ack(8),))]
@@ -20,48 +27,52 @@ def test_the_answer_goes_to_the_address_in_the_ping() -> None:
 
 
 def test_a_ping_for_another_name_is_not_answered() -> None:
-    assert make().handle_packet([Ping(7, "other")], SENDER, 1.0) == []
+    assert start_core().handle_packet([Ping(7, "other")], SENDER, 1.0) == []
 
 
 def test_three_pings_in_one_datagram_are_three_answers() -> None:
-    effects = make().handle_packet([Ping(seq, "me") for seq in (1, 2, 3)], SENDER, 1.0)
-    assert [ack.seq_no for _, ack in only(Ack, effects)] == [1, 2, 3]
+    effects = start_core().handle_packet([Ping(seq, "me") for seq in (1, 2, 3)], SENDER, 1.0)
+    assert [ack.seq_no for _, ack in find_sent(Ack, effects)] == [1, 2, 3]
 
 
 def test_broadcasts_are_piggybacked_on_some_answers() -> None:
     """If all answers carried broadcasts, a watcher's frequent pings would use up all transmissions."""
-    core = meet(make(), "x")
+    core = add_members(start_core(), "x")
     core.handle_packet([Alive(1, "y", bytes((10, 0, 0, 3)), 7946)], SENDER, 1.0)
     ping = Ping(1, "me", bytes((10, 0, 0, 2)), 7946, "x")
-    assert [type(m) for _, m in parts(core.handle_packet([ping], SENDER, 1.0))] == [Ack, Alive]
-    assert [type(m) for _, m in parts(core.handle_packet([ping], SENDER, 1.1))] == [Ack]
-    assert [type(m) for _, m in parts(core.handle_packet([ping], SENDER, 1.6))] == [Ack, Alive]
+    assert [type(m) for _, m in sent_messages(core.handle_packet([ping], SENDER, 1.0))] == [Ack, Alive]
+    assert [type(m) for _, m in sent_messages(core.handle_packet([ping], SENDER, 1.1))] == [Ack]
+    assert [type(m) for _, m in sent_messages(core.handle_packet([ping], SENDER, 1.6))] == [Ack, Alive]
 
 
 def test_a_dead_member_that_pings_learns_that_it_is_dead() -> None:
     """Without this message it would never refute, because dead members get no probes."""
     ping = Ping(1, "me", bytes((10, 0, 0, 2)), 7946, "x")
     elsewhere = Ping(1, "me", bytes((10, 0, 0, 9)), 7946, "x")
-    for verdict in (Dead(1, "x", "x"), Dead(1, "x", "y")):
-        core = meet(make(), "x", "y")
-        core.handle_packet([verdict], SENDER, 1.0)
+    for dead in (Dead(1, "x", "x"), Dead(1, "x", "y")):
+        core = add_members(start_core(), "x", "y")
+        core.handle_packet([dead], SENDER, 1.0)
         assert core.table.members["x"].gone
-        assert parts(core.handle_packet([ping], SENDER, 1.0)) == [
+        assert sent_messages(core.handle_packet([ping], SENDER, 1.0)) == [
             ("10.0.0.2", Ack(1)),
             ("10.0.0.2", Dead(1, "x", "me")),
         ]
-        assert parts(core.handle_packet([ping], SENDER, 1.4)) == [("10.0.0.2", Ack(1))], "not every time"
-        changes = [message for _, message in parts(core.handle_packet([elsewhere], SENDER, 2.0))]
-        left = verdict.sender == "x"
-        assert (Dead(1, "x", "me") in changes) == left, "a name that has left may return from elsewhere"
+        assert sent_messages(core.handle_packet([ping], SENDER, 1.4)) == [("10.0.0.2", Ack(1))], (
+            "not every time"
+        )
+        replies = [message for _, message in sent_messages(core.handle_packet([elsewhere], SENDER, 2.0))]
+        if dead.sender == "x":
+            assert Dead(1, "x", "me") in replies, "a member that has left may return from another address"
+        else:
+            assert Dead(1, "x", "me") not in replies, "the name of a dead member stays with its address"
 
 
 def test_an_observer_does_not_send_dead_messages() -> None:
-    core = meet(make(observe=True), "x")
+    core = add_members(start_core(observe=True), "x")
     core.handle_packet([Dead(1, "x", "x")], SENDER, 1.0)
     ping = Ping(1, "me", bytes((10, 0, 0, 2)), 7946, "x")
-    changes = [message.sender for _, message in only(Dead, core.handle_packet([ping], SENDER, 1.0))]
-    assert "me" not in changes
+    accusers = [message.sender for _, message in find_sent(Dead, core.handle_packet([ping], SENDER, 1.0))]
+    assert "me" not in accusers
 
 
 def test_the_delegates_payload_is_sent_with_the_answer() -> None:
@@ -69,8 +80,8 @@ def test_the_delegates_payload_is_sent_with_the_answer() -> None:
         def ack_payload(self) -> bytes:
             return b"pl"
 
-    effects = make(Payload()).handle_packet([Ping(7, "me")], SENDER, 1.0)
-    assert only(Ack, effects) == [("10.9.9.9", Ack(7, b"pl"))]
+    effects = start_core(Payload()).handle_packet([Ping(7, "me")], SENDER, 1.0)
+    assert find_sent(Ack, effects) == [("10.9.9.9", Ack(7, b"pl"))]
 
 
 @pytest.mark.parametrize("wrong", ["text", 5, [5], ["text"], [bytes(2000)], bytes(MAX_USER_STATE + 1)])
@@ -85,14 +96,14 @@ def test_invalid_return_values_of_a_delegate_are_ignored(wrong: Any) -> None:
         def local_state(self, join: bool) -> bytes:
             return wrong  # type: ignore[no-any-return]
 
-    core = make(Mistaken())
+    core = start_core(Mistaken())
     effects = core.handle_packet([Ping(7, "me")], SENDER, 1.0)
-    assert parts(effects) == [("10.9.9.9", Ack(7))]
+    assert sent_messages(effects) == [("10.9.9.9", Ack(7))]
     assert core.local_state(join=True).user_state == b""
 
 
 def test_a_packet_stays_within_the_buffer_size() -> None:
-    core = make(udp_buffer_size=1400)
+    core = start_core(udp_buffer_size=1400)
     for number in range(60):
         core.handle_packet([Alive(1, f"node-{number:03}", bytes((10, 0, 1, number)), 7946)], SENDER, 1.0)
     (effect,) = core.handle_packet([Ping(7, "me")], SENDER, 1.0)

@@ -1,3 +1,10 @@
+"""Tests `Broadcasts`, the queue of messages to gossip, which has at most one message about each member.
+
+`take(overhead, limit, transmit_limit)` returns the messages for one packet of `limit` bytes, in which each
+costs its length and `overhead`.  A message leaves the queue after `transmit_limit` packets, and `finished`
+then returns its token.
+"""
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -5,7 +12,7 @@ from hypothesis import strategies as st
 from memberlist.broadcasts import Broadcasts
 
 
-def test_fewer_transmits_then_longer_then_newer() -> None:
+def test_the_least_sent_message_comes_first_then_the_longest_then_the_newest() -> None:
     queue = Broadcasts()
     queue.queue("sent", b"x" * 50)
     assert queue.take(0, 1000, 9) == [b"x" * 50]

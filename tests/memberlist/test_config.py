@@ -1,3 +1,5 @@
+"""Tests that `Config` refuses each invalid setting by name, and has the defaults of hashicorp/memberlist."""
+
 import dataclasses
 import ipaddress
 from typing import Any
@@ -68,7 +70,7 @@ def test_an_unknown_setting_is_named() -> None:
         Config.lan(probe_intervall=1)
 
 
-def test_the_profiles_are_upstreams() -> None:
+def test_the_profiles_are_those_of_hashicorp_memberlist() -> None:
     names = [
         "tcp_timeout",
         "indirect_checks",

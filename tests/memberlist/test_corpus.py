@@ -1,4 +1,9 @@
-"""Tests the decoders with the inputs that the fuzzer has stored, and with some new ones."""
+"""Tests the decoders with the inputs that the fuzzer has stored, and with some new ones.
+
+`FUZZER.targets` has a function for each decoder.  `load` returns its stored inputs, each with the kind of
+result that it had.  `outcome` decodes one input, and `some` tries random mutations; both fail on any
+exception but the decoder's own.
+"""
 
 from __future__ import annotations
 

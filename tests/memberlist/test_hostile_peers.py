@@ -1,4 +1,10 @@
-"""Tests what hosts without the key, or with invalid data, can do to a member."""
+"""Tests what hosts without the key, or with invalid data, can do to a member.
+
+`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
+names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
+`join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
+joined each other.  `tcp.exchange` sends one message and returns the reply.
+"""
 
 import gc
 import socket
@@ -16,13 +22,13 @@ from memberlist.wire import stream
 from memberlist.wire.messages import Ack, Ping, PushPull
 from memberlist.wire.packet import Wire
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import at, cluster, config, names, next_event
+from tests.memberlist.local_members import address_of, config, member_names, next_event, open_cluster
 from tests.tools.waiting import PATIENCE, until
 
 
 @with_drivers("trio", "asyncio")
 async def test_invalid_packets_are_counted() -> None:
-    async with cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b):
+    async with open_cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
             for number in range(3000):
                 stranger.sendto(bytes(number % 1400), a.address)
@@ -38,14 +44,14 @@ async def test_invalid_packets_are_counted() -> None:
 
 @with_drivers("trio", "asyncio")
 async def test_idle_connections_keep_no_member_out() -> None:
-    async with cluster("a", "b") as (a, b), AsyncExitStack() as idle:
+    async with open_cluster("a", "b") as (a, b), AsyncExitStack() as idle:
         for _ in range(tcp.MAX_INBOUND + 10):
             await idle.enter_async_context(await anyio.connect_tcp(*a.address))
         inbox = a.events()
         b.send("a", b"hello")
         with anyio.fail_after(PATIENCE / 2):  # before the connections time out
             assert await next_event(inbox) == UserMessage(b"hello")
-            assert await b.join([at(a)]) == 1
+            assert await b.join([address_of(a)]) == 1
 
 
 @pytest.mark.parametrize(
@@ -62,7 +68,7 @@ async def test_a_connection_with_invalid_data_is_closed(rubbish: bytes) -> None:
                 async for _ in connection:
                     pass
             async with open_member(config("b")) as b:
-                assert await b.join([at(a)]) == 1
+                assert await b.join([address_of(a)]) == 1
 
 
 @with_drivers("trio", "asyncio")
@@ -82,7 +88,7 @@ async def test_a_request_for_members_adds_no_member() -> None:
             answer = await tcp.exchange(a.address, PushPull(join=False, nodes=()), Wire(), timeout=PATIENCE)
         assert isinstance(answer, PushPull)
         assert [node.name for node in answer.nodes] == ["a"]
-        assert names(a) == ["a"]
+        assert member_names(a) == ["a"]
 
 
 @with_drivers("trio", "asyncio")

@@ -1,4 +1,9 @@
-"""Tests that wrong arguments are refused in the call that has them, with the remedy."""
+"""Tests that wrong arguments are refused in the call that has them, with the remedy.
+
+`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
+names.  `config(name)` has settings for a free port on loopback.  A `Delegate` has the application's hooks,
+and `SafeDelegate` checks what they return.
+"""
 
 import inspect
 import re
@@ -22,7 +27,7 @@ from memberlist.delegate import SafeDelegate
 from memberlist.driver.addresses import parse_join
 from memberlist.events import State
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import config, names
+from tests.memberlist.local_members import config, member_names
 
 KEY = b"k" * 16
 
@@ -53,7 +58,7 @@ def test_a_wrong_setting_or_key_is_refused(mistake: Callable[[], object], why: s
     assert KEY.hex() not in str(caught.value), "keys do not belong into logs"
 
 
-async def never(*_: object) -> None:
+async def async_function(*_: object) -> None:
     """Do nothing, because nothing awaits this function."""
 
 
@@ -71,7 +76,7 @@ CALLS = [
     ("send", ("a", "text"), "payload: str instead of bytes"),
     ("send_reliable", ("a", "text"), "payload: str instead of bytes"),
     ("observe", (None,), "callback: None cannot be called"),
-    ("observe", (never,), "callback: an async function would never run"),
+    ("observe", (async_function,), "callback: an async function would never run"),
     ("events", (0,), "capacity: 0 is not a whole number from 1 on"),
 ]
 
@@ -90,14 +95,14 @@ async def test_a_wrong_argument_is_refused_and_changes_nothing() -> None:
         for method, arguments, why in CALLS:
             with pytest.raises(UsageError, match=re.escape(why)):
                 await call(method, arguments)
-        assert names(a) == ["a"], "it has not left"
+        assert member_names(a) == ["a"], "it has not left"
 
 
 @with_drivers()
 async def test_a_member_whose_block_has_ended_refuses_calls() -> None:
     async with open_member(config("a")) as a:
         pass
-    assert names(a) == ["a"]
+    assert member_names(a) == ["a"]
     with pytest.raises(MemberlistError, match="the block of this member has ended"):
         a.send("a", b"")
     with pytest.raises(MemberlistError, match="the block of this member has ended"):
@@ -117,7 +122,7 @@ def test_what_is_no_host_is_refused(host: str) -> None:
 @with_drivers()
 async def test_a_delegate_that_would_not_be_called_is_refused() -> None:
     class Async(Delegate):
-        notify_message = never  # type: ignore[assignment]
+        notify_message = async_function  # type: ignore[assignment]
 
     class Text(Delegate):
         def node_meta(self, limit: int) -> bytes:
@@ -133,8 +138,10 @@ async def test_a_delegate_that_would_not_be_called_is_refused() -> None:
                 raise AssertionError
 
 
-def test_a_hook_may_refuse_with_true_or_false(caplog: pytest.LogCaptureFixture) -> None:
-    """False meant a refusal, because it is not None."""
+def test_a_hook_may_refuse_with_a_bool_but_not_return_a_text_for_a_list(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The hook should return None or a reason.  False is not None, but must not count as a refusal."""
 
     class Gate(Delegate):
         def refuse_alive(self, node: Node) -> str | None:

@@ -1,4 +1,8 @@
-"""Tests BFD: packets, the state machine, and two sessions with a lossy network in virtual time."""
+"""Tests BFD: packets, the state machine, and two sessions with a lossy network in virtual time.
+
+`TRANSITIONS[state][received state]` is the next state.  A `Link` has two sessions, `ends[0]` and `ends[1]`;
+an end in `dead` neither sends nor receives.  `changes` has the time, the end and the change of each state.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +41,7 @@ def test_decoding_reverses_encoding(packet: ControlPacket) -> None:
     assert ControlPacket.decode(packet.encode()) == packet
 
 
-def test_octets_of_a_packet() -> None:
-    """Compare a packet with the format in RFC 5880 §4.1."""
+def test_a_packet_has_the_format_of_rfc_5880() -> None:
     packet = ControlPacket.decode(
         bytes.fromhex("20c80318 00000001 00000002 0000c350 0000c350 00000000".replace(" ", ""))
     )
@@ -54,7 +57,7 @@ def test_octets_of_a_packet() -> None:
 
 
 @pytest.mark.parametrize(
-    ("octets", "why"),
+    ("hex_text", "why"),
     [
         ("20c80318", "4 bytes"),
         ("40c80318 00000001 00000002 0000c350 0000c350 00000000", "version 2"),
@@ -67,12 +70,12 @@ def test_octets_of_a_packet() -> None:
         ("20cc0318 00000001 00000002 0000c350 0000c350 00000000", "authentication"),
     ],
 )
-def test_bad_packets(octets: str, why: str) -> None:
+def test_an_invalid_packet_is_refused_with_the_reason(hex_text: str, why: str) -> None:
     with pytest.raises(BadPacket, match=why):
-        ControlPacket.decode(bytes.fromhex(octets.replace(" ", "")))
+        ControlPacket.decode(bytes.fromhex(hex_text.replace(" ", "")))
 
 
-def test_every_state_has_a_row() -> None:
+def test_every_state_has_a_row_of_transitions() -> None:
     assert set(TRANSITIONS) == set(State)
 
 
@@ -90,7 +93,7 @@ def test_two_running_ends_always_reach_up(a: State, b: State) -> None:
 FAST = Profile(transmit_interval=0.05, receive_interval=0.05)
 
 
-class Path:
+class Link:
     """Two BFD sessions and a simulated network between them.  The same seed gives the same run."""
 
     def __init__(self, *profiles: Profile, seed: int = 1, loss: float = 0.0, delay: float = 0.001) -> None:
@@ -104,35 +107,35 @@ class Path:
         self.sent = [0, 0]
         self.dead: set[int] = set()
         self._order = itertools.count()
-        self._mail: list[tuple[float, int, int, bytes]] = []
+        self._in_flight: list[tuple[float, int, int, bytes]] = []
 
     def run(self, seconds: float) -> None:
         until = self.now + seconds
         while True:
             live = [n for n in (0, 1) if n not in self.dead]
             wakes = [(max(self.now, self.ends[n].next_deadline()), n) for n in live]
-            mail_at = self._mail[0][0] if self._mail else float("inf")
+            arrival_at = self._in_flight[0][0] if self._in_flight else float("inf")
             at, who = min(wakes, default=(float("inf"), -1))
-            if min(at, mail_at) > until:
+            if min(at, arrival_at) > until:
                 break
             # Handle all packets that have arrived before the deadlines, as the driver does.
-            self.now = min(at, mail_at)
-            if mail_at <= at:
-                _, _, to, data = heapq.heappop(self._mail)
+            self.now = min(at, arrival_at)
+            if arrival_at <= at:
+                _, _, to, data = heapq.heappop(self._in_flight)
                 if to not in self.dead:
-                    self.do(to, self.ends[to].handle(ControlPacket.decode(data), self.now))
+                    self.perform(to, self.ends[to].handle(ControlPacket.decode(data), self.now))
             else:
-                self.do(who, self.ends[who].tick(self.now))
+                self.perform(who, self.ends[who].tick(self.now))
         self.now = until
 
-    def do(self, who: int, effects: list[Effect]) -> None:
+    def perform(self, who: int, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
                 case Send(packet):
                     self.sent[who] += 1
                     if self.rng.random() >= self.loss:
-                        mail = (self.now + self.delay, next(self._order), 1 - who, packet.encode())
-                        heapq.heappush(self._mail, mail)
+                        delivery = (self.now + self.delay, next(self._order), 1 - who, packet.encode())
+                        heapq.heappush(self._in_flight, delivery)
                 case Changed():
                     self.changes.append((self.now, who, effect))
 
@@ -144,97 +147,97 @@ class Path:
 @settings(max_examples=30)
 @given(st.integers(0, 2**32), st.sampled_from((FAST, Profile(), replace(FAST, detect_multiplier=5))))
 def test_two_ends_come_up_and_stay_up(seed: int, profile: Profile) -> None:
-    path = Path(profile, FAST, seed=seed)
-    path.run(5)
-    assert path.states == [State.UP, State.UP]
-    assert len(path.changes) <= 5, path.changes
-    settled = len(path.changes)
-    path.run(20)
-    assert len(path.changes) == settled
+    link = Link(profile, FAST, seed=seed)
+    link.run(5)
+    assert link.states == [State.UP, State.UP]
+    assert len(link.changes) <= 5, link.changes
+    settled = len(link.changes)
+    link.run(20)
+    assert len(link.changes) == settled
 
 
 def test_a_failure_is_detected_within_the_detection_time() -> None:
     for seed in range(50):
-        path = Path(FAST, FAST, seed=seed)
-        path.run(5 + seed / 500)
-        path.dead.add(1)
-        died = path.now
-        path.run(1)
-        at, who, change = path.changes[-1]
+        link = Link(FAST, FAST, seed=seed)
+        link.run(5 + seed / 500)
+        link.dead.add(1)
+        died = link.now
+        link.run(1)
+        at, who, change = link.changes[-1]
         assert (who, change.new, change.diagnostic) == (0, State.DOWN, Diagnostic.DETECTION_TIME_EXPIRED)
         assert 0.099 <= at - died <= 0.152, f"seed {seed}"
 
 
 def test_the_larger_interval_of_both_ends_applies() -> None:
-    path = Path(FAST, replace(FAST, receive_interval=1.0))
-    path.run(5)
-    before = path.sent[0]
-    path.run(60)
-    assert 60 <= path.sent[0] - before <= 85, "one packet each 0.75 to 1 s"
-    assert path.ends[1].detection_time == 3.0
+    link = Link(FAST, replace(FAST, receive_interval=1.0))
+    link.run(5)
+    before = link.sent[0]
+    link.run(60)
+    assert 60 <= link.sent[0] - before <= 85, "one packet each 0.75 to 1 s"
+    assert link.ends[1].detection_time == 3.0
 
 
 def test_admin_down_is_not_a_failure() -> None:
-    path = Path(FAST, FAST)
-    path.run(5)
-    path.do(0, path.ends[0].set_admin_down(path.now))
-    path.run(0.01)
-    change = path.changes[-1][2]
+    link = Link(FAST, FAST)
+    link.run(5)
+    link.perform(0, link.ends[0].set_admin_down(link.now))
+    link.run(0.01)
+    change = link.changes[-1][2]
     assert change == Changed(State.UP, State.DOWN, Diagnostic.NEIGHBOR_DOWN, peer_admin_down=True)
     assert not change.path_failed, "RFC 5882 §4.2: the path is as good as before"
-    path.run(5)
-    assert path.states == [State.ADMIN_DOWN, State.DOWN]
+    link.run(5)
+    assert link.states == [State.ADMIN_DOWN, State.DOWN]
 
 
 def test_a_passive_end_waits_for_the_first_packet() -> None:
     quiet = replace(FAST, passive=True)
-    path = Path(quiet, quiet)
-    path.run(30)
-    assert path.sent == [0, 0]
-    path = Path(quiet, FAST)
-    path.run(5)
-    assert path.states == [State.UP, State.UP]
+    link = Link(quiet, quiet)
+    link.run(30)
+    assert link.sent == [0, 0]
+    link = Link(quiet, FAST)
+    link.run(5)
+    assert link.states == [State.UP, State.UP]
 
 
 def test_intervals_change_without_a_flap() -> None:
-    path = Path(FAST, FAST)
-    path.run(5)
-    settled = len(path.changes)
+    link = Link(FAST, FAST)
+    link.run(5)
+    settled = len(link.changes)
     for profile in (Profile(transmit_interval=1.0, receive_interval=1.0), FAST, Profile()):
-        path.ends[0].change(profile, path.now)
-        path.run(20)
-        assert path.ends[0].transmit_interval == pytest.approx(max(profile.transmit_interval, 0.05))
-    assert len(path.changes) == settled
+        link.ends[0].change(profile, link.now)
+        link.run(20)
+        assert link.ends[0].transmit_interval == pytest.approx(max(profile.transmit_interval, 0.05))
+    assert len(link.changes) == settled
 
 
 def test_loss_below_the_multiplier_is_no_failure() -> None:
-    path = Path(replace(FAST, detect_multiplier=10), replace(FAST, detect_multiplier=10), loss=0.05)
-    path.run(5)
-    settled = len(path.changes)
-    path.run(600)
-    assert len(path.changes) == settled
+    link = Link(replace(FAST, detect_multiplier=10), replace(FAST, detect_multiplier=10), loss=0.05)
+    link.run(5)
+    settled = len(link.changes)
+    link.run(600)
+    assert len(link.changes) == settled
 
 
 def test_a_packet_without_our_discriminator_does_not_end_a_session() -> None:
     """Any host on the link can forge such a packet."""
-    path = Path(FAST, FAST)
-    path.run(5)
+    link = Link(FAST, FAST)
+    link.run(5)
     for state in (State.DOWN, State.ADMIN_DOWN):
         forged = ControlPacket(
             state=state, detect_mult=3, my_discriminator=9, your_discriminator=0, desired_min_tx_us=50_000,
             required_min_rx_us=50_000,
         )  # fmt: skip
-        assert path.ends[0].handle(forged, path.now) == []
-    assert path.states == [State.UP, State.UP]
+        assert link.ends[0].handle(forged, link.now) == []
+    assert link.states == [State.UP, State.UP]
 
 
 def test_a_restarted_peer_comes_up_again() -> None:
-    path = Path(FAST, FAST)
-    path.run(5)
-    path.ends[1] = Session(FAST, 77, rng=random.Random(5), now=path.now)
-    path.run(5)
-    assert path.states == [State.UP, State.UP]
-    assert path.ends[0].remote_discr == 77
+    link = Link(FAST, FAST)
+    link.run(5)
+    link.ends[1] = Session(FAST, 77, rng=random.Random(5), now=link.now)
+    link.run(5)
+    assert link.states == [State.UP, State.UP]
+    assert link.ends[0].remote_discr == 77
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,7 @@
-"""Tests of bgp_lite/bfd/driver.py on loopback."""
+"""Tests that the BFD driver returns a router's echo packets, on loopback, in trio and in asyncio.
+
+It must return only those from its peer with TTL 255.  A lower TTL means that the packet was returned before.
+"""
 
 from __future__ import annotations
 

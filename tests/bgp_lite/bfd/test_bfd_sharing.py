@@ -1,4 +1,9 @@
-"""Tests BFD on a host where another program also uses BFD's ports."""
+"""Tests BFD on a host where another program also uses BFD's ports.
+
+`lan` is a bridge with a network namespace for each host; host N has 10.9.0.N and fd09::N.  `frr` starts FRR
+on a host, `ask` runs one of its show commands, and `do` its configuration commands.  `Bfd` is this library's
+process, and `whys` has its reasons why a session is not up.
+"""
 
 from __future__ import annotations
 
@@ -90,15 +95,15 @@ def test_the_nodes_own_frr_keeps_its_packets(lan: Rig) -> None:
     wait_until(lambda: ours.states() == {"10.9.0.3": "UP"})
     wait_until(lambda: bfd_of(other, "10.9.0.2").get("status") == "up")
     # A session with the router of the node's own FRR would end that one, so it does not start.
-    twice = Bfd(lan, node.host, "10.9.0.1")
-    wait_until(lambda: "another program on this host" in twice.whys())
-    assert twice.states() == {}
+    duplicate = Bfd(lan, node.host, "10.9.0.1")
+    wait_until(lambda: "another program on this host" in duplicate.whys())
+    assert duplicate.states() == {}
     received = count(node, "control-packet-input")
     wait_until(lambda: count(node, "control-packet-input") > received + 3)
     assert (count(node, "session-down"), count(router, "session-down")) == before
     assert ours.states() == {"10.9.0.3": "UP"}
     node.do("configure terminal", "no router bgp 65002")  # its BFD session ends, too
-    wait_until(lambda: twice.states() == {"10.9.0.1": "UP"})
+    wait_until(lambda: duplicate.states() == {"10.9.0.1": "UP"})
 
 
 def test_a_numbered_peer_beside_an_unnumbered_one(lan: Rig) -> None:

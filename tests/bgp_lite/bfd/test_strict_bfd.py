@@ -1,4 +1,9 @@
-"""Tests routers that open no BGP session until BFD is up, as FRR 10.2 and some others do."""
+"""Tests routers that open no BGP session until BFD is up, as FRR 10.2 and some others do.
+
+`lan` is a bridge with a network namespace for each host; host N has 10.9.0.N and fd09::N.  An `Announcer` is
+a process of `bgp_lite announce`.  `states` lists its sessions' states so far, and `whys` the reasons that it
+has printed.  `CLOSES` is a router that closes each BGP connection at once.
+"""
 
 from __future__ import annotations
 

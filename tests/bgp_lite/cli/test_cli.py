@@ -1,4 +1,8 @@
-"""Tests the command line of bgp_lite: invalid arguments, `decode`, and `announce` with a simple router."""
+"""Tests the command line of bgp_lite: invalid arguments, `decode`, and `announce` with a simple router.
+
+`main` runs a command in this process, and returns its exit status.  `fuzz.ROUTERS[0]` is an OPEN that was
+recorded from FRR, and `fuzz.EVERYTHING` an UPDATE with all attributes, in hex and without its marker.
+"""
 
 from __future__ import annotations
 
@@ -29,98 +33,105 @@ from tests.tools.waiting import PATIENCE
 ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 """Without addresses, scapy would ask the host's network for them, and wait for the answer."""
 
-GOOD = "--peer 127.0.0.1 --peer-as 1 --local-as 2"
+VALID_FLAGS = "--peer 127.0.0.1 --peer-as 1 --local-as 2"
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "error"),
     [
         ("--peer-as 1 --local-as 2", "--peer or --interface: at least one is needed"),
         ("--peer x --peer-as 1 --local-as 2 --router-id 1.1.1.1", "peer: 'x' is not an IP address"),
-        (f"{GOOD} --peer 127.0.0.1", "--peer 127.0.0.1: given twice"),
+        (f"{VALID_FLAGS} --peer 127.0.0.1", "--peer 127.0.0.1: given twice"),
         ("--peer 127.0.0.1 --peer-as 1 --local-as 0", "local_as: 0 is not in 1..4294967295"),
         ("--peer 127.0.0.1 --peer-as 4294967296 --local-as 2", "peer_as: 4294967296 is not in"),
-        (f"{GOOD} --hold 2", "hold_time: 2 is not in"),
-        (f"{GOOD} --hold 9 --keepalive 10", "keepalive_time: 10 is not in 1..9"),
-        (f"{GOOD} --connect-time 0", "connect_time: 0.0 is not in 1..65535"),
-        (f"{GOOD} --community 70000:1", "'70000:1' is not a community"),
-        (f"{GOOD} --next-hop 10.0.0.0/24", "--next-hop 10.0.0.0/24: must be an address"),
-        (f"{GOOD} --password-file /nonexistent", "--password-file /nonexistent: No such file"),
-        (f"{GOOD} --graceful-restart 5000", "restart_time: 5000 is not in 1..4095"),
-        (f"{GOOD} --graceful-shutdown nan", "--graceful-shutdown nan: must be 0..600"),
-        (f"{GOOD} --passive", "--passive: needs --listen"),
-        (f"{GOOD} --prefix 192.0.2.300", "'192.0.2.300' is not an IP address"),
-        (f"{GOOD} --prefix 192.0.2.3 --prefix 192.0.2.3/32", "--prefix 192.0.2.3/32: given twice"),
-        (f"{GOOD} --check ftp://host", "check: 'ftp://host' is no URL"),
-        (f"{GOOD} --check-interval 0", "--check-interval 0.0: must be 0.1..3600"),
-        (f"{GOOD} --multihop --bfd 50x3 --minimum-ttl 0", "minimum_ttl: 0 is not in 1..254"),
-        (f"{GOOD} --rise 0", "--rise 0: must be 1 or more"),
-        (f"{GOOD} --listen 70000", "--listen 70000: must be 1..65535"),
-        (f"{GOOD} --interface eth0 --router-id 1.1.1.1 --listen 179", "--listen: contradicts --interface"),
-        (f"{GOOD} --source fd09::2 --router-id 1.1.1.1", "source: fd09::2 is not of the peer's"),
-        (f"{GOOD} --router-id 0.0.0.0", "router_id: '0.0.0.0' must be"),
-        (f"{GOOD} --port 0", "port: 0 is not in 1..65535"),
-        (f"{GOOD} --ttl-security --multihop", "ttl_security: contradicts multihop"),
+        (f"{VALID_FLAGS} --hold 2", "hold_time: 2 is not in"),
+        (f"{VALID_FLAGS} --hold 9 --keepalive 10", "keepalive_time: 10 is not in 1..9"),
+        (f"{VALID_FLAGS} --connect-time 0", "connect_time: 0.0 is not in 1..65535"),
+        (f"{VALID_FLAGS} --community 70000:1", "'70000:1' is not a community"),
+        (f"{VALID_FLAGS} --next-hop 10.0.0.0/24", "--next-hop 10.0.0.0/24: must be an address"),
+        (f"{VALID_FLAGS} --password-file /nonexistent", "--password-file /nonexistent: No such file"),
+        (f"{VALID_FLAGS} --graceful-restart 5000", "restart_time: 5000 is not in 1..4095"),
+        (f"{VALID_FLAGS} --graceful-shutdown nan", "--graceful-shutdown nan: must be 0..600"),
+        (f"{VALID_FLAGS} --passive", "--passive: needs --listen"),
+        (f"{VALID_FLAGS} --prefix 192.0.2.300", "'192.0.2.300' is not an IP address"),
+        (f"{VALID_FLAGS} --prefix 192.0.2.3 --prefix 192.0.2.3/32", "--prefix 192.0.2.3/32: given twice"),
+        (f"{VALID_FLAGS} --check ftp://host", "check: 'ftp://host' is no URL"),
+        (f"{VALID_FLAGS} --check-interval 0", "--check-interval 0.0: must be 0.1..3600"),
+        (f"{VALID_FLAGS} --multihop --bfd 50x3 --minimum-ttl 0", "minimum_ttl: 0 is not in 1..254"),
+        (f"{VALID_FLAGS} --rise 0", "--rise 0: must be 1 or more"),
+        (f"{VALID_FLAGS} --listen 70000", "--listen 70000: must be 1..65535"),
+        (
+            f"{VALID_FLAGS} --interface eth0 --router-id 1.1.1.1 --listen 179",
+            "--listen: contradicts --interface",
+        ),
+        (f"{VALID_FLAGS} --source fd09::2 --router-id 1.1.1.1", "source: fd09::2 is not of the peer's"),
+        (f"{VALID_FLAGS} --router-id 0.0.0.0", "router_id: '0.0.0.0' must be"),
+        (f"{VALID_FLAGS} --port 0", "port: 0 is not in 1..65535"),
+        (f"{VALID_FLAGS} --ttl-security --multihop", "ttl_security: contradicts multihop"),
         ("--peer fe80::1 --peer-as 1 --local-as 2 --router-id 1.1.1.1", "device: needed with"),
     ],
 )
 def test_a_mistake_is_one_line_that_names_the_flag_or_field(
-    arguments: str, said: str, capsys: pytest.CaptureFixture[str]
+    arguments: str, error: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["announce", *arguments.split()]) == 2
     shown = capsys.readouterr()
-    assert said in shown.err
+    assert error in shown.err
     assert shown.err.startswith("announce: ")
     assert len(shown.err.splitlines()) == 1
     assert not shown.out
 
 
 @pytest.mark.parametrize("flag", [["--bfd", "5x3"], ["--bfd", "50"], ["--peer-as", "foo"]])
-def test_invalid_values_of_flags(flag: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_value_that_cannot_be_parsed_names_its_flag(
+    flag: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(SystemExit) as ended:
-        main(["announce", *GOOD.split(), *flag])
+        main(["announce", *VALID_FLAGS.split(), *flag])
     assert ended.value.code == 2
     assert f"argument {flag[0]}: {flag[1]!r}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("flag", "said"),
+    ("flag", "error"),
     [
         ("--transmit 5", "transmit_interval: 0.005 s is not in 0.010..60"),
         ("--multiplier 1", "detect_multiplier: 1 is not in 2..255"),
         ("--minimum-ttl 255", "minimum_ttl: 255 is not in 1..254"),
     ],
 )
-def test_bfd_profiles_are_checked(flag: str, said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_bfd_profiles_are_checked(flag: str, error: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["bfd", "--peer", "127.0.0.1", *flag.split()]) == 2
-    assert said in capsys.readouterr().err
+    assert error in capsys.readouterr().err
 
 
-def decoded(
+def run_decode(
     words: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, stdin: bytes = b""
 ) -> list[dict[str, object]]:
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(stdin))))
     status = main(["decode", "--json", *words])
-    found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-    assert status == any("error" in message for message in found)
-    return found
+    messages = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert status == (1 if any("error" in message for message in messages) else 0)
+    return messages
 
 
-def test_decode_hex(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decode_reads_one_message_from_each_line_of_hex(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     lines = [fuzz.ROUTERS[0].hex(" "), encode(Notification(6, 2, b"\x03bye")).hex(), "zz"]
-    opened, bye, wrong = decoded([], capsys, monkeypatch, "\n".join(lines).encode())
+    opened, bye, wrong = run_decode([], capsys, monkeypatch, "\n".join(lines).encode())
     assert (opened["type"], opened["as"], opened["hostname"]) == ("open", 65000, "vm")
     assert bye["meaning"] == "Cease/Administrative Shutdown (6/2): bye"
     assert wrong == {"error": "not hexadecimal"}
 
 
-def test_decode_an_update_with_everything(
+def test_decode_shows_all_attributes_of_an_update(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stdin = "ff" * 16 + fuzz.EVERYTHING
     assert (
-        decoded([stdin], capsys, monkeypatch)
-        == decoded([], capsys, monkeypatch, stdin.encode())
+        run_decode([stdin], capsys, monkeypatch)
+        == run_decode([], capsys, monkeypatch, stdin.encode())
         == [
             {
                 "type": "update",
@@ -136,35 +147,35 @@ def test_decode_an_update_with_everything(
 
 
 @pytest.mark.parametrize("ip", [IP(src="10.0.0.1", dst="10.0.0.2"), IPv6(src="fd09::1", dst="fd09::2")])
-def test_decode_a_capture(
+def test_decode_reassembles_the_tcp_stream_of_a_capture(
     ip: IP | IPv6, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The TCP segments in the capture are split, repeated and in the wrong order."""
-    octets = fuzz.ROUTERS[0] + encode(Keepalive()) * 3
+    stream = fuzz.ROUTERS[0] + encode(Keepalive()) * 3
 
     def segment(start: int, end: int, port: int = 179) -> Ether:
         # Without the right checksum, and padded as short frames are.
-        return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / octets[start:end]
+        return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / stream[start:end]
 
     cut = [segment(0, 30), segment(100, 170), segment(30, 100), segment(30, 70), segment(0, 19, port=80)]
     capture = tmp_path / "some.pcap"
     wrpcap(str(capture), cut)
-    found = decoded([str(capture)], capsys, monkeypatch)
-    assert decoded([], capsys, monkeypatch, capture.read_bytes()) == found
-    assert [each["type"] for each in found] == ["open", "keepalive", "keepalive", "keepalive"]
-    assert ":179 > " in str(found[0]["flow"])
+    messages = run_decode([str(capture)], capsys, monkeypatch)
+    assert run_decode([], capsys, monkeypatch, capture.read_bytes()) == messages
+    assert [each["type"] for each in messages] == ["open", "keepalive", "keepalive", "keepalive"]
+    assert ":179 > " in str(messages[0]["flow"])
 
 
-def test_decode_a_file_of_hex(
+def test_decode_reads_a_file_of_hex(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "some.hex"
     file.write_text(f"{encode(Keepalive()).hex()}\n" * 2)
-    assert decoded([str(file)], capsys, monkeypatch) == [{"type": "keepalive"}] * 2
+    assert run_decode([str(file)], capsys, monkeypatch) == [{"type": "keepalive"}] * 2
 
 
 @pytest.mark.parametrize("content", [None, b"", b"not a capture at all, by no means", b"\xa1\xb2\xc3\xd4x"])
-def test_a_file_that_is_neither_a_capture_nor_hex(
+def test_decode_refuses_a_file_that_is_neither_a_capture_nor_hex(
     content: bytes | None, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     capture = tmp_path / "some.pcap"
@@ -207,7 +218,7 @@ def until_synced(process: subprocess.Popen[str], prefixes: int) -> None:
     assert any((each["event"], each.get("prefixes")) == ("synced", prefixes) for each in events)
 
 
-def test_each_read_from_stdin_is_answered_also_without_a_final_newline() -> None:
+def test_each_input_is_followed_by_the_event_synced_also_without_a_final_newline() -> None:
     with announcing() as process:
         assert process.stdin is not None
         process.stdin.write("+ 203.0.113.1\n")
@@ -237,7 +248,7 @@ def test_a_flag_without_effect_gets_a_warning(
     flags: str, warning: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     # the last flag ends it before it connects
-    main(["announce", *f"{GOOD} {flags} --graceful-shutdown 601".split()])
+    main(["announce", *f"{VALID_FLAGS} {flags} --graceful-shutdown 601".split()])
     assert warning in capsys.readouterr().err
 
 
@@ -247,7 +258,7 @@ def test_a_flag_without_effect_gets_a_warning(
 def test_the_flags_of_a_check_get_no_warning_with_one(
     flags: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    main(["announce", *GOOD.split(), *flags, "--rise", "5", "--graceful-shutdown", "601"])
+    main(["announce", *VALID_FLAGS.split(), *flags, "--rise", "5", "--graceful-shutdown", "601"])
     assert "no effect" not in capsys.readouterr().err
 
 

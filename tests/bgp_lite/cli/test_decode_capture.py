@@ -1,4 +1,9 @@
-"""Tests `python -m bgp_lite decode` with captures: times, path identifiers, and streams with gaps."""
+"""Tests `python -m bgp_lite decode` with captures: times, path identifiers, and streams with gaps.
+
+The fixture `decode` writes TCP segments into a capture, and returns the exit status and the printed messages.
+Port 179 is that of 10.0.0.1, and port 40000 that of 10.0.0.2.  `ROUTER_OPEN` is an OPEN without ADD-PATH (RFC
+7911), the extension that puts a path identifier before each prefix.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 """Without addresses, scapy would ask the host's network for them, and wait for the answer."""
 
 BOTH = frozenset(Family)
-SPEAKS = replace(
+OPEN_WITH_ADD_PATH = replace(
     ROUTER_OPEN,
     capabilities=replace(ROUTER_OPEN.capabilities, sends_path_ids=BOTH, receives_path_ids=BOTH),
 )
@@ -31,14 +36,16 @@ KEEPALIVE = encode(Keepalive())
 Decode = Callable[..., tuple[int, list[dict[str, Any]]]]
 
 
-def frame(body: str) -> bytes:
-    octets = bytes.fromhex(body)
-    return MARKER + (HEADER + len(octets)).to_bytes(2, "big") + b"\2" + octets
+def frame_update(body: str) -> bytes:
+    payload = bytes.fromhex(body)
+    return MARKER + (HEADER + len(payload)).to_bytes(2, "big") + b"\2" + payload
 
 
-WITH_IDS = frame("0009 00000007 20 c0000209  0007 40010100 400200  00000001 18 cb0071  00000002 18 cb0071")
+WITH_IDS = frame_update(
+    "0009 00000007 20 c0000209  0007 40010100 400200  00000001 18 cb0071  00000002 18 cb0071"
+)
 """Withdraws 192.0.2.9/32 with the path identifier 7, and announces two paths to 203.0.113.0/24."""
-MANY_DEFAULTS = frame("0000 0007 40010100 400200  00000001 00  00000002 00")
+MANY_DEFAULTS = frame_update("0000 0007 40010100 400200  00000001 00  00000002 00")
 
 
 @pytest.fixture
@@ -47,11 +54,11 @@ def decode(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Decode:
 
     def run(*segments: tuple[float, int, int, bytes], text: bool = False) -> Any:
         frames = []
-        for time, port, sequence, octets in segments:
+        for time, port, sequence, payload in segments:
             ends = (1, 2) if port == 179 else (2, 1)
             ip = IP(src=f"10.0.0.{ends[0]}", dst=f"10.0.0.{ends[1]}")
             other = 40000 if port == 179 else 179
-            frames.append(ETHER / ip / TCP(sport=port, dport=other, seq=sequence, flags="A") / octets)
+            frames.append(ETHER / ip / TCP(sport=port, dport=other, seq=sequence, flags="A") / payload)
             frames[-1].time = time
         capture = tmp_path / "some.pcap"
         wrpcap(str(capture), frames)
@@ -64,14 +71,14 @@ def decode(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Decode:
 
 def test_messages_of_both_sides_have_times_and_their_order(decode: Decode) -> None:
     opened = encode(ROUTER_OPEN)
-    status, found = decode(
+    status, messages = decode(
         (10.0, 179, 2**32 - 5, opened[:30]),
         (11.0, 40000, 7, opened + KEEPALIVE),
         (12.5, 179, 25, opened[30:]),
         (13.0, 179, 25 + len(opened) - 30, KEEPALIVE),
     )
     assert status == 0
-    assert [(each["time"], each["type"], each["flow"][:8]) for each in found] == [
+    assert [(each["time"], each["type"], each["flow"][:8]) for each in messages] == [
         (11.0, "open", "10.0.0.2"),
         (11.0, "keepalive", "10.0.0.2"),
         (12.5, "open", "10.0.0.1"),
@@ -81,46 +88,50 @@ def test_messages_of_both_sides_have_times_and_their_order(decode: Decode) -> No
     assert line == "01:01:01.250000 10.0.0.1:179 > 10.0.0.2:40000: keepalive"
 
 
-@pytest.mark.parametrize("opens", [SPEAKS, None])
-def test_path_identifiers(decode: Decode, opens: Open | None) -> None:
+@pytest.mark.parametrize("opens", [OPEN_WITH_ADD_PATH, None])
+def test_path_identifiers_are_shown_with_or_without_the_opens(decode: Decode, opens: Open | None) -> None:
     """The session has ADD-PATH.  Its OPENs may be missing in the capture."""
     before = encode(opens) if opens else KEEPALIVE
-    _, found = decode((1, 179, 1, before), (2, 40000, 1, before), (3, 179, 1 + len(before), WITH_IDS))
-    assert found[2]["withdrawn"] == ["192.0.2.9/32"]
-    assert found[2]["withdrawn_path_ids"] == [7]
-    assert found[2]["announced"] == ["203.0.113.0/24"] * 2
-    assert found[2]["announced_path_ids"] == [1, 2]
+    _, messages = decode((1, 179, 1, before), (2, 40000, 1, before), (3, 179, 1 + len(before), WITH_IDS))
+    assert messages[2]["withdrawn"] == ["192.0.2.9/32"]
+    assert messages[2]["withdrawn_path_ids"] == [7]
+    assert messages[2]["announced"] == ["203.0.113.0/24"] * 2
+    assert messages[2]["announced_path_ids"] == [1, 2]
 
 
 def test_path_identifiers_are_read_as_negotiated(decode: Decode) -> None:
-    """Only one side sends them.  Without an OPEN, their bytes would be valid default routes."""
-    one, other = encode(SPEAKS), encode(ROUTER_OPEN)
+    """Only one side offers ADD-PATH, so the bytes are plain prefixes.  Without the OPENs, identifiers are
+    guessed.
+    """
+    one, other = encode(OPEN_WITH_ADD_PATH), encode(ROUTER_OPEN)
     ipv6 = encode(Update((), (RawAttribute(0x40, 1, b"\0"),), (parse_prefix("2001:db8::/32"),), bytes(16)))
-    _, found = decode(
+    _, messages = decode(
         (1, 179, 1, one),
         (2, 40000, 1, other),
         (3, 179, 1 + len(one), MANY_DEFAULTS + ipv6),
     )
-    assert "announced_path_ids" not in found[2]
-    assert found[3]["announced"] == ["2001:db8::/32"]
+    assert "announced_path_ids" not in messages[2]
+    assert messages[3]["announced"] == ["2001:db8::/32"]
     (shown,) = decode((1, 179, 1, MANY_DEFAULTS))[1]
     assert (shown["announced"], shown["announced_path_ids"]) == (["0.0.0.0/0"] * 2, [1, 2])
 
 
 def test_a_capture_with_a_gap_continues_with_the_next_message(decode: Decode) -> None:
     opened = encode(ROUTER_OPEN)
-    status, found = decode(
+    status, messages = decode(
         (1, 179, 100, opened[40:] + KEEPALIVE),  # the capture begins within a message
         (2, 179, 1000, opened[50:] + KEEPALIVE * 2),
         (3, 179, 500_000_000, opened),  # a new connection between the same ports
     )
     assert status == 1
-    assert [each.get("type") for each in found] == ["keepalive", None, "keepalive", "keepalive", "open"]
-    assert "bytes are missing in the capture" in found[1]["error"]
+    assert [each.get("type") for each in messages] == ["keepalive", None, "keepalive", "keepalive", "open"]
+    assert "bytes are missing in the capture" in messages[1]["error"]
 
 
-def test_streams_without_bgp(decode: Decode, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    status, found = decode((1, 179, 1, b"GET / HTTP/1.1\r\n\r\n"))
-    assert (status, found[0]["error"]) == (1, "this stream has no BGP message")
+def test_a_stream_or_a_port_without_bgp_is_reported(
+    decode: Decode, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    status, messages = decode((1, 179, 1, b"GET / HTTP/1.1\r\n\r\n"))
+    assert (status, messages[0]["error"]) == (1, "this stream has no BGP message")
     assert main(["decode", str(tmp_path / "some.pcap"), "--port", "1790"]) == 0
     assert "no BGP messages from or to TCP port 1790" in capsys.readouterr().err

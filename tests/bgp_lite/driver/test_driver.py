@@ -1,4 +1,9 @@
-"""Tests the driver and the listener with connections on loopback, in trio and in asyncio."""
+"""Tests the driver and the listener with connections on loopback, in trio and in asyncio.
+
+A `Driver` does the I/O of one BGP session, and a `Listener` hands it the connections that a router opens.
+The test plays the router with `Peer`, and sends `ROUTER_OPEN` (AS 65000).  `PATIENCE` is a timeout that only
+a failing test reaches.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +22,11 @@ from bgp_lite.errors import Cease
 from bgp_lite.fsm import State
 from bgp_lite.prefix import parse_prefix
 from bgp_lite.session import Changed, Session
-from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Attribute, Path
 from bgp_lite.wire.codec import Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, Update
 from tests.bgp_lite.loops import on_both_loops
-from tests.bgp_lite.simulated_router import HIGH, ROUTER_OPEN
+from tests.bgp_lite.simulated_router import HIGHER_ID, ROUTER_OPEN
 from tests.tools.waiting import PATIENCE, until
 
 
@@ -38,15 +43,15 @@ async def accept(server: socket.socket) -> Connection:
 
 
 class Peer:
-    """A router that opens connections and accepts none."""
+    """The router's end of one connection.  `receive` skips messages of other types."""
 
     def __init__(self, stream: Connection) -> None:
         self.stream, self._framer = stream, Framer()
 
     async def receive(self, kind: type[object]) -> object:
         while True:
-            while got := self._framer.next_frame():
-                message = decode(*got)
+            while frame := self._framer.next_frame():
+                message = decode(*frame)
                 if isinstance(message, kind):
                     return message
             data = await self.stream.receive(65536)
@@ -57,7 +62,7 @@ class Peer:
         await self.stream.send(b"".join(map(encode, messages)))
 
 
-class Watched:
+class OurEnd:
     """A driver, and a method that waits until its session has a certain state."""
 
     def __init__(self, config: PeerConfig) -> None:
@@ -69,14 +74,14 @@ class Watched:
         self.states.append(change.new)
 
     async def reach(self, state: State) -> None:
-        await until(lambda: self.session.state, lambda found: found is state)
+        await until(lambda: self.session.state, lambda current: current is state)
 
 
 @on_both_loops
 async def test_the_peer_opens_a_passive_session_twice() -> None:
     config = PeerConfig(peer="127.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", passive=True)
-    watched, listener = Watched(config), Listener(port=0, address="127.0.0.1")
-    driver = watched.driver
+    our_end, listener = OurEnd(config), Listener(port=0, address="127.0.0.1")
+    driver = our_end.driver
     driver.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     listener.add(driver)
     (port,) = listener.ports
@@ -84,7 +89,7 @@ async def test_the_peer_opens_a_passive_session_twice() -> None:
         await tasks.start(listener.run)
         tasks.start_soon(driver.run)
         for _ in range(2):
-            await watched.reach(State.ACTIVE)
+            await our_end.reach(State.ACTIVE)
             with anyio.fail_after(PATIENCE):
                 peer = Peer(await dial_loopback(port))
                 await peer.send(ROUTER_OPEN)
@@ -96,15 +101,15 @@ async def test_the_peer_opens_a_passive_session_twice() -> None:
             assert [str(each) for each in update.announced] == ["203.0.113.1/32"]
             assert driver.peer_address == "127.0.0.1"
             peer.stream.close()
-        await watched.reach(State.ACTIVE)
+        await our_end.reach(State.ACTIVE)
         tasks.cancel_scope.cancel()
-    assert watched.states.count(State.ESTABLISHED) == 2
+    assert our_end.states.count(State.ESTABLISHED) == 2
 
 
 @on_both_loops
 async def test_both_connect_at_once_and_one_connection_stays() -> None:
     """The peer has the higher router ID, so its connection is kept."""
-    theirs = replace(ROUTER_OPEN, router_id=HIGH)
+    theirs = replace(ROUTER_OPEN, router_id=HIGHER_ID)
     server = socket.create_server(("127.0.0.1", 0))
     config = PeerConfig(
         peer="127.0.0.1",
@@ -113,26 +118,26 @@ async def test_both_connect_at_once_and_one_connection_stays() -> None:
         peer_as=65000,
         router_id="10.0.0.2",
     )
-    watched, listener = Watched(config), Listener(port=0, address="127.0.0.1")
-    driver = watched.driver
+    our_end, listener = OurEnd(config), Listener(port=0, address="127.0.0.1")
+    driver = our_end.driver
     listener.add(driver)
     async with anyio.create_task_group() as tasks:
         await tasks.start(listener.run)
         tasks.start_soon(driver.run)
         with anyio.fail_after(PATIENCE):
-            dialled = Peer(await accept(server))
-            await dialled.receive(Open)
-            made = Peer(await dial_loopback(listener.ports[0]))
-            await made.send(theirs)
-            cease = await dialled.receive(Notification)
-            await made.receive(Keepalive)
-            await made.send(Keepalive())
-            dialled.stream.close()
-            await watched.reach(State.ESTABLISHED)
-            await made.receive(Update)  # end-of-RIB
+            our_connection = Peer(await accept(server))
+            await our_connection.receive(Open)
+            their_connection = Peer(await dial_loopback(listener.ports[0]))
+            await their_connection.send(theirs)
+            cease = await our_connection.receive(Notification)
+            await their_connection.receive(Keepalive)
+            await their_connection.send(Keepalive())
+            our_connection.stream.close()
+            await our_end.reach(State.ESTABLISHED)
+            await their_connection.receive(Update)  # end-of-RIB
             await driver.stop(Cease.ADMIN_SHUTDOWN, "enough")
-            bye = await made.receive(Notification)
-            made.stream.close()
+            bye = await their_connection.receive(Notification)
+            their_connection.stream.close()
         tasks.cancel_scope.cancel()
     assert cease == Notification(6, Cease.COLLISION)
     assert bye == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x06enough")
@@ -168,29 +173,29 @@ async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
     server = socket.create_server(("127.0.0.1", 0))
     port = server.getsockname()[1]
     config = PeerConfig(peer="127.0.0.1", port=port, local_as=65001, peer_as=65000, router_id="10.0.0.2")
-    watched = Watched(config)
+    our_end = OurEnd(config)
     prefix, failed = parse_prefix("203.0.113.1"), parse_prefix("203.0.113.2")
-    rib = watched.session.rib
+    rib = our_end.session.rib
     rib.replace(dict.fromkeys((prefix, failed), Path()))
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(watched.driver.run)
+        tasks.start_soon(our_end.driver.run)
         with anyio.fail_after(PATIENCE):
             peer = Peer(await accept(server))
             await peer.send(ROUTER_OPEN, Keepalive())
             announced = await peer.receive(Update)
-            await peer.receive(Update)  # the ends of both tables
+            await peer.receive(Update)  # end-of-RIB for IPv4 and for IPv6
             await peer.receive(Update)
-            tasks.start_soon(partial(watched.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=100))
+            tasks.start_soon(partial(our_end.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=100))
             drained = await peer.receive(Update)
             rib.withdraw(failed)
             rib.announce(prefix, Path())
-            watched.driver.send_changes()
+            our_end.driver.send_changes()
             withdrawn_early = await peer.receive(Update)
-            tasks.start_soon(partial(watched.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=0.001))
+            tasks.start_soon(partial(our_end.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=0.001))
             withdrawn = await peer.receive(Update)
             assert await peer.receive(Notification) == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x03bye")
             peer.stream.close()
-            await watched.reach(State.IDLE)
+            await our_end.reach(State.IDLE)
         tasks.cancel_scope.cancel()
     server.close()
     assert isinstance(announced, Update)
@@ -199,5 +204,6 @@ async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
     assert announced.announced == drained.announced == (prefix, failed)
     assert withdrawn_early == Update(withdrawn=(failed,))
     assert withdrawn == Update(withdrawn=(prefix,))
-    assert [each.value.hex() for each in drained.attributes if each.type == 8] == ["ffff0000"]
+    communities = [each.value for each in drained.attributes if each.type == Attribute.COMMUNITIES]
+    assert communities == [GRACEFUL_SHUTDOWN.to_bytes(4)]
     assert rib.wanted == {prefix: Path()}, "what is wanted outlives the session"

@@ -1,4 +1,9 @@
-"""Tests `open_session` in trio and asyncio programs, and `open_blocking_session`, all in the same way."""
+"""Tests `open_session` in trio and asyncio programs, and `open_blocking_session`, all in the same way.
+
+The fixture `opened` opens a session in each of the three ways.  The test plays the router on loopback:
+`router.accept` takes the connection and sends OPEN and KEEPALIVE.  With graceful restart (`restart_time`), a
+router keeps the routes unless it gets a NOTIFICATION, and drops old ones at the end-of-RIB.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +104,7 @@ def test_a_route_is_announced_until_the_block_ends(opened: Open, router: Router)
     assert router.next(Notification) == STOPPED
 
 
-def test_with_graceful_restart_the_router_keeps_the_routes(opened: Open, router: Router) -> None:
+def test_with_graceful_restart_the_session_ends_without_a_notification(opened: Open, router: Router) -> None:
     with opened(config(router.port, restart_time=60)) as driver:
         router.accept()
         driver.wait_sent(PATIENCE)

@@ -1,4 +1,10 @@
-"""Tests sessions with FRR while this host's addresses change."""
+"""Tests sessions with FRR while this host's addresses change.
+
+`lan` is a bridge with a network namespace for each host; host N has 10.9.0.N and fd09::N.  `lan.routes`
+returns the routes in a host's kernel.  An `Announcer` is a process of `bgp_lite announce`.  `say` writes
+lines to its stdin ("+ PREFIX" announces), `states` lists its sessions' states so far, and `whys` the reasons
+that it has printed.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +33,8 @@ def lan(tmp_path: Path) -> Iterator[Rig]:
         yield made
 
 
-def address(host: str, what: str, text: str) -> None:
-    ip("-n", host, "addr", what, text, "dev", "eth0", *(("nodad",) if ":" in text and what == "add" else ()))
+def address(host: str, verb: str, text: str) -> None:
+    ip("-n", host, "addr", verb, text, "dev", "eth0", *(("nodad",) if ":" in text and verb == "add" else ()))
 
 
 def test_the_next_hop_follows_the_prefix_of_the_lan(lan: Rig) -> None:

@@ -1,4 +1,9 @@
-"""Tests that both ends of an unnumbered link find each other, in trio and in asyncio."""
+"""Tests that both ends of an unnumbered link find each other, in trio and in asyncio.
+
+An unnumbered BGP peer is known only by its interface.  `RouterFinder` sends and receives IPv6 router
+advertisements there, and `wait` returns the other end's link-local address, which follows from its MAC
+address.
+"""
 
 from __future__ import annotations
 

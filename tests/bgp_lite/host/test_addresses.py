@@ -1,4 +1,9 @@
-"""Tests reading addresses from the kernel, and choosing next hops from them."""
+"""Tests reading addresses from the kernel, and choosing next hops from them.
+
+`next_hops(local, host_addresses, present)` returns the next hop of each family for a session from `local`;
+`present` has those in use.  `session_next_hops(local, configured, capabilities, six=...)` then applies the
+settings and the peer's capabilities; `six` says that the session runs over IPv6.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +15,11 @@ from bgp_lite.host.addresses import Address, Ip, addresses, next_hops
 from bgp_lite.prefix import Family
 from bgp_lite.wire.messages import Capabilities
 
-FOUR, SIX = ipaddress.ip_address("10.9.0.2"), ipaddress.ip_address("fd09::2")
-LINK = ipaddress.ip_address("fe80::2")
+IPV4, IPV6 = ipaddress.ip_address("10.9.0.2"), ipaddress.ip_address("fd09::2")
+LINK_LOCAL = ipaddress.ip_address("fe80::2")
 
 
-def of(ip: Ip, *, index: int = 2, preferred: bool = True) -> Address:
+def on_interface(ip: Ip, *, index: int = 2, preferred: bool = True) -> Address:
     return Address(index, ip, 24, universal=not ip.is_link_local, preferred=preferred)
 
 
@@ -26,60 +31,74 @@ def test_the_kernel_lists_the_loopback_address() -> None:
 
 
 def test_the_other_family_is_taken_from_the_same_interface() -> None:
-    elsewhere = of(ipaddress.ip_address("2001:db8::1"), index=3)
-    known = [elsewhere, of(LINK), of(FOUR), of(SIX)]
-    both = {Family.IPV4: FOUR.packed, Family.IPV6: SIX.packed}
-    assert next_hops(FOUR, known) == next_hops(SIX, known) == both
-    assert next_hops(FOUR, [of(FOUR), of(LINK), elsewhere]) == {Family.IPV4: FOUR.packed}
-    assert next_hops(FOUR, []) == {Family.IPV4: FOUR.packed}
+    elsewhere = on_interface(ipaddress.ip_address("2001:db8::1"), index=3)
+    host_addresses = [elsewhere, on_interface(LINK_LOCAL), on_interface(IPV4), on_interface(IPV6)]
+    both = {Family.IPV4: IPV4.packed, Family.IPV6: IPV6.packed}
+    assert next_hops(IPV4, host_addresses) == next_hops(IPV6, host_addresses) == both
+    assert next_hops(IPV4, [on_interface(IPV4), on_interface(LINK_LOCAL), elsewhere]) == {
+        Family.IPV4: IPV4.packed
+    }
+    assert next_hops(IPV4, []) == {Family.IPV4: IPV4.packed}
 
 
 def test_temporary_addresses_are_not_next_hops() -> None:
-    temporary = of(ipaddress.ip_address("fd09::aaaa"), preferred=False)
-    assert next_hops(FOUR, [of(FOUR), temporary, of(SIX)])[Family.IPV6] == SIX.packed
-    assert Family.IPV6 not in next_hops(FOUR, [of(FOUR), temporary])
-    advertised = replace(of(ipaddress.ip_address("fd09::bbbb")), permanent=False)
-    assert next_hops(FOUR, [of(FOUR), advertised, of(SIX)])[Family.IPV6] == SIX.packed
-    assert next_hops(FOUR, [of(FOUR), advertised])[Family.IPV6] == advertised.ip.packed, "better than none"
-    secondary = of(FOUR, preferred=False)
-    assert next_hops(SIX, [of(SIX), secondary])[Family.IPV4] == FOUR.packed, "as good as any of IPv4"
+    temporary = on_interface(ipaddress.ip_address("fd09::aaaa"), preferred=False)
+    assert next_hops(IPV4, [on_interface(IPV4), temporary, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
+    assert Family.IPV6 not in next_hops(IPV4, [on_interface(IPV4), temporary])
+    advertised = replace(on_interface(ipaddress.ip_address("fd09::bbbb")), permanent=False)
+    assert next_hops(IPV4, [on_interface(IPV4), advertised, on_interface(IPV6)])[Family.IPV6] == IPV6.packed
+    assert next_hops(IPV4, [on_interface(IPV4), advertised])[Family.IPV6] == advertised.ip.packed, (
+        "better than none"
+    )
+    secondary = on_interface(IPV4, preferred=False)
+    assert next_hops(IPV6, [on_interface(IPV6), secondary])[Family.IPV4] == IPV4.packed, (
+        "a secondary IPv4 address is usable"
+    )
 
 
 def test_a_next_hop_stays_until_there_is_a_better_one() -> None:
-    old, new = of(SIX, preferred=False), of(ipaddress.ip_address("fd10::2"), preferred=False)
-    present = {Family.IPV6: SIX.packed}
-    known = [of(FOUR), old, new]
-    assert Family.IPV6 not in next_hops(FOUR, known)
-    assert next_hops(FOUR, known, present)[Family.IPV6] == SIX.packed, "the new one is still tentative"
-    assert (
-        next_hops(FOUR, [of(FOUR), old, replace(new, preferred=True)], present)[Family.IPV6] == new.ip.packed
+    old, new = (
+        on_interface(IPV6, preferred=False),
+        on_interface(ipaddress.ip_address("fd10::2"), preferred=False),
     )
-    first = of(ipaddress.ip_address("fd01::2"))
-    assert next_hops(FOUR, [of(FOUR), first, of(SIX)], present)[Family.IPV6] == SIX.packed, "as good"
+    present = {Family.IPV6: IPV6.packed}
+    host_addresses = [on_interface(IPV4), old, new]
+    assert Family.IPV6 not in next_hops(IPV4, host_addresses)
+    assert next_hops(IPV4, host_addresses, present)[Family.IPV6] == IPV6.packed, (
+        "the new one is still tentative"
+    )
+    assert (
+        next_hops(IPV4, [on_interface(IPV4), old, replace(new, preferred=True)], present)[Family.IPV6]
+        == new.ip.packed
+    )
+    first = on_interface(ipaddress.ip_address("fd01::2"))
+    assert (
+        next_hops(IPV4, [on_interface(IPV4), first, on_interface(IPV6)], present)[Family.IPV6] == IPV6.packed
+    ), "an equally good one does not replace it"
 
 
-BOTH = {Family.IPV4: FOUR.packed, Family.IPV6: SIX.packed}
-PLAIN, EXTENDED = Capabilities(), Capabilities(extended_next_hop=True)
+BOTH = {Family.IPV4: IPV4.packed, Family.IPV6: IPV6.packed}
+PLAIN, EXTENDED_NEXT_HOP = Capabilities(), Capabilities(extended_next_hop=True)
 
 
 def test_ipv4_routes_over_ipv6_have_an_ipv6_next_hop_if_the_peer_supports_it() -> None:
     assert session_next_hops(BOTH, {}, PLAIN, six=False) == BOTH
-    assert session_next_hops(BOTH, {}, EXTENDED, six=False) == BOTH, "IPv4 is what the session is over"
+    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, six=False) == BOTH, "the session runs over IPv4"
     assert session_next_hops(BOTH, {}, PLAIN, six=True) == BOTH, "RFC 8950 was not agreed on"
-    six = {Family.IPV4: SIX.packed, Family.IPV6: SIX.packed}
-    assert session_next_hops(BOTH, {}, EXTENDED, six=True) == six
+    six = {Family.IPV4: IPV6.packed, Family.IPV6: IPV6.packed}
+    assert session_next_hops(BOTH, {}, EXTENDED_NEXT_HOP, six=True) == six
 
 
 def test_a_link_local_next_hop_is_repeated_unless_the_peer_accepts_one_address() -> None:
-    local = {Family.IPV6: LINK.packed}
-    twice = LINK.packed * 2
+    local = {Family.IPV6: LINK_LOCAL.packed}
+    twice = LINK_LOCAL.packed * 2
     assert session_next_hops(local, {}, PLAIN, six=True) == {Family.IPV6: twice}
-    assert session_next_hops(local, {}, EXTENDED, six=True) == dict.fromkeys(Family, twice)
+    assert session_next_hops(local, {}, EXTENDED_NEXT_HOP, six=True) == dict.fromkeys(Family, twice)
     one = Capabilities(extended_next_hop=True, link_local_next_hop=True)
-    assert session_next_hops(local, {}, one, six=True) == dict.fromkeys(Family, LINK.packed)
+    assert session_next_hops(local, {}, one, six=True) == dict.fromkeys(Family, LINK_LOCAL.packed)
 
 
 def test_a_configured_next_hop_is_used_if_the_peer_supports_it() -> None:
-    configured = {Family.IPV4: SIX.packed}
+    configured = {Family.IPV4: IPV6.packed}
     assert session_next_hops(BOTH, configured, PLAIN, six=False) == BOTH
-    assert session_next_hops(BOTH, configured, EXTENDED, six=False)[Family.IPV4] == SIX.packed
+    assert session_next_hops(BOTH, configured, EXTENDED_NEXT_HOP, six=False)[Family.IPV4] == IPV6.packed

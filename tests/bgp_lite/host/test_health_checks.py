@@ -1,4 +1,9 @@
-"""Checks of services: URLs, TCP ports and commands."""
+"""Tests the health checks on which routes can depend: URLs, TCP ports and commands.
+
+`run_once(check, timeout)` returns "" after a success, otherwise the reason.  `repeat` runs a check regularly,
+and reports a result after `rise` successes or `fall` failures in a row.  `on_both_loops` runs a test with
+trio and with asyncio.
+"""
 
 from __future__ import annotations
 
@@ -64,13 +69,13 @@ def server(
     ],
 )
 @on_both_loops
-async def test_an_http_server(answer: bytes, reason: str) -> None:
+async def test_an_http_check_judges_the_status_line(answer: bytes, reason: str) -> None:
     with server(answer) as port:
         assert await run_once(parse_check(f"http://127.0.0.1:{port}/livez"), PATIENCE) == reason
 
 
 @on_both_loops
-async def test_a_server_with_a_certificate_that_no_authority_has_signed(tmp_path: Path) -> None:
+async def test_an_https_check_accepts_any_certificate_and_sends_the_host_name(tmp_path: Path) -> None:
     (tmp_path / "pem").write_bytes(selfsigned.make("localhost", datetime.datetime.now(datetime.UTC)))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "pem")
@@ -85,14 +90,14 @@ async def test_a_server_with_a_certificate_that_no_authority_has_signed(tmp_path
 
 
 @on_both_loops
-async def test_a_tcp_port() -> None:
+async def test_a_tcp_check_succeeds_while_the_port_is_open() -> None:
     with server(b"") as port:
         assert await run_once(TcpCheck("127.0.0.1", port), PATIENCE) == ""
     assert (await run_once(TcpCheck("127.0.0.1", port), PATIENCE)).endswith("Connection refused")
 
 
 @on_both_loops
-async def test_a_command() -> None:
+async def test_a_command_succeeds_only_with_status_0_and_in_time() -> None:
     assert await run_once(CommandCheck(("/bin/true",)), PATIENCE) == ""
     assert await run_once(CommandCheck(("/bin/false",)), PATIENCE) == "exit status 1"
     assert await run_once(CommandCheck(("/absent",)), PATIENCE) == "No such file or directory"
@@ -100,7 +105,7 @@ async def test_a_command() -> None:
 
 
 @on_both_loops
-async def test_a_command_that_hangs_is_killed_with_its_children_and_counts_as_failed(tmp_path: Path) -> None:
+async def test_a_command_that_hangs_is_killed_with_its_children(tmp_path: Path) -> None:
     """A service with a broken disk would otherwise keep the VIP, because the check would never return."""
     child = anyio.Path(tmp_path / "child")
     check = CommandCheck(("/bin/sh", "-c", f"trap '' TERM; sleep 600 & echo $! > {child}; wait; sleep 600"))
@@ -135,7 +140,7 @@ def test_checks_are_parsed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "found"),
+    ("text", "syntax"),
     [
         ("/usr/bin/true && /usr/bin/false", "&&"),
         ("/usr/bin/true&&/usr/bin/false", "&&"),
@@ -152,8 +157,8 @@ def test_checks_are_parsed() -> None:
         ("/usr/bin/curl http://localhost/& /usr/bin/false", "&"),
     ],
 )
-def test_a_command_for_a_shell_is_refused(text: str, found: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(f"{found}")) as caught:
+def test_a_command_for_a_shell_is_refused(text: str, syntax: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(f"{syntax}")) as caught:
         parse_check(text)
     assert "/bin/sh -c" in str(caught.value)
 
@@ -170,7 +175,7 @@ def test_a_command_for_a_shell_is_refused(text: str, found: str) -> None:
         ("/usr/bin/systemctl is-active web*", "web*"),
     ],
 )
-def test_a_command_that_needs_no_other_shell(text: str, last: str) -> None:
+def test_special_characters_are_accepted_where_no_shell_is_missing(text: str, last: str) -> None:
     check = parse_check(text)
     assert isinstance(check, CommandCheck)
     assert check.command[-1] == last
@@ -184,7 +189,9 @@ def test_an_invalid_check_is_refused(text: str) -> None:
         parse_check(text)
 
 
-async def test_a_second_failure_counts_and_comes_soon(autojump_clock: MockClock) -> None:
+async def test_a_first_failure_is_retried_soon_and_only_the_second_is_reported(
+    autojump_clock: MockClock,
+) -> None:
     results = iter(["", "", "refused", "", "refused", "refused", "refused", ""])
     reports: list[tuple[float, str]] = []
 
@@ -200,16 +207,16 @@ async def test_a_second_failure_counts_and_comes_soon(autojump_clock: MockClock)
 
 async def test_a_failed_service_must_succeed_several_times(autojump_clock: MockClock) -> None:
     """The first success after the start counts at once."""
-    results = iter("+--+-++++")
-    reports: list[str] = []
+    results = iter(["ok", "fail", "fail", "ok", "fail", "ok", "ok", "ok", "ok"])
+    log: list[str] = []
 
     async def run() -> str:
-        reports.append(result := next(results, "+"))
-        return "" if result == "+" else "refused"
+        log.append(result := next(results, "ok"))
+        return "" if result == "ok" else "refused"
 
     with trio.move_on_after(8):
-        await repeat(run, 1.0, lambda reason: reports.append("down" if reason else "up"), rise=3, fall=2)
-    assert "".join(reports).startswith("+up--down+-+++up+up")
+        await repeat(run, 1.0, lambda reason: log.append("DOWN" if reason else "UP"), rise=3, fall=2)
+    assert " ".join(log).startswith("ok UP fail fail DOWN ok fail ok ok ok UP ok UP")
 
 
 async def test_credentials_are_sent_and_must_be_accepted() -> None:

@@ -1,4 +1,4 @@
-"""Tests dumps and acknowledged requests."""
+"""Tests netlink dumps and acknowledged requests.  A socket pair plays the kernel; 20 is RTM_NEWADDR."""
 
 from __future__ import annotations
 

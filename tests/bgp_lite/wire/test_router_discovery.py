@@ -1,4 +1,9 @@
-"""Tests the messages that find the router of an unnumbered peer (RFC 4861)."""
+"""Tests the messages that find the router of an unnumbered peer (RFC 4861).
+
+An unnumbered peer is known only by its interface.  `Discovery` sends solicitations (to `ALL_ROUTERS`) and
+advertisements (to `ALL_NODES`) from `tick`, and learns `router` from `received(data, source, hop_limit,
+now)`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ ROUTER = "fe80::1"
 FRR = bytes.fromhex("8600 0000 4000 0708 00000000 00000000 0101 02aabbccddee".replace(" ", ""))
 
 
-def test_golden() -> None:
+def test_solicitations_and_advertisements_have_the_expected_bytes() -> None:
     assert encode_solicitation(MAC).hex() == "8500000000000000" + "0101" + MAC.hex()
     assert encode_advertisement(MAC).hex() == "860000004000000000000000" + "00000000" + "0101" + MAC.hex()
     assert decode(encode_solicitation(MAC)) == SOLICITATION
@@ -36,7 +41,7 @@ def test_golden() -> None:
     assert decode(encode_advertisement(b"")) == ADVERTISEMENT
 
 
-def test_scapy_reads_ours() -> None:
+def test_scapy_reads_our_messages() -> None:
     advertisement = ICMPv6ND_RA(encode_advertisement(MAC))
     assert advertisement.routerlifetime == 0, "no host takes us for its default router"
     assert advertisement[ICMPv6NDOptSrcLLAddr].lladdr == "02:c7:1e:07:00:11"
@@ -102,7 +107,7 @@ def test_many_solicitations_get_one_answer_in_three_seconds() -> None:
 
 
 @given(st.binary(max_size=120), st.integers(0, 255), st.text(max_size=20))
-def test_any_octets_are_accepted_or_dropped(data: bytes, hop_limit: int, source: str) -> None:
+def test_any_bytes_are_accepted_or_dropped(data: bytes, hop_limit: int, source: str) -> None:
     core = discovery()
     core.received(data, source, hop_limit, 0.0)
     core.received(data, ROUTER, 255, 0.0)

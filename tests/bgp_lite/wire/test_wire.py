@@ -1,4 +1,9 @@
-"""Tests encoding and decoding of BGP messages."""
+"""Tests encoding and decoding of BGP messages.
+
+`Framer` splits a stream into pairs of type and body, and `decode` decodes one.  Both raise only `PeerError`,
+which has the code, subcode and data of the NOTIFICATION for the peer.  `messages`, `opens`, `updates` and
+`prefixes` generate valid values.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +38,10 @@ def frame(message: Message) -> tuple[Type, bytes]:
     framer = Framer()
     framer.max_message = MAX_EXTENDED
     framer.feed(encode(message))
-    got = framer.next_frame()
-    assert got is not None
+    next_frame = framer.next_frame()
+    assert next_frame is not None
     assert framer.next_frame() is None
-    return got
+    return next_frame
 
 
 GOLDEN: list[tuple[Message, str]] = [
@@ -60,12 +65,12 @@ GOLDEN: list[tuple[Message, str]] = [
 
 
 @pytest.mark.parametrize(("message", "text"), GOLDEN, ids=lambda each: type(each).__name__)
-def test_golden(message: Message, text: str) -> None:
+def test_messages_have_the_expected_bytes(message: Message, text: str) -> None:
     assert encode(message).hex() == MARKER + text.replace(" ", "")
     assert decode(*frame(message)) == message
 
 
-def test_graceful_restart_flags_as_a_router_sends_them() -> None:
+def test_the_graceful_restart_flags_of_frr_are_decoded() -> None:
     """FRR's `c078`: R and N bits, 120 s, no families."""
     body = bytes.fromhex("04 fde9 00b4 0a090001 06 02 04 40 02 c078".replace(" ", ""))
     message = decode(Type.OPEN, body)
@@ -107,9 +112,9 @@ def test_invalid_messages_raise_the_notification_of_the_rfc(
     framer.feed(bytes.fromhex(data.replace(" ", "")))
 
     def read() -> None:
-        got = framer.next_frame()
-        assert got is not None
-        decode(*got)
+        next_frame = framer.next_frame()
+        assert next_frame is not None
+        decode(*next_frame)
 
     with pytest.raises(PeerError) as caught:
         read()
@@ -128,24 +133,24 @@ def test_decoding_reverses_encoding(message: Message) -> None:
 
 
 @given(st.sampled_from(Type), st.binary(max_size=400))
-def test_any_body_is_a_message_or_the_one_exception(kind: Type, body: bytes) -> None:
+def test_any_body_is_a_message_or_a_peer_error(kind: Type, body: bytes) -> None:
     least = {Type.OPEN: 10, Type.UPDATE: 4, Type.NOTIFICATION: 2, Type.KEEPALIVE: 0, Type.ROUTE_REFRESH: 4}
     with contextlib.suppress(PeerError):
         decode(kind, body.ljust(least[kind], b"\0") if kind is not Type.KEEPALIVE else b"")
 
 
 @given(opens | updates, st.data())
-def test_damage_is_a_message_or_the_one_exception(message: Message, data: st.DataObject) -> None:
-    octets = bytearray(encode(message))
-    at = data.draw(st.integers(HEADER, len(octets) - 1))
-    octets[at] = data.draw(st.integers(0, 255))
+def test_a_damaged_message_is_a_message_or_a_peer_error(message: Message, data: st.DataObject) -> None:
+    encoded = bytearray(encode(message))
+    at = data.draw(st.integers(HEADER, len(encoded) - 1))
+    encoded[at] = data.draw(st.integers(0, 255))
     framer = Framer()
     framer.max_message = MAX_EXTENDED
-    framer.feed(bytes(octets))
+    framer.feed(bytes(encoded))
     with contextlib.suppress(PeerError):
-        got = framer.next_frame()
-        assert got is not None
-        decode(*got)
+        next_frame = framer.next_frame()
+        assert next_frame is not None
+        decode(*next_frame)
 
 
 @given(st.lists(messages, max_size=5), st.lists(st.integers(1, 50), min_size=1))
@@ -158,8 +163,8 @@ def test_a_stream_can_be_split_anywhere(sent: list[Message], cuts: list[int]) ->
         step = cuts[turn % len(cuts)]
         framer.feed(whole[at : at + step])
         at, turn = at + step, turn + 1
-        while (got := framer.next_frame()) is not None:
-            kinds.append(got[0])
+        while (next_frame := framer.next_frame()) is not None:
+            kinds.append(next_frame[0])
     expected = [Type(encode(message)[18]) for message in sent]
     assert kinds == expected
 
@@ -185,8 +190,8 @@ def test_scapy_reads_our_update() -> None:
         {Family.IPV4: socket.inet_aton("10.9.0.2")},
         frozenset({Family.IPV4}),
     )
-    (octets,) = rib.messages(encoding)
-    update = scapy_bgp.BGPHeader(octets)[scapy_bgp.BGPUpdate]
+    (encoded,) = rib.messages(encoding)
+    update = scapy_bgp.BGPHeader(encoded)[scapy_bgp.BGPUpdate]
     kinds = [attribute.type_code for attribute in update.path_attr]
     assert kinds == [1, 2, 3, 8]
     assert update.path_attr[2].attribute.next_hop == "10.9.0.2"

@@ -1,3 +1,10 @@
+"""Tests `python -m memberlist decode`, which prints the messages in packets that it gets as hex digits.
+
+`cli(*flags, stdin=TEXT)` runs the command with TEXT on stdin and returns its output; `cli.json` parses it.
+`Wire.seal` builds a packet, and `NACK` is an encoded nack with the sequence number 8.  A `Vector` is a packet
+or TCP stream that was recorded from hashicorp/memberlist, with its expected content.
+"""
+
 from __future__ import annotations
 
 import base64
@@ -17,7 +24,7 @@ from memberlist.wire.keyring import Keyring, metallb_key
 from memberlist.wire.messages import Ack, Alive, Nack, Ping, PushNodeState, PushPull, User
 from memberlist.wire.packet import Wire
 from tests.memberlist.wire.samples import NACK, NONCE
-from tests.memberlist.wire.vectors import PACKETS, STREAMS, Vector, leaves, name_of
+from tests.memberlist.wire.vectors import PACKETS, STREAMS, Vector, inner_messages, name_of
 
 SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
 KEY = bytes(range(16))
@@ -32,14 +39,14 @@ class Cli:
         self.status = 0
         self.errors = ""
 
-    def __call__(self, *arguments: str, given: str = "") -> str:
-        self._monkeypatch.setattr("sys.stdin", io.StringIO(given))
+    def __call__(self, *arguments: str, stdin: str = "") -> str:
+        self._monkeypatch.setattr("sys.stdin", io.StringIO(stdin))
         self.status = main(["decode", *arguments])
         output, self.errors = self._capsys.readouterr()
         return output
 
-    def json(self, *arguments: str, given: str = "") -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self("--json", *arguments, given=given).splitlines()]
+    def json(self, *arguments: str, stdin: str = "") -> list[dict[str, Any]]:
+        return [json.loads(line) for line in self("--json", *arguments, stdin=stdin).splitlines()]
 
 
 @pytest.fixture
@@ -52,17 +59,17 @@ def keys_of(vector: Vector) -> list[str]:
 
 
 @pytest.mark.parametrize("vector", PACKETS, ids=name_of)
-def test_captured_packets(cli: Cli, vector: Vector) -> None:
-    (result,) = cli.json(*keys_of(vector), given=vector["hex"])
-    assert result["messages"] == leaves(vector["decoded"]["msg"])
+def test_recorded_packets_show_their_messages(cli: Cli, vector: Vector) -> None:
+    (result,) = cli.json(*keys_of(vector), stdin=vector["hex"])
+    assert result["messages"] == inner_messages(vector["decoded"]["msg"])
     assert set(result) == {"layers", "messages"}
     assert cli.status == 0
 
 
 @pytest.mark.parametrize("vector", STREAMS, ids=name_of)
-def test_captured_streams(cli: Cli, vector: Vector) -> None:
+def test_recorded_streams_show_their_message_and_layers(cli: Cli, vector: Vector) -> None:
     label = ["--label", vector["label"]] if "label" in vector else []
-    (result,) = cli.json("--stream", *keys_of(vector), *label, given=vector["hex"])
+    (result,) = cli.json("--stream", *keys_of(vector), *label, stdin=vector["hex"])
     (message,) = result["messages"]
     assert message == {key: vector["decoded"][key] for key in message}
     expected = [
@@ -77,14 +84,14 @@ def test_layers_are_listed_from_the_outside(cli: Cli) -> None:
     wire = Wire(Keyring([KEY]), "blue")
     parts = [codec.encode(Alive(n, f"node-{n}", bytes((10, 0, 0, n)), 7946)) for n in range(5)]
     sealed = wire.seal(parts, crc=True, nonce=NONCE)
-    (result,) = cli.json("--key", KEY.hex(), "--label", "blue", given=sealed.hex())
+    (result,) = cli.json("--key", KEY.hex(), "--label", "blue", stdin=sealed.hex())
     assert result["layers"] == ["label", "encrypt", "crc", "compress", "compound"]
     assert [message["Node"] for message in result["messages"]] == [f"node-{n}" for n in range(5)]
 
 
 def test_one_line_for_each_input_and_errors_among_them(cli: Cli) -> None:
     lines = ["0b81a55365714e6f08", "", "not hex", "63", "0B 81 a5 53 65 71 4e 6f 09"]
-    results = cli.json(given="\n".join(lines))
+    results = cli.json(stdin="\n".join(lines))
     assert results == [
         {"layers": [], "messages": [{"type": "nackResp", "SeqNo": 8}]},
         {"error": "not hexadecimal"},
@@ -101,13 +108,13 @@ def test_packets_are_shown_as_text(cli: Cli) -> None:
     )
     parts = [codec.encode(messages[0]), codec.encode(messages[1])]
     sealed = Wire(compress=False).seal(parts, crc=True, nonce=b"")
-    assert cli(given=sealed.hex()) == (
+    assert cli(stdin=sealed.hex()) == (
         "[crc compound] ping Node=node-b SeqNo=7 SourceAddr=10.0.0.1 SourceNode=node-a SourcePort=7946; "
         'alive Addr=::1 Incarnation=1 Meta=nil Node="evil\\u001b[2J" Port=7946 '
         "Vsn=protocol:1-5:2,delegate:0-0:0\n"
     )
-    assert cli(given="63") == "error: message type 99 has no place in a packet\n"
-    assert cli(given="0700") == "[compound] no message\n"
+    assert cli(stdin="63") == "error: message type 99 has no place in a packet\n"
+    assert cli(stdin="0700") == "[compound] no message\n"
 
 
 def test_a_push_pull_is_shown_as_text() -> None:
@@ -120,15 +127,15 @@ def test_a_push_pull_is_shown_as_text() -> None:
 
 
 def test_a_packet_without_layers_has_no_brackets(cli: Cli) -> None:
-    assert cli(given=NACK.hex()) == "nackResp SeqNo=8\n"
+    assert cli(stdin=NACK.hex()) == "nackResp SeqNo=8\n"
 
 
 def test_missing_parts_are_reported(cli: Cli) -> None:
     cut = "07020009000a" + NACK.hex()
-    (result,) = cli.json(given=cut)
+    (result,) = cli.json(stdin=cut)
     assert result["messages"] == [{"type": "nackResp", "SeqNo": 8}]
     assert result["problems"] == ["compound: 1 parts are cut off"]
-    assert cli(given=cut) == "[compound] nackResp SeqNo=8 (compound: 1 parts are cut off)\n"
+    assert cli(stdin=cut) == "[compound] nackResp SeqNo=8 (compound: 1 parts are cut off)\n"
 
 
 # --- labels and keys ----------------------------------------------------------------------------------------
@@ -137,32 +144,32 @@ def test_missing_parts_are_reported(cli: Cli) -> None:
 def test_label_restricts_decode_to_one_label(cli: Cli) -> None:
     sealed = Wire(label="blue").seal([NACK], crc=False, nonce=b"").hex()
     expected = [{"layers": ["label"], "messages": [{"type": "nackResp", "SeqNo": 8}]}]
-    assert cli.json(given=sealed) == cli.json("--label", "blue", given=sealed) == expected
+    assert cli.json(stdin=sealed) == cli.json("--label", "blue", stdin=sealed) == expected
     for other in ("red", ""):
-        assert cli.json("--label", other, given=sealed) == [{"error": "another label"}]
+        assert cli.json("--label", other, stdin=sealed) == [{"error": "another label"}]
 
 
-def test_a_metallb_cluster_by_its_secret_file(cli: Cli, tmp_path: Path) -> None:
+def test_the_secret_file_of_metallb_decrypts_packets_and_streams(cli: Cli, tmp_path: Path) -> None:
     secret = tmp_path / "secretkey"
     secret.write_bytes(SECRET)
     wire = Wire(Keyring.metallb(SECRET))
     sealed = wire.seal([codec.encode(Ack(1))], crc=True, nonce=NONCE).hex()
-    (result,) = cli.json("--secret-file", str(secret), "--metallb-key", given=sealed)
+    (result,) = cli.json("--secret-file", str(secret), "--metallb-key", stdin=sealed)
     assert result == {
         "layers": ["encrypt", "crc"],
         "messages": [{"type": "ackResp", "Payload": None, "SeqNo": 1}],
     }
     sent = stream.encode(User(b"hi"), wire, dialling=True, nonce=NONCE).hex()
-    (result,) = cli.json("--stream", "--secret-file", str(secret), "--metallb-key", given=sent)
+    (result,) = cli.json("--stream", "--secret-file", str(secret), "--metallb-key", stdin=sent)
     assert result["messages"] == [{"type": "user", "header": {"UserMsgLen": 2}, "payload": "6869"}]
 
 
 @pytest.mark.parametrize("form", [KEY, KEY.hex().encode() + b"\n", base64.b64encode(KEY)])
-def test_a_key_file(cli: Cli, tmp_path: Path, form: bytes) -> None:
+def test_a_key_file_may_be_raw_hex_or_base64(cli: Cli, tmp_path: Path, form: bytes) -> None:
     file = tmp_path / "key"
     file.write_bytes(form)
     sealed = Wire(Keyring([KEY])).seal([NACK], crc=False, nonce=NONCE).hex()
-    assert cli.json("--secret-file", str(file), given=sealed)[0]["layers"] == ["encrypt"]
+    assert cli.json("--secret-file", str(file), stdin=sealed)[0]["layers"] == ["encrypt"]
 
 
 @pytest.mark.parametrize("size", [16, 24, 32])
@@ -174,23 +181,23 @@ def test_keys_are_read_in_several_formats(size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "secret", "73656372657421", "ü" * 22, "secret" * 20, "="])
-def test_no_key_is_one_error_that_does_not_repeat_it(cli: Cli, text: str) -> None:
+def test_an_invalid_key_is_refused_without_being_shown(cli: Cli, text: str) -> None:
     with pytest.raises(ConfigError, match=r"^--key: neither hexadecimal nor base64"):
         from_text(text)
-    assert cli("--key", text, given="00") == ""
+    assert cli("--key", text, stdin="00") == ""
     assert cli.status == 2
     assert cli.errors.startswith("memberlist decode: --key: ")
     assert not text.strip("=") or text not in cli.errors
 
 
-def test_several_keys(cli: Cli) -> None:
+def test_each_of_several_keys_is_tried(cli: Cli) -> None:
     sealed = Wire(Keyring([KEY])).seal([NACK], crc=False, nonce=NONCE).hex()
-    assert cli.json("--key", bytes(32).hex(), "--key", KEY.hex(), given=sealed)[0]["layers"] == ["encrypt"]
+    assert cli.json("--key", bytes(32).hex(), "--key", KEY.hex(), stdin=sealed)[0]["layers"] == ["encrypt"]
 
 
-def test_plain_packets_beside_a_key(cli: Cli) -> None:
+def test_plain_packets_are_decoded_although_a_key_is_given(cli: Cli) -> None:
     """While a cluster changes to encryption, a capture has encrypted and plain packets."""
-    assert cli.json("--key", KEY.hex(), given=NACK.hex())[0]["layers"] == []
+    assert cli.json("--key", KEY.hex(), stdin=NACK.hex())[0]["layers"] == []
 
 
 def test_ciphertext_is_not_shown_as_a_ping(cli: Cli) -> None:
@@ -200,13 +207,13 @@ def test_ciphertext_is_not_shown_as_a_ping(cli: Cli) -> None:
         for version in (0, 1):
             wire = Wire(Keyring([metallb_key(SECRET)]), encryption_version=version)
             sealed = wire.seal([NACK], crc=False, nonce=nonce).hex()
-            assert "encrypted? then give" in cli.json(given=sealed)[0]["error"]
-            assert "encrypted with another key?" in cli.json("--key", KEY.hex(), given=sealed)[0]["error"]
+            assert "encrypted? then give" in cli.json(stdin=sealed)[0]["error"]
+            assert "encrypted with another key?" in cli.json("--key", KEY.hex(), stdin=sealed)[0]["error"]
 
 
-def test_a_cut_stream(cli: Cli) -> None:
+def test_an_incomplete_stream_is_an_error(cli: Cli) -> None:
     sent = stream.encode(Ack(1), Wire(), dialling=True, nonce=b"").hex()
-    assert cli.json("--stream", given=sent[:-2]) == [{"error": "cut off: the message is not whole"}]
+    assert cli.json("--stream", stdin=sent[:-2]) == [{"error": "cut off: the message is not whole"}]
 
 
 @pytest.mark.parametrize(
@@ -229,6 +236,6 @@ def test_wrong_arguments_are_one_clear_error(cli: Cli, arguments: list[str], err
     assert (cli.status, cli.errors) == (2, f"memberlist decode: {error}\n")
 
 
-def test_every_message_can_be_shown() -> None:
+def test_binary_payloads_can_be_shown_as_json() -> None:
     for message in (Nack(1), User(b"\xff"), Ack(1, b"x")):
         assert json.loads(json.dumps(describe(message)))["type"] in ("nackResp", "user", "ackResp")

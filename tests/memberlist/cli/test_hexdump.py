@@ -1,4 +1,8 @@
-"""Tests that both decoders read packets in the forms in which people copy and save them."""
+"""Tests that `bgp_lite decode` and `memberlist decode` read packets in the forms in which people copy them.
+
+`bgp_lite` and `memberlist` are the `main` functions of both commands.  `FORMS` has a function for each form,
+such as Wireshark's or xxd's, which prints bytes as that program does.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +41,8 @@ DECODED = {
 PROGRAMS: dict[bytes, Callable[[list[str]], int]] = {UPDATE: bgp_lite, NACK: memberlist}
 
 
-def shown(octets: bytes) -> str:
-    return "".join(chr(octet) if 0x20 <= octet < 0x7F else "." for octet in octets)
+def as_characters(raw: bytes) -> str:
+    return "".join(chr(byte) if 0x20 <= byte < 0x7F else "." for byte in raw)
 
 
 def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}", end: str = "") -> str:
@@ -48,11 +52,13 @@ def dump(data: bytes, offset: str, width: int = 1, *, characters: str = "{}", en
         part = data[at : at + 16]
         groups = " ".join(part[i : i + width].hex() for i in range(0, len(part), width))
         column = 40 if width == 2 else 48
-        lines.append(f"{offset.format(at)}{groups:<{column}} {characters.format(shown(part))}".rstrip())
+        lines.append(
+            f"{offset.format(at)}{groups:<{column}} {characters.format(as_characters(part))}".rstrip()
+        )
     return "\n".join([*lines, end.format(len(data))]) + "\n"
 
 
-def words(data: bytes) -> bytes:
+def swap_byte_pairs(data: bytes) -> bytes:
     """Return the bytes in the order in which hexdump prints them."""
     padded = data + bytes(len(data) % 2)
     return b"".join(padded[i : i + 2][::-1] for i in range(0, len(padded), 2))
@@ -63,24 +69,24 @@ FORMS: dict[str, Callable[[bytes], str]] = {
     "upper case, with a mark and an invisible space": lambda data: f"\ufeff\u200b{data.hex().upper()}\r\n",
     "spaces": lambda data: data.hex(" "),
     "colons": lambda data: data.hex(":"),
-    "colons without zeros": lambda data: ":".join(f"{octet:x}" for octet in data),
+    "colons without zeros": lambda data: ":".join(f"{byte:x}" for byte in data),
     "dashes": lambda data: data.hex("-"),
     "0x": lambda data: f"0x{data.hex()}",
-    "0x for each byte": lambda data: " ".join(f"0x{octet:02x}" for octet in data),
+    "0x for each byte": lambda data: " ".join(f"0x{byte:02x}" for byte in data),
     "quotes": lambda data: f'"{data.hex()}"',
     "Wireshark, hex dump": lambda data: dump(data, "{:04x}  ", characters=""),
     "Wireshark, hex and ASCII": lambda data: dump(data, "{:04x}  ", characters="  {}"),
     "Wireshark, C array": lambda data: (
         f"static const unsigned char pkt1[{len(data)}] = {{\n"
         + ",\n".join(
-            ", ".join(f"0x{octet:02x}" for octet in data[at : at + 8]) + f" /* {shown(data[at : at + 8])} */"
+            ", ".join(f"0x{byte:02x}" for byte in data[at : at + 8])
+            + f" /* {as_characters(data[at : at + 8])} */"
             for at in range(0, len(data), 8)
         )
         + "\n};\n"
     ),
     "Wireshark, escaped string": lambda data: " \\\n".join(
-        '"' + "".join(f"\\x{octet:02x}" for octet in data[at : at + 16]) + '"'
-        for at in range(0, len(data), 16)
+        '"' + "".join(f"\\x{byte:02x}" for byte in data[at : at + 16]) + '"' for at in range(0, len(data), 16)
     ),
     "tcpdump -x": lambda data: (
         f"08:00:00.000000 IP 192.0.2.1.179 > 192.0.2.2.179: length {len(data)}\n"
@@ -91,21 +97,21 @@ FORMS: dict[str, Callable[[bytes], str]] = {
     "xxd": lambda data: dump(data, "{:08x}: ", 2),
     "xxd -p": lambda data: "\n".join(data[at : at + 30].hex() for at in range(0, len(data), 30)),
     "hexdump -C": lambda data: dump(data, "{:08x}  ", characters=" |{}|", end="{:08x}"),
-    "hexdump": lambda data: dump(words(data), "{:07x} ", 2, characters="", end="{:07x}").replace(
-        f"{len(words(data)):07x}", f"{len(data):07x}"
+    "hexdump": lambda data: dump(swap_byte_pairs(data), "{:07x} ", 2, characters="", end="{:07x}").replace(
+        f"{len(swap_byte_pairs(data)):07x}", f"{len(data):07x}"
     ),
     "od -t x1": lambda data: dump(data, "{:07o} ", characters="", end="{:07o}"),
 }
 
 
-def decode(
+def assert_decodes(
     data: bytes, text: bytes, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Let the decoder of this packet read a text, and check that it finds the packet."""
     monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(text))))
     assert PROGRAMS[data](["decode", "--json"]) == 0
-    (found,) = map(json.loads, capsys.readouterr().out.splitlines())
-    assert DECODED[data].items() <= found.items()
+    (decoded,) = map(json.loads, capsys.readouterr().out.splitlines())
+    assert DECODED[data].items() <= decoded.items()
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -115,20 +121,20 @@ def test_both_decoders_read_what_people_copy(
 ) -> None:
     text = FORMS[form](data)
     for encoding in ("utf-8", "utf-16"):
-        decode(data, text.encode(encoding), capsys, monkeypatch)
+        assert_decodes(data, text.encode(encoding), capsys, monkeypatch)
 
 
 @pytest.mark.parametrize("data", [UPDATE, NACK], ids=["BGP", "gossip"])
-def test_a_dump_may_have_the_headers_of_the_packet(
+def test_a_dump_may_include_ethernet_and_ip_headers(
     data: bytes, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`tcpdump -x` prints the IP header, and Wireshark the whole frame."""
     transport = TCP(sport=179, dport=40000) if data == UPDATE else UDP(sport=7946, dport=7946)
     for ip in (IP(src="192.0.2.1", dst="192.0.2.2"), IPv6(src="fd09::1", dst="fd09::2")):
         for packet in (ip, ETHER / ip, ETHER / Dot1Q(vlan=7) / ip):
-            octets = bytes(packet / transport / data) + bytes(6)  # short frames are padded
+            raw = bytes(packet / transport / data) + bytes(6)  # short frames are padded
             for form in ("tcpdump -x", "Wireshark, hex and ASCII", "digits"):
-                decode(data, FORMS[form](octets).encode(), capsys, monkeypatch)
+                assert_decodes(data, FORMS[form](raw).encode(), capsys, monkeypatch)
 
 
 def test_several_dumps_are_several_packets(
@@ -143,20 +149,20 @@ def test_several_dumps_are_several_packets(
 def test_a_dump_with_a_missing_line_says_so() -> None:
     lines = dump(UPDATE, "{:04x}  ").splitlines()
     file = io.BufferedReader(io.BytesIO("\n".join([lines[0], lines[2]]).encode()))
-    found = list(hexdump.read(file, lambda _: True))
-    assert found == [UPDATE[:16], "bytes are missing before offset 0020", UPDATE[32:48]]
+    decoded = list(hexdump.read(file, lambda _: True))
+    assert decoded == [UPDATE[:16], "bytes are missing before offset 0020", UPDATE[32:48]]
 
 
 @given(st.binary(min_size=9, max_size=70), st.sampled_from(sorted(FORMS)))
 def test_any_packet_is_read_from_any_form(data: bytes, form: str) -> None:
     file = io.BufferedReader(io.BytesIO(FORMS[form](data).encode()))
-    assert list(hexdump.read(file, lambda octets: octets == data)) == [data]
+    assert list(hexdump.read(file, lambda raw: raw == data)) == [data]
 
 
 @given(st.binary(max_size=200) | st.text(max_size=200).map(lambda text: text.encode("utf-8", "replace")))
 def test_any_input_is_read_or_refused(data: bytes) -> None:
-    for found in hexdump.read(io.BufferedReader(io.BytesIO(data)), lambda _: False):
-        assert found
+    for decoded in hexdump.read(io.BufferedReader(io.BytesIO(data)), lambda _: False):
+        assert decoded
 
 
 @pytest.mark.parametrize("program", [bgp_lite, memberlist])
@@ -219,10 +225,10 @@ def test_both_decoders_read_pcapng(
         for content in (capture, gzip.compress(capture)):
             file.write_bytes(content)
             assert PROGRAMS[data](["decode", "--json", str(file)]) == 0
-            found = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
-            assert DECODED[data].items() <= found[0].items()
+            decoded = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+            assert DECODED[data].items() <= decoded[0].items()
             if data == NACK and capture != pcapng(frame, order, simple=True):
-                assert [each["time"] for each in found] == [1_700_000_000.25] * 2
+                assert [each["time"] for each in decoded] == [1_700_000_000.25] * 2
             monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BufferedReader(io.BytesIO(content))))
             assert PROGRAMS[data](["decode"]) == 0
             assert capsys.readouterr().out

@@ -1,4 +1,8 @@
-"""Tests the commands `python -m memberlist join` and `members` with real processes."""
+"""Tests the commands `python -m memberlist join` and `members` with real processes.
+
+`join(*flags)` runs a member until the `with` block ends.  `process.until(event, name)` reads its output up to
+this event about this member.  `main` runs a command in the test's own process.
+"""
 
 import contextlib
 import json
@@ -78,7 +82,9 @@ class Process:
 
 
 @pytest.mark.system
-def test_members_meet_crash_and_leave(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_members_report_a_join_a_crash_and_a_leave(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     secret = tmp_path / "secretkey"
     secret.write_bytes(b"verysecret")
     common = ["--secret-file", str(secret), "--metallb-key", "--label", "blue"]
@@ -204,16 +210,16 @@ def test_members_reports_a_refused_connection(capsys: pytest.CaptureFixture[str]
         ("[::1]:80", ("::1", 80)),
     ],
 )
-def test_addresses(text: str, address: tuple[str, int]) -> None:
+def test_an_address_is_split_into_host_and_port(text: str, address: tuple[str, int]) -> None:
     assert parse_address(text, "--bind") == address
 
 
-def test_a_bad_port() -> None:
+def test_a_negative_port_is_refused() -> None:
     with pytest.raises(ConfigError, match="--bind"):
         parse_address("10.0.0.1:-1", "--bind")
 
 
-def test_other_events_as_json() -> None:
+def test_conflicts_user_messages_and_lags_have_their_json_fields() -> None:
     fields = describe(Conflict(NODE, "10.0.0.9", 80))
     assert (fields["event"], fields["other_addr"], fields["other_port"]) == ("conflict", "10.0.0.9", 80)
     assert describe(UserMessage(b"\x01"))["payload"] == "01"

@@ -1,4 +1,9 @@
-"""Tests the formats of files with encryption keys."""
+"""Tests the formats of files with encryption keys.
+
+The same text can be a valid key in hexadecimal, in base64 and as raw bytes.  `readings` returns all of these
+keys, the most likely first.  `from_file` reads the flag `--secret-file`, and `load` is the library's
+function.
+"""
 
 import base64
 import json
@@ -34,7 +39,7 @@ def test_a_text_with_as_many_characters_as_a_raw_key_is_text() -> None:
 
 
 @pytest.mark.parametrize("key", KEYS)
-def test_octets_that_are_no_text_are_a_raw_key(key: bytes) -> None:
+def test_bytes_that_are_no_text_are_a_raw_key(key: bytes) -> None:
     assert readings(key) == [key]
     with pytest.raises(ConfigError, match=f"^{len(key) + 1} bytes that are neither a raw key"):
         readings(key + b"\n")
@@ -45,18 +50,18 @@ def test_a_raw_key_may_end_in_a_newline_and_be_printable() -> None:
     assert readings(b"sixteen letters!") == [b"sixteen letters!"]
 
 
-def test_decode_tries_every_reading_of_a_key() -> None:
+def test_an_ambiguous_text_has_three_readings() -> None:
     text = bytes(16).hex().encode()
     assert set(readings(text)) == {bytes(16), base64.b64decode(text), text}
 
 
 @given(st.binary(max_size=80))
-def test_any_octets_are_keys_of_a_valid_size_or_one_error(secret: bytes) -> None:
+def test_any_bytes_are_keys_of_a_valid_size_or_a_config_error(secret: bytes) -> None:
     with suppress(ConfigError):
         assert {len(key) for key in readings(secret)} <= {16, 24, 32}
 
 
-def test_metallb_takes_the_octets_as_they_are(tmp_path: Path) -> None:
+def test_a_metallb_secret_keeps_its_final_newline(tmp_path: Path) -> None:
     file = tmp_path / "secretkey"
     file.write_bytes(b"text\n")
     assert from_file(str(file), metallb=True) == [[metallb_key(b"text\n")]]
@@ -107,7 +112,7 @@ def test_one_wrong_key_of_several_is_named_by_its_place_and_not_shown(
     assert "secret" not in str(problem.value)
 
 
-def test_a_missing_key_file_is_an_error(tmp_path: Path) -> None:
+def test_no_file_means_no_keys_but_metallb_needs_one_and_a_directory_is_refused(tmp_path: Path) -> None:
     assert from_file(None, metallb=False) == []
     with pytest.raises(ConfigError, match=r"^--metallb-key: needs --secret-file$"):
         from_file(None, metallb=True)
@@ -117,7 +122,7 @@ def test_a_missing_key_file_is_an_error(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_file_as_an_editor_saves_it(tmp_path: Path, encoding: str, count: int) -> None:
+def test_comments_and_windows_encodings_are_understood(tmp_path: Path, encoding: str, count: int) -> None:
     lines = ["# Schlüssel", "", *(key.hex() for key in KEYS[:count]), "# end"]
     (tmp_path / "keys").write_bytes("\r\n".join(lines).encode(encoding))
     assert load(tmp_path / "keys") == tuple(KEYS[:count])

@@ -1,4 +1,8 @@
-"""Tests the reader of pcap files with files that scapy has written."""
+"""Tests the reader of pcap files, and `memberlist decode FILE`, with frames that scapy has built.
+
+`capture` puts frames into a pcap file; its `link` is pcap's link type, such as 1 for Ethernet.  `NACK` is an
+encoded gossip message.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 
 V4 = IP(src="10.0.0.1", dst="10.0.0.2")
 V6 = IPv6(src="fd00::1", dst="fd00::2")
-SPEECH = UDP(sport=7946, dport=7947) / NACK
+GOSSIP = UDP(sport=7946, dport=7947) / NACK
 TIME = 1_700_000_000.25
 NAMES_V4 = ("10.0.0.1:7946", "10.0.0.2:7947")
 NAMES_V6 = ("[fd00::1]:7946", "[fd00::2]:7947")
@@ -43,25 +47,25 @@ def read_all(data: bytes) -> list[Datagram]:
 
 @pytest.mark.parametrize("order", ["<", ">"])
 @pytest.mark.parametrize("nanoseconds", [False, True])
-def test_both_orders_and_both_fractions(order: str, nanoseconds: bool) -> None:
-    (datagram,) = read_all(capture(bytes(ETHER / V4 / SPEECH), order=order, nanoseconds=nanoseconds))
+def test_both_byte_orders_and_both_time_units_are_read(order: str, nanoseconds: bool) -> None:
+    (datagram,) = read_all(capture(bytes(ETHER / V4 / GOSSIP), order=order, nanoseconds=nanoseconds))
     assert datagram == Datagram(TIME, NAMES_V4[0], 7946, NAMES_V4[1], 7947, NACK)
 
 
 @pytest.mark.parametrize(
     ("frame", "link", "names"),
     [
-        (ETHER / V4 / SPEECH, 1, NAMES_V4),
-        (ETHER / V6 / SPEECH, 1, NAMES_V6),
-        (ETHER / Dot1Q(vlan=7) / V4 / SPEECH, 1, NAMES_V4),
-        (ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / SPEECH, 1, NAMES_V6),
-        (ETHER / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / SPEECH, 1, NAMES_V6),
-        (ETHER / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / SPEECH, 1, NAMES_V4),
-        (ETHER / IPv6(src="fd00::1", dst="fd00::2", plen=0) / SPEECH, 1, NAMES_V6),
-        (V4 / SPEECH, 101, NAMES_V4),
-        (V6 / SPEECH, 101, NAMES_V6),
-        (CookedLinux(proto=0x800) / V4 / SPEECH, 113, NAMES_V4),
-        (CookedLinuxV2(proto=0x86DD) / V6 / SPEECH, 276, NAMES_V6),
+        (ETHER / V4 / GOSSIP, 1, NAMES_V4),
+        (ETHER / V6 / GOSSIP, 1, NAMES_V6),
+        (ETHER / Dot1Q(vlan=7) / V4 / GOSSIP, 1, NAMES_V4),
+        (ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / GOSSIP, 1, NAMES_V6),
+        (ETHER / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / GOSSIP, 1, NAMES_V6),
+        (ETHER / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / GOSSIP, 1, NAMES_V4),
+        (ETHER / IPv6(src="fd00::1", dst="fd00::2", plen=0) / GOSSIP, 1, NAMES_V6),
+        (V4 / GOSSIP, 101, NAMES_V4),
+        (V6 / GOSSIP, 101, NAMES_V6),
+        (CookedLinux(proto=0x800) / V4 / GOSSIP, 113, NAMES_V4),
+        (CookedLinuxV2(proto=0x86DD) / V6 / GOSSIP, 276, NAMES_V6),
     ],
     ids=lambda item: item.summary() if isinstance(item, Packet) else None,
 )
@@ -82,19 +86,19 @@ def test_other_traffic_is_ignored() -> None:
         b"short",
     ]
     frames = [bytes(frame) for frame in others]
-    assert len(read_all(capture(*frames, bytes(ETHER / V4 / SPEECH), *frames))) == 1
+    assert len(read_all(capture(*frames, bytes(ETHER / V4 / GOSSIP), *frames))) == 1
 
 
 def test_incomplete_packets_are_reported() -> None:
     fragments = [
-        ETHER / IP(src="10.0.0.1", dst="10.0.0.2", flags="MF") / SPEECH,
+        ETHER / IP(src="10.0.0.1", dst="10.0.0.2", flags="MF") / GOSSIP,
         ETHER / IP(src="10.0.0.1", dst="10.0.0.2", frag=9, proto=17) / b"rest",
-        ETHER / V6 / IPv6ExtHdrFragment(m=1) / SPEECH,
+        ETHER / V6 / IPv6ExtHdrFragment(m=1) / GOSSIP,
     ]
     for frame in fragments:
         (datagram,) = read_all(capture(bytes(frame)))
         assert datagram.problem == "a fragment of an IP packet"
-    whole = bytes(ETHER / V4 / SPEECH)
+    whole = bytes(ETHER / V4 / GOSSIP)
     (datagram,) = read_all(capture(whole[:-1]))
     assert datagram.problem == "captured only in part"
     (datagram,) = read_all(capture(whole[: 14 + 20 + 7]))
@@ -126,10 +130,12 @@ def test_any_frame_is_read_or_ignored(frame: bytes, link: int) -> None:
         read_all(capture(head + frame, link=link))
 
 
-def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_prints_each_datagram_with_its_time_and_addresses(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "gossip.pcap"
     dns = ETHER / V4 / UDP(sport=5353, dport=53) / b"\x63?"
-    file.write_bytes(capture(bytes(ETHER / V4 / SPEECH), bytes(ETHER / V6 / SPEECH), bytes(dns)))
+    file.write_bytes(capture(bytes(ETHER / V4 / GOSSIP), bytes(ETHER / V6 / GOSSIP), bytes(dns)))
     assert main(["decode", "--json", str(file)]) == 1
     first, second, third = map(json.loads, capsys.readouterr().out.splitlines())
     fields = {"layers": [], "messages": [{"type": "nackResp", "SeqNo": 8}]}
@@ -145,10 +151,10 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
 
 def test_a_capture_without_datagrams_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "tcp.pcap"
-    file.write_bytes(capture(bytes(ETHER / V4 / TCP(sport=1, dport=7946)), bytes(ETHER / V4 / SPEECH)))
+    file.write_bytes(capture(bytes(ETHER / V4 / TCP(sport=1, dport=7946)), bytes(ETHER / V4 / GOSSIP)))
     assert main(["decode", "--port", "1", str(file)]) == 0
-    effects = capsys.readouterr()
-    assert (effects.out, effects.err) == (
+    output = capsys.readouterr()
+    assert (output.out, output.err) == (
         "",
         f"memberlist decode: {file}: no UDP datagrams from or to port 1\n",
     )

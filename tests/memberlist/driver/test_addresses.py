@@ -1,3 +1,8 @@
+"""Tests how a member parses the addresses of `join`, and chooses the address that it advertises to peers.
+
+`advertised(bind, advertise, port)` gets the two settings, and the port that was really bound.
+"""
+
 import ipaddress
 import subprocess
 import sys
@@ -25,7 +30,7 @@ from memberlist.swim.entry import address_text
         ("name/[fd00::1]:80", "fd00::1", 80),
     ],
 )
-def test_a_join_address(text: str, host: str, port: int) -> None:
+def test_a_join_address_is_split_into_host_and_port(text: str, host: str, port: int) -> None:
     assert parse_join(text, 7946) == (host, port)
 
 
@@ -48,12 +53,14 @@ def test_any_text_is_a_join_address_or_an_error(text: str) -> None:
 
 
 @given(st.ip_addresses())
-def test_octets_and_text(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> None:
-    octets = address.packed
+def test_a_packed_address_is_converted_to_text(
+    address: ipaddress.IPv4Address | ipaddress.IPv6Address,
+) -> None:
+    packed = address.packed
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
-        assert address_text(octets) == str(address.ipv4_mapped)
+        assert address_text(packed) == str(address.ipv4_mapped)
     else:
-        assert ipaddress.ip_address(address_text(octets)) == address
+        assert ipaddress.ip_address(address_text(packed)) == address
 
 
 @given(st.ip_addresses(v=4))
@@ -61,10 +68,10 @@ def test_a_mapped_address_reads_as_ipv4(address: ipaddress.IPv4Address) -> None:
     assert address_text(bytes(10) + b"\xff\xff" + address.packed) == str(address)
 
 
-@pytest.mark.parametrize("octets", [b"", b"abc", bytes(5), bytes(17)])
-def test_octets_of_another_length_are_no_address(octets: bytes) -> None:
+@pytest.mark.parametrize("packed", [b"", b"abc", bytes(5), bytes(17)])
+def test_bytes_of_another_length_are_no_address(packed: bytes) -> None:
     with pytest.raises(ValueError, match="an address of"):
-        address_text(octets)
+        address_text(packed)
 
 
 def test_the_bound_or_the_configured_address_is_advertised() -> None:
@@ -91,12 +98,15 @@ exec "$0" -c 'from memberlist.driver.addresses import host_addresses as of; prin
 @pytest.mark.netns
 def test_addresses_of_interfaces_that_are_down_or_loopback_are_left_out() -> None:
     command = ["unshare", "--net", "sh", "-ec", INTERFACES, sys.executable]
-    found = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
-    assert [address for address in found if not address.startswith("fe80:")] == ["100.64.0.7", "fd00:3::7"]
+    addresses = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
+    assert [address for address in addresses if not address.startswith("fe80:")] == [
+        "100.64.0.7",
+        "fd00:3::7",
+    ]
 
 
 @pytest.mark.parametrize(
-    ("found", "expected"),
+    ("addresses", "expected"),
     [
         (["127.0.0.1", "8.8.8.8", "192.168.7.1", "10.0.0.1"], "192.168.7.1"),
         (["8.8.8.8", "100.64.0.7", "10.0.0.1"], "100.64.0.7"),
@@ -104,9 +114,9 @@ def test_addresses_of_interfaces_that_are_down_or_loopback_are_left_out() -> Non
     ],
 )
 def test_the_first_private_address_is_advertised_for_an_unspecified_one(
-    found: list[str], expected: str | None, monkeypatch: pytest.MonkeyPatch
+    addresses: list[str], expected: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("memberlist.driver.addresses.host_addresses", lambda _: iter(found))
+    monkeypatch.setattr("memberlist.driver.addresses.host_addresses", lambda _: iter(addresses))
     if expected is not None:
         assert advertised(("0.0.0.0", 7946), None, 7946) == (expected, 7946)
         return

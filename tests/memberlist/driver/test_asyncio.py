@@ -1,4 +1,8 @@
-"""Tests what asyncio programs do and trio programs do not."""
+"""Tests `open_member` with the habits of asyncio programs, such as leaving a block in another task.
+
+`config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for `join`.
+`PATIENCE` is a timeout that only a failing test reaches.
+"""
 
 import asyncio
 import time
@@ -7,7 +11,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from memberlist import ConfigError, Member, open_member
-from tests.memberlist.local_members import at, config, names
+from tests.memberlist.local_members import address_of, config, member_names
 from tests.tools.waiting import PATIENCE
 
 
@@ -20,7 +24,7 @@ def test_members_may_be_closed_by_other_tasks_and_in_any_order() -> None:
             await asyncio.create_task(stack.enter_async_context(open_member(config(name))))
             for stack, name in zip(stacks, "ab", strict=True)
         ]
-        assert await b.join([at(a)]) == 1
+        assert await b.join([address_of(a)]) == 1
         for stack in stacks:
             await asyncio.create_task(stack.aclose())
         assert len(asyncio.all_tasks()) == 1
@@ -33,7 +37,7 @@ def test_a_timeout_ends_a_call_or_the_whole_block() -> None:
         async with open_member(config("a")) as a:
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(anext(a.events()), 0.01)
-            assert names(a) == ["a"]
+            assert member_names(a) == ["a"]
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.1), open_member(config("a", port=a.address[1])):
                 await asyncio.sleep(PATIENCE)
@@ -43,7 +47,7 @@ def test_a_timeout_ends_a_call_or_the_whole_block() -> None:
 
 
 def test_a_loop_may_have_a_coarse_clock() -> None:
-    """That of uvloop has milliseconds, and stands still while code runs."""
+    """uvloop's clock has only milliseconds, and stands still while code runs."""
 
     class Loop(asyncio.SelectorEventLoop):
         def time(self) -> float:
@@ -51,7 +55,7 @@ def test_a_loop_may_have_a_coarse_clock() -> None:
 
     async def main() -> None:
         async with open_member(config("a")) as a, open_member(config("b")) as b:
-            await b.join([at(a)])
+            await b.join([address_of(a)])
             assert 0 < await b.ping("a", PATIENCE) < PATIENCE
             assert 0 <= time.monotonic() - b.members()[0].changed_at < PATIENCE
 

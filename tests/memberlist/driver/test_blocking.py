@@ -1,4 +1,9 @@
-"""Tests members in scripts without an event loop, which may have several threads."""
+"""Tests members in scripts without an event loop, which may have several threads.
+
+An *observer* is a callback for events.  `TIMING_EVENTS` are those that a busy machine can cause at any time.
+`config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for `join`.
+`PATIENCE` is a timeout that only a failing test reaches.
+"""
 
 import queue
 import socket
@@ -7,20 +12,20 @@ import threading
 import pytest
 
 from memberlist import Event, Joined, MemberlistError, UsageError, open_blocking_member
-from tests.memberlist.local_members import DELAYS, at, config
+from tests.memberlist.local_members import TIMING_EVENTS, address_of, config
 from tests.tools.waiting import PATIENCE
 
 
 def test_a_script_reads_events_and_its_observers_ask_for_the_members() -> None:
     with open_blocking_member(config("a")) as a, open_blocking_member(config("b")) as b:
-        seen: queue.SimpleQueue[tuple[Event, int]] = queue.SimpleQueue()
-        a.observe(lambda event: seen.put((event, len(a.members()))))
+        observed: queue.SimpleQueue[tuple[Event, int]] = queue.SimpleQueue()
+        a.observe(lambda event: observed.put((event, len(a.members()))))
         events = a.events()
-        assert b.join([at(a)]) == 1
-        event, count = seen.get(timeout=PATIENCE)
+        assert b.join([address_of(a)]) == 1
+        event, count = observed.get(timeout=PATIENCE)
         assert isinstance(event, Joined)
         assert (event, count) == (next(events), 2)
-    assert [event for event in events if not isinstance(event, DELAYS)] == []
+    assert [event for event in events if not isinstance(event, TIMING_EVENTS)] == []
     assert [node.name for node in a.members()] == ["a", "b"], "the last state stays readable"
 
 
@@ -36,7 +41,7 @@ def test_an_observer_must_not_wait() -> None:
 
     with open_blocking_member(config("a")) as a, open_blocking_member(config("b")) as b:
         a.observe(leave)
-        b.join([at(a)])
+        b.join([address_of(a)])
         assert "let another thread call this" in str(problems.get(timeout=PATIENCE))
 
 

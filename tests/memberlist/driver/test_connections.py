@@ -1,4 +1,8 @@
-"""Tests the idle TCP connections that show the end of a member's process."""
+"""Tests the idle TCP connections with which a member notices at once that a peer's process has ended.
+
+`Connections.keep` and `tcp.keep_connection` open them, and call back with True when one is open and with
+False when it has ended.  A listener holds at most `MAX_HELD_OPEN` of them.
+"""
 
 import socket
 from pathlib import Path
@@ -14,7 +18,7 @@ from tests.memberlist.local_members import config
 from tests.tools.waiting import PATIENCE
 
 
-def answer(message: StreamMessage) -> StreamMessage:
+def reply_with_ack(message: StreamMessage) -> StreamMessage:
     assert isinstance(message, Ping)
     return Ack(message.seq_no)
 
@@ -23,17 +27,19 @@ async def test_the_end_of_a_process_is_reported() -> None:
     send, receive = trio.open_memory_channel[tuple[Address, bool]](10)
     listening = socket.create_server(("127.0.0.1", 0))
     listening.setblocking(False)
-    listener = tcp.Listener(listening, Wire(), timeout=PATIENCE, serve=answer)
+    listener = tcp.Listener(listening, Wire(), timeout=PATIENCE, serve=reply_with_ack)
     with trio.fail_after(PATIENCE), listening:
-        async with trio.open_nursery() as ours:
-            async with trio.open_nursery() as theirs:
-                theirs.start_soon(listener.run)
-                connections = Connections(ours, Wire(), PATIENCE, lambda *change: send.send_nowait(change))
+        async with trio.open_nursery() as watcher_tasks:
+            async with trio.open_nursery() as peer_tasks:
+                peer_tasks.start_soon(listener.run)
+                connections = Connections(
+                    watcher_tasks, Wire(), PATIENCE, lambda *change: send.send_nowait(change)
+                )
                 connections.keep([listening.getsockname()])
                 assert await receive.receive() == (listening.getsockname(), True)
-                theirs.cancel_scope.cancel()  # closes all connections, as the kernel does for a process
+                peer_tasks.cancel_scope.cancel()  # closes all connections, as the kernel does for a process
             assert await receive.receive() == (listening.getsockname(), False)
-            ours.cancel_scope.cancel()
+            watcher_tasks.cancel_scope.cancel()
 
 
 async def test_further_connections_do_not_end_the_first_ones() -> None:
@@ -57,7 +63,7 @@ async def test_further_connections_do_not_end_the_first_ones() -> None:
             nursery.cancel_scope.cancel()
 
 
-async def test_the_kernel_checks_kept_connections() -> None:
+async def test_an_idle_connection_has_tcp_keepalive() -> None:
     """A peer whose host has lost power does not close its connection."""
     with trio.fail_after(PATIENCE):
         async with open_member(config("a")) as member, trio.open_nursery() as nursery:

@@ -1,4 +1,11 @@
-"""Tests members with real sockets on loopback addresses, with each driver."""
+"""Tests the public methods of `Member`, with real sockets on loopback.
+
+`with_drivers` runs a test with trio, with asyncio, and with a `BlockingMember`, or with the drivers that it
+names.  `config(name)` has settings for a free port on loopback, and `address_of(member)` is the text for
+`join`.  `PATIENCE` is a timeout that only a failing test reaches.  `open_cluster` opens members that have
+joined each other.  `next_event` skips `TIMING_EVENTS`, which a busy machine can cause at any time.  A
+`Delegate` has the application's hooks.
+"""
 
 import dataclasses
 import random
@@ -34,7 +41,14 @@ from memberlist.wire import lzw
 from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.packet import MAX_PAYLOAD
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import DELAYS, at, cluster, config, names, next_event
+from tests.memberlist.local_members import (
+    TIMING_EVENTS,
+    address_of,
+    config,
+    member_names,
+    next_event,
+    open_cluster,
+)
 from tests.tools.waiting import PATIENCE, eventually, until
 
 # ------------------------------------------------------------------------------------------- joining
@@ -56,18 +70,18 @@ from tests.tools.waiting import PATIENCE, eventually, until
 )
 @with_drivers()
 async def test_members_find_one_another(settings: dict[str, Any]) -> None:
-    async with cluster("a", "b", "c", **settings) as members:
+    async with open_cluster("a", "b", "c", **settings) as members:
         async for attempt in eventually():
             with attempt:
                 for member in members:
-                    assert names(member) == ["a", "b", "c"]
+                    assert member_names(member) == ["a", "b", "c"]
                     assert all(node.reachable and node.state is State.ALIVE for node in member.members())
         assert {member.statistics().packets_dropped for member in members} == {0}
 
 
 @with_drivers()
-async def test_a_restarted_member_has_a_greater_incarnation() -> None:
-    """If it were lower, old messages about the member would still count."""
+async def test_the_first_incarnation_is_the_unix_time() -> None:
+    """So it is higher after a restart, and old messages about the member no longer count."""
     before = int(time.time())
     async with open_member(config("a")) as a:
         assert before <= a.members()[0].incarnation <= time.time()
@@ -76,10 +90,10 @@ async def test_a_restarted_member_has_a_greater_incarnation() -> None:
 @with_drivers()
 async def test_join_counts_the_members_that_answered() -> None:
     async with open_member(config("a")) as a, open_member(config("b")) as b:
-        assert await b.join([at(b), at(a), "127.0.0.1:1"]) == 1
-        assert await b.join([at(b)]) == 0
+        assert await b.join([address_of(b), address_of(a), "127.0.0.1:1"]) == 1
+        assert await b.join([address_of(b)]) == 0
         async with open_member(config("c")) as c:
-            assert await c.join([at(a), at(b)]) == 2
+            assert await c.join([address_of(a), address_of(b)]) == 2
 
 
 @pytest.mark.parametrize(
@@ -103,8 +117,8 @@ async def test_a_failed_join_gives_the_reason(address: str, why: str) -> None:
 async def test_a_name_may_be_required() -> None:
     async with open_member(config("a")) as a, open_member(config("b", require_node_names=True)) as b:
         with pytest.raises(JoinError, match="require_node_names wants name/address"):
-            await b.join([at(a)])
-        assert await b.join([f"a/{at(a)}"]) == 1
+            await b.join([address_of(a)])
+        assert await b.join([f"a/{address_of(a)}"]) == 1
 
 
 @with_drivers()
@@ -143,12 +157,12 @@ async def test_members_with_another_key_or_label_stay_apart(
 ) -> None:
     async with open_member(config("a", **ours)) as a, open_member(config("b", **others)) as b:
         with pytest.raises(JoinError):
-            await b.join([at(a)])
-        assert (names(a), names(b)) == (["a"], ["b"])
+            await b.join([address_of(a)])
+        assert (member_names(a), member_names(b)) == (["a"], ["b"])
 
 
 @with_drivers()
-async def test_keys_change_while_running() -> None:
+async def test_keys_can_be_rotated_while_members_run() -> None:
     old, new = bytes(16), b"x" * 16
     rings = {name: Keyring([old]) for name in "ab"}
     async with (
@@ -161,12 +175,12 @@ async def test_keys_change_while_running() -> None:
             ring.use(new)
         for ring in rings.values():
             ring.remove(old)
-        await b.join([at(a)])
-        assert names(b) == ["a", "b"]
+        await b.join([address_of(a)])
+        assert member_names(b) == ["a", "b"]
 
 
 @with_drivers()
-async def test_a_listener_that_never_answers_costs_the_timeout() -> None:
+async def test_a_join_to_a_silent_listener_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as mute:
         async with open_member(config("a", tcp_timeout=0.1)) as member:
             with anyio.fail_after(PATIENCE), pytest.raises(JoinError, match=r"no answer in 0\.1 s"):
@@ -180,14 +194,14 @@ async def test_a_cancelled_join_leaves_a_working_member() -> None:
             with anyio.move_on_after(0.05) as scope:
                 await a.join([f"127.0.0.1:{mute.getsockname()[1]}"])
             assert scope.cancelled_caught
-            assert await a.join([at(b)]) == 1
-            assert names(a) == ["a", "b"]
+            assert await a.join([address_of(b)]) == 1
+            assert member_names(a) == ["a", "b"]
 
 
 @pytest.mark.parametrize("call", ["update", "ping", "send_reliable", "leave"])
 @with_drivers()
 async def test_cancelled_calls_leave_the_cluster_consistent(call: str) -> None:
-    async with cluster("a", "b", "c") as (a, b, c):
+    async with open_cluster("a", "b", "c") as (a, b, c):
         calls: dict[str, Callable[[], Awaitable[object]]] = {
             "update": a.update,
             "ping": lambda: a.ping("b"),
@@ -199,13 +213,13 @@ async def test_cancelled_calls_leave_the_cluster_consistent(call: str) -> None:
                 await calls[call]()
         remaining = ["b", "c"] if call == "leave" else ["a", "b", "c"]
         for member in (b, c):
-            await until(lambda member=member: names(member) == remaining)  # type: ignore[misc]
+            await until(lambda member=member: member_names(member) == remaining)  # type: ignore[misc]
         assert await b.ping("c", PATIENCE) > 0
         assert await a.ping("b", PATIENCE) > 0, "a member that has left still answers"
 
 
 @with_drivers()
-async def test_a_merge_the_delegate_refuses() -> None:
+async def test_a_join_fails_if_the_delegate_refuses_the_merge() -> None:
     class Strict(Delegate):
         def refuse_merge(self, nodes: tuple[Node, ...]) -> str:
             return "closed society"
@@ -214,38 +228,38 @@ async def test_a_merge_the_delegate_refuses() -> None:
     silent = config("a", watch=False, probe_interval=0, gossip_nodes=0, push_pull_interval=0)
     async with open_member(silent) as a, open_member(config("b"), delegate=Strict()) as b:
         with pytest.raises(JoinError, match="merge refused: closed society"):
-            await b.join([at(a)])
-        assert names(b) == ["b"]
+            await b.join([address_of(a)])
+        assert member_names(b) == ["b"]
 
 
-# ---------------------------------------------------------------------------------- life and death
+# -------------------------------------------------------------------------------- running members
 
 
 @with_drivers()
 async def test_a_silent_member_is_unreachable_to_the_others() -> None:
-    async with cluster("a", "b") as (a, b):
+    async with open_cluster("a", "b") as (a, b):
         async with open_member(config("c")) as c:
-            await c.join([at(a)])
-            await until(lambda: len(names(b)) == 3)
-        await until(lambda: not {n.name: n.reachable for n in a.members()}.get("c", False))
-        await until(lambda: not {n.name: n.reachable for n in b.members()}.get("c", False))
+            await c.join([address_of(a)])
+            await until(lambda: len(member_names(b)) == 3)
+        await until(lambda: "c" not in [node.name for node in a.members() if node.reachable])
+        await until(lambda: "c" not in [node.name for node in b.members() if node.reachable])
 
 
 @with_drivers()
 async def test_a_leave_is_reported_as_one() -> None:
-    async with cluster("a", "b") as (a, b):
+    async with open_cluster("a", "b") as (a, b):
         with anyio.fail_after(PATIENCE):
             await b.leave(timeout=PATIENCE)
-        await until(lambda: names(a) == ["a"])
+        await until(lambda: member_names(a) == ["a"])
         assert {node.name: node.state for node in a.nodes()} == {"a": State.ALIVE, "b": State.LEFT}
-        assert names(b) == ["a"]
+        assert member_names(b) == ["a"]
         with pytest.raises(JoinError, match="open a new one to return"):
-            await b.join([at(a)])
+            await b.join([address_of(a)])
 
 
 @with_drivers()
 async def test_a_leave_that_is_not_gossiped_times_out() -> None:
-    async with cluster("a", "b", gossip_interval=0, probe_interval=0, watch=False) as (_, b):
+    async with open_cluster("a", "b", gossip_interval=0, probe_interval=0, watch=False) as (_, b):
         with pytest.raises(Timeout, match=r"not finished in 0\.01 s"):
             await b.leave(timeout=0.01)
 
@@ -254,10 +268,10 @@ async def test_a_leave_that_is_not_gossiped_times_out() -> None:
 @pytest.mark.alone
 @with_drivers("trio", "asyncio")
 async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
-    async with cluster("a", "b", "c") as members:
-        seen: list[Event] = []
+    async with open_cluster("a", "b", "c") as members:
+        observed: list[Event] = []
         for member in members:
-            member.observe(seen.append)
+            member.observe(observed.append)
         time.sleep(0.5)  # noqa: ASYNC251 - this is the stall
         events = members[0].events()
         members[1].send("a", b"after the stall")
@@ -265,7 +279,7 @@ async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
             assert isinstance(await next_event(events), UserMessage)
         with anyio.move_on_after(0.4):  # two detection times
             await anyio.sleep_forever()
-        assert [event for event in seen if isinstance(event, Unreachable)] == []
+        assert [event for event in observed if isinstance(event, Unreachable)] == []
         assert max(member.statistics().late_max for member in members) > 0.2
 
 
@@ -277,20 +291,20 @@ async def test_metadata_that_is_too_large_is_a_clear_error() -> None:
         def node_meta(self, limit: int) -> bytes:
             return bytes(self.size)
 
-    meta, much = Meta(), "metadata of 513 bytes, at most 512 fit"
-    with pytest.raises(MemberlistError, match=f"^{much}$"):
+    meta, error = Meta(), "metadata of 513 bytes, at most 512 fit"
+    with pytest.raises(MemberlistError, match=f"^{error}$"):
         async with open_member(config("a"), delegate=meta):
             pass
     meta.size = 512
     async with open_member(config("a"), delegate=meta) as a:
         meta.size = 513
-        with pytest.raises(MemberlistError, match=f"^{much}$"):
+        with pytest.raises(MemberlistError, match=f"^{error}$"):
             await a.update()
         assert [node.meta for node in a.members()] == [bytes(512)]
 
 
 @with_drivers()
-async def test_metadata_and_updates() -> None:
+async def test_metadata_arrives_with_the_join_and_with_an_update() -> None:
     class Meta(Delegate):
         text = b"first"
 
@@ -299,7 +313,7 @@ async def test_metadata_and_updates() -> None:
 
     meta = Meta()
     async with open_member(config("a")) as a, open_member(config("b"), delegate=meta) as b:
-        await b.join([at(a)])
+        await b.join([address_of(a)])
         assert {node.name: node.meta for node in a.members()} == {"a": None, "b": b"first"}
         meta.text = b"second"
         events = a.events()
@@ -311,8 +325,8 @@ async def test_metadata_and_updates() -> None:
 
 
 @with_drivers()
-async def test_user_messages_both_ways() -> None:
-    async with cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b):
+async def test_user_messages_arrive_over_udp_and_over_tcp() -> None:
+    async with open_cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b):
         inbox = b.events()
         a.send("b", b"best effort")
         with anyio.fail_after(PATIENCE):
@@ -325,7 +339,7 @@ async def test_user_messages_both_ways() -> None:
 
 @with_drivers()
 async def test_user_messages_have_a_size_limit() -> None:
-    async with cluster("a", "b", keyring=Keyring([bytes(32)]), label="blue") as (a, b):
+    async with open_cluster("a", "b", keyring=Keyring([bytes(32)]), label="blue") as (a, b):
         inbox = b.events()
         a.send("b", bytes(MAX_PAYLOAD))
         with anyio.fail_after(PATIENCE):
@@ -337,7 +351,7 @@ async def test_user_messages_have_a_size_limit() -> None:
 
 
 @with_drivers()
-async def test_a_member_that_cannot_send_its_state_stays_one() -> None:
+async def test_a_state_that_is_too_large_fails_the_join_but_not_the_member() -> None:
     """The member list and the application's state can each be valid, but too large together."""
 
     class Full(Delegate):
@@ -349,22 +363,22 @@ async def test_a_member_that_cannot_send_its_state_stays_one() -> None:
     async with open_member(settings, delegate=Full()) as a, open_member(other) as b:
         with anyio.fail_after(PATIENCE):
             with pytest.raises(JoinError, match="closed without an answer"):
-                await b.join([at(a)])
+                await b.join([address_of(a)])
             with pytest.raises(JoinError, match="bytes encrypted; at most"):
-                await a.join([at(b)])
-        assert names(a) == ["a", "b"], "it has merged the answer"
+                await a.join([address_of(b)])
+        assert member_names(a) == ["a", "b"], "it has merged the answer"
 
 
 @with_drivers("trio", "asyncio")
 async def test_other_tasks_run_during_a_large_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In one piece it would delay the answers to pings, and so would a thread on a busy machine."""
-    turns, seen = 0, {}
+    """Compression in one piece would delay the replies to pings, and so would a thread on a busy machine."""
+    turns, measured = 0, {}
 
-    def noting(work: Callable[..., Any]) -> Callable[..., Any]:
+    def measure(work: Callable[..., Any]) -> Callable[..., Any]:
         def steps(*arguments: Any) -> Any:
             began, result = turns, (yield from work(*arguments))
             if len(arguments[0]) > 100_000:  # a small push/pull can come at any time
-                seen[work.__name__] = turns - began, threading.current_thread() is threading.main_thread()
+                measured[work.__name__] = turns - began, threading.current_thread() is threading.main_thread()
             return result
 
         return steps
@@ -376,19 +390,25 @@ async def test_other_tasks_run_during_a_large_message(monkeypatch: pytest.Monkey
             await anyio.lowlevel.checkpoint()
 
     for name in ("compress_in_steps", "decompress_in_steps"):
-        monkeypatch.setattr(lzw, name, noting(getattr(lzw, name)))
-    async with cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b), anyio.create_task_group() as tasks:
+        monkeypatch.setattr(lzw, name, measure(getattr(lzw, name)))
+    async with (
+        open_cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b),
+        anyio.create_task_group() as tasks,
+    ):
         inbox, payload = b.events(), random.Random(1).randbytes(200_000)
         tasks.start_soon(count_turns)
         with anyio.fail_after(PATIENCE):
             await a.send_reliable("b", payload)
             assert await next_event(inbox) == UserMessage(payload)
         tasks.cancel_scope.cancel()
-    assert [(count > 20, in_loop) for count, in_loop in seen.values()] == [(True, True)] * 2
+    assert measured.keys() == {"compress_in_steps", "decompress_in_steps"}
+    for turns_of_other_task, ran_in_main_thread in measured.values():
+        assert turns_of_other_task > 20
+        assert ran_in_main_thread
 
 
 @with_drivers("trio")
-async def test_a_join_that_is_refused_makes_no_member_list() -> None:
+async def test_the_member_list_is_not_built_for_a_refused_connection() -> None:
     """It takes 10 ms among 1,000 members, and a member dials a missing one five times a second."""
     asked = []
 
@@ -405,7 +425,7 @@ async def test_a_join_that_is_refused_makes_no_member_list() -> None:
     assert asked == []
 
 
-# ---------------------------------------------------------------------------------------- the door
+# ---------------------------------------------------------------------------------- open and close
 
 
 @with_drivers()
@@ -459,20 +479,20 @@ async def test_observers_are_called_at_once_and_their_errors_are_logged(
     def broken(event: Event) -> None:
         raise RuntimeError("the application's mistake")
 
-    seen: list[Event] = []
+    observed: list[Event] = []
     async with open_member(config("a")) as a, open_member(config("b")) as b:
         a.observe(broken)
-        stop = a.observe(seen.append)
-        await b.join([at(a)])
-        await until(lambda: len(names(a)) == 2)
-        assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
+        stop = a.observe(observed.append)
+        await b.join([address_of(a)])
+        await until(lambda: len(member_names(a)) == 2)
+        assert [type(event) for event in observed if not isinstance(event, TIMING_EVENTS)] == [Joined]
         stop()
         stop()
         await b.leave(timeout=PATIENCE)
-        await until(lambda: len(names(a)) == 1)
-        assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
+        await until(lambda: len(member_names(a)) == 1)
+        assert [type(event) for event in observed if not isinstance(event, TIMING_EVENTS)] == [Joined]
     assert "observer_failed" in caplog.messages
-    assert Left not in [type(event) for event in seen]
+    assert Left not in [type(event) for event in observed]
 
 
 # ------------------------------------------------------------------------------ ping and statistics
@@ -480,7 +500,7 @@ async def test_observers_are_called_at_once_and_their_errors_are_logged(
 
 @with_drivers("trio", "asyncio")
 async def test_a_ping_returns_the_round_trip_time() -> None:
-    async with cluster("a", "b", probe_interval=0) as (a, b):
+    async with open_cluster("a", "b", probe_interval=0) as (a, b):
         before = a.nodes()
         assert 0 < await a.ping("b", timeout=PATIENCE) < PATIENCE
         assert 0 < await a.ping("a", timeout=PATIENCE) < PATIENCE
@@ -496,8 +516,8 @@ async def test_a_ping_returns_the_round_trip_time() -> None:
 async def test_an_unanswered_ping_is_a_timeout() -> None:
     async with open_member(config("a", probe_interval=0)) as a:
         async with open_member(config("b")) as b:
-            await b.join([at(a)])
-            await until(lambda: names(a) == ["a", "b"])
+            await b.join([address_of(a)])
+            await until(lambda: member_names(a) == ["a", "b"])
             place = b.address
         with pytest.raises(
             Timeout, match=rf"^b \({place[0]} port {place[1]}\): no answer to a ping in 0.05 s"
@@ -511,22 +531,22 @@ async def test_an_unanswered_ping_is_a_timeout() -> None:
 
 @with_drivers()
 async def test_statistics_count_what_happens() -> None:
-    async with cluster("a", "b", probe_interval=0.05, probe_timeout=0.05) as (a, _):
+    async with open_cluster("a", "b", probe_interval=0.05, probe_timeout=0.05) as (a, _):
         async for attempt in eventually():
             with attempt:
-                now = a.statistics()
-                assert now.members == 2
-                assert set(now.rtts) == {"b"}
-                assert now.watched == {"b": False}
-                assert not now.isolated
-                assert 0 < now.rtts["b"] < PATIENCE
-                assert now.probes >= 1
-                assert now.probes_failed <= now.probes
-                assert now.packets_received >= 1
-                assert now.packets_sent >= 1
-                assert now.packets_dropped == 0
-                assert now.messages["Ack"] >= 1
-                assert sum(now.messages.values()) >= now.packets_received
+                statistics = a.statistics()
+                assert statistics.members == 2
+                assert set(statistics.rtts) == {"b"}
+                assert statistics.watched == {"b": False}
+                assert not statistics.isolated
+                assert 0 < statistics.rtts["b"] < PATIENCE
+                assert statistics.probes >= 1
+                assert statistics.probes_failed <= statistics.probes
+                assert statistics.packets_received >= 1
+                assert statistics.packets_sent >= 1
+                assert statistics.packets_dropped == 0
+                assert statistics.messages["Ack"] >= 1
+                assert sum(statistics.messages.values()) >= statistics.packets_received
 
 
 @with_drivers()
@@ -535,13 +555,13 @@ async def test_without_permission_to_ping_hosts_a_member_still_works(monkeypatch
         raise PermissionError
 
     monkeypatch.setattr("memberlist.driver.member.HostPings", refuse)
-    async with cluster("a", "b", ping_hosts=True) as (a, _):
-        assert names(a) == ["a", "b"]
+    async with open_cluster("a", "b", ping_hosts=True) as (a, _):
+        assert member_names(a) == ["a", "b"]
 
 
 @with_drivers("trio", "asyncio")
 async def test_a_message_to_many_members_leaves_in_bursts_and_reaches_all() -> None:
-    async with cluster("a", "b") as (a, b):
+    async with open_cluster("a", "b") as (a, b):
         await until(lambda: a.node("b"))
         events, before = b.events(), a.statistics().packets_sent
         a.send_many(["b", "unknown"] * 3 * MAX_BURST, b"hello")

@@ -1,4 +1,8 @@
-"""Tests the pings to hosts with real sockets.  They need the capability CAP_NET_RAW."""
+"""Tests `HostPings`, the thread that sends ICMP echo requests to the hosts of other members, on loopback.
+
+It reports a host as RESPONSIVE, as SILENT, or with PORT_CLOSED after an ICMP error for a gossip packet.
+`Reports.wait_for` fails unless that report comes.  The tests need the capability CAP_NET_RAW.
+"""
 
 import contextlib
 import socket
@@ -16,7 +20,7 @@ from memberlist.watchers.host_monitor import HostReport, HostState
 from tests.tools.waiting import PATIENCE
 
 
-def usual(*addresses: str) -> dict[str, HostTiming]:
+def with_default_timing(*addresses: str) -> dict[str, HostTiming]:
     return dict.fromkeys(addresses, DEFAULT_HOST_TIMING)
 
 
@@ -33,7 +37,9 @@ class Reports:
         with trio.fail_after(PATIENCE):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(pings.run)
-                while (it := await self._receive.receive()).address != address or it.state is not state:
+                while (
+                    report := await self._receive.receive()
+                ).address != address or report.state is not state:
                     pass
                 nursery.cancel_scope.cancel()
 
@@ -60,7 +66,7 @@ async def test_a_host_answers_and_refuses_packets_to_a_closed_port(udp: socket.s
     except PermissionError as problem:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
-        pings.set_hosts(usual("127.0.0.2", host))
+        pings.set_hosts(with_default_timing("127.0.0.2", host))
         await reports.wait_for(pings, host, HostState.RESPONSIVE)
         udp.sendto(b"x", closed)
         await reports.wait_for(pings, host, HostState.PORT_CLOSED)
@@ -74,31 +80,35 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
     except PermissionError as problem:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     ping = host_pings._PingSocket.ping
-    has_answered, number = False, 0
+    is_responsive, rounds_since_responsive = False, 0
 
     def ping_until_answered(host: host_pings._PingSocket) -> None:
-        """Send many pings at once after the host was found to answer, and then none."""
-        nonlocal number
-        number += has_answered
-        for _ in range({0: 1, 1: 50}.get(number, 0)):
+        """Ping as usual until the host is responsive.  Then send 50 pings at once, and then none."""
+        nonlocal rounds_since_responsive
+        if not is_responsive:
             ping(host)
+            return
+        rounds_since_responsive += 1
+        if rounds_since_responsive == 1:
+            for _ in range(50):
+                ping(host)
 
     with contextlib.closing(pings):
         monkeypatch.setattr(host_pings._PingSocket, "ping", ping_until_answered)
-        pings.set_hosts(usual("127.0.0.1"))
+        pings.set_hosts(with_default_timing("127.0.0.1"))
         await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
-        has_answered = True
+        is_responsive = True
         await reports.wait_for(pings, "127.0.0.1", HostState.SILENT)
-        assert number < 40
+        assert rounds_since_responsive < 40, "each old reply was taken for that to a later ping"
 
 
 async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
-    """All known hosts answer from then on, so nothing else ends the loop that pings them."""
+    """While all hosts reply, the thread stays in a fast loop, which only `set_hosts` can end."""
     reports = Reports()
 
     def report(report: HostReport) -> None:
         if report.address == "127.0.0.1":
-            pings.set_hosts(usual("127.0.0.1", "127.0.0.2"))
+            pings.set_hosts(with_default_timing("127.0.0.1", "127.0.0.2"))
         reports.add(report)
 
     try:
@@ -106,12 +116,12 @@ async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
     except PermissionError as problem:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
-        pings.set_hosts(usual("127.0.0.1"))
+        pings.set_hosts(with_default_timing("127.0.0.1"))
         await reports.wait_for(pings, "127.0.0.2", HostState.RESPONSIVE)
 
 
 async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The thread has waited for something to do until then."""
+    """`set_hosts` must wake up the idle thread."""
     monkeypatch.setattr(host_pings, "IDLE_INTERVAL", 3600.0)
     reports = Reports()
     try:
@@ -120,7 +130,7 @@ async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
         await trio.testing.wait_all_tasks_blocked(0.01)
-        pings.set_hosts(usual("127.0.0.1"))
+        pings.set_hosts(with_default_timing("127.0.0.1"))
         await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
 
 
@@ -141,4 +151,4 @@ async def test_no_descriptor_is_used_after_it_was_closed(thread_ends_first: bool
     assert not thread.is_alive()
     if thread_ends_first:
         pings.close()
-    pings.set_hosts(usual("127.0.0.1"))
+    pings.set_hosts(with_default_timing("127.0.0.1"))

@@ -1,4 +1,8 @@
-"""Tests that both pollers behave alike."""
+"""Tests the pollers, with which a member waits until a UDP packet arrives or a deadline passes.
+
+`set` changes the deadline, and `wait` waits.  `TimerPoller` uses Linux's timerfd, and `ScopePoller` the event
+loop's deadlines.  The fixture `any_poller` runs a test with both.
+"""
 
 import contextlib
 import socket
@@ -23,75 +27,75 @@ def udp() -> Iterator[socket.socket]:
 
 
 @pytest.fixture(params=[TimerPoller, ScopePoller])
-async def it(udp: socket.socket, request: pytest.FixtureRequest) -> AsyncIterator[Poller]:
+async def any_poller(udp: socket.socket, request: pytest.FixtureRequest) -> AsyncIterator[Poller]:
     with contextlib.closing(request.param(udp)) as made:
         yield made
 
 
-def ring(udp: socket.socket) -> None:
+def send_packet(udp: socket.socket) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.sendto(b"x", udp.getsockname())
 
 
-async def test_wait_returns_at_the_deadline(it: Poller) -> None:
+async def test_wait_returns_at_the_deadline(any_poller: Poller) -> None:
     with trio.fail_after(PATIENCE):
         for _ in range(3):
             at = trio.current_time() + 0.01
-            it.set(at)
-            await it.wait()
+            any_poller.set(at)
+            await any_poller.wait()
             assert trio.current_time() >= at - 1e-6
 
 
-async def test_wait_returns_while_the_socket_is_readable(udp: socket.socket, it: Poller) -> None:
+async def test_wait_returns_while_the_socket_is_readable(udp: socket.socket, any_poller: Poller) -> None:
     with trio.fail_after(PATIENCE):
-        it.set(float("inf"))
-        ring(udp)
-        await it.wait()
-        await it.wait()
+        any_poller.set(float("inf"))
+        send_packet(udp)
+        await any_poller.wait()
+        await any_poller.wait()
         assert udp.recv(10) == b"x"
         with trio.move_on_after(0.02) as scope:
-            await it.wait()
+            await any_poller.wait()
         assert scope.cancelled_caught
 
 
-async def test_the_deadline_can_change_during_a_wait(it: Poller) -> None:
+async def test_the_deadline_can_change_during_a_wait(any_poller: Poller) -> None:
     with trio.fail_after(PATIENCE):
-        it.set(trio.current_time() + LONG)
+        any_poller.set(trio.current_time() + LONG)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(it.wait)
+            nursery.start_soon(any_poller.wait)
             await trio.testing.wait_all_tasks_blocked()
-            it.set(trio.current_time())
+            any_poller.set(trio.current_time())
         for lead in (0.01, 0.1, 1.0, 10.0):  # a busy machine may take this long to set the deadline
             ended = trio.Event()
 
             async def wait(ended: trio.Event = ended) -> None:
-                await it.wait()
+                await any_poller.wait()
                 ended.set()
 
             at = trio.current_time() + 2 * lead
-            it.set(at - lead)
+            any_poller.set(at - lead)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait)
                 await trio.testing.wait_all_tasks_blocked()
                 if under_way := not ended.is_set():
-                    it.set(at)
+                    any_poller.set(at)
             if under_way:
                 assert trio.current_time() >= at - 1e-6
                 return
         pytest.fail("no wait was ever under way")
 
 
-async def test_a_deadline_in_the_past_ends_the_wait(it: Poller) -> None:
+async def test_a_deadline_in_the_past_ends_the_wait(any_poller: Poller) -> None:
     with trio.fail_after(PATIENCE):
-        it.set(trio.current_time() - 5.0)
-        await it.wait()
+        any_poller.set(trio.current_time() - 5.0)
+        await any_poller.wait()
 
 
-async def test_readable_is_true_while_a_packet_waits(udp: socket.socket, it: Poller) -> None:
+async def test_readable_is_true_while_a_packet_waits(udp: socket.socket, any_poller: Poller) -> None:
     for payload in (b"x", b""):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(payload, udp.getsockname())
-        assert it.readable()
+        assert any_poller.readable()
         assert udp.recv(10) == payload
     with contextlib.closing(TimerPoller(udp)) as timer:
         timer.set(trio.current_time() - 1.0)  # a passed deadline is nothing to read
@@ -99,5 +103,5 @@ async def test_readable_is_true_while_a_packet_waits(udp: socket.socket, it: Pol
 
 
 async def test_linux_uses_the_timer(udp: socket.socket) -> None:
-    with contextlib.closing(poller(udp)) as it:
-        assert isinstance(it, TimerPoller)
+    with contextlib.closing(poller(udp)) as chosen:
+        assert isinstance(chosen, TimerPoller)

@@ -1,4 +1,8 @@
-"""Tests that seeds which are not members are joined again."""
+"""Tests that a member connects again to each *seed*, an address given to `join`, that is not a member now.
+
+The first tests run a `Reconnector` in virtual time, against the fake `Cluster`.  `choose(missing, members,
+rng)` picks the seeds that one member dials in one round.  The last tests use real members on loopback.
+"""
 
 import random
 import socket
@@ -10,13 +14,15 @@ from trio.testing import MockClock
 from memberlist import JoinError, open_member
 from memberlist.driver.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_DELAY, Reconnector, choose
 from memberlist.wire.messages import Address
-from tests.memberlist.local_members import at, config, names
+from tests.memberlist.local_members import address_of, config, member_names
 from tests.tools.places import free_port
 from tests.tools.waiting import PATIENCE, until
 
 
 class Cluster:
-    """A simulated cluster, and a `Reconnector` that joins its members."""
+    """Fakes the seeds: those in `alive` can be joined, those in `refusing` have another key, the rest are
+    down.
+    """
 
     def __init__(self) -> None:
         self.members: set[Address] = {("10.0.0.1", 7946)}
@@ -107,7 +113,7 @@ async def test_a_seed_that_starts_late_is_joined() -> None:
         with pytest.raises(JoinError):
             await a.join([f"127.0.0.1:{port}"])
         async with open_member(config("late", port=port)):
-            await until(lambda: names(a) == ["a", "late"])
+            await until(lambda: member_names(a) == ["a", "late"])
 
 
 async def test_silent_seeds_do_not_delay_a_live_one() -> None:
@@ -118,12 +124,12 @@ async def test_silent_seeds_do_not_delay_a_live_one() -> None:
             open_member(config("b")) as b,
             trio.open_nursery() as nursery,
         ):
-            nursery.start_soon(a.join, [*mute, at(b)])
-            await until(lambda: names(a) == ["a", "b"])
+            nursery.start_soon(a.join, [*mute, address_of(b)])
+            await until(lambda: member_names(a) == ["a", "b"])
             nursery.cancel_scope.cancel()
 
 
-async def test_our_own_answer_is_no_join() -> None:
+async def test_joining_our_own_other_address_counts_as_no_member() -> None:
     settings = config("a", "0.0.0.0", advertise=("127.0.0.1", 0))
     async with open_member(settings) as a:
         assert await a.join([f"127.0.0.2:{a.address[1]}"]) == 0

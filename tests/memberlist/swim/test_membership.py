@@ -1,4 +1,11 @@
-"""Tests the rules by which a member becomes alive, suspect, dead or left."""
+"""Tests the rules by which a member becomes alive, suspect, dead or left.
+
+`start_table` returns the `MemberTable` of the member "me", and `table_with_x` one that also knows x.  Each
+method of the table takes a message and the time, and returns broadcasts and events.  The number in `Alive`,
+`Suspect` and `Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y
+declares x dead, and `Dead(1, "x", "x")` that x leaves.  A member *refutes* such a message about itself with a
+higher incarnation.
+"""
 
 import dataclasses
 import ipaddress
@@ -27,7 +34,7 @@ from memberlist.wire.messages import Alive, Dead, PushNodeState, State, Suspect
 ME, X = bytes((10, 0, 0, 1)), bytes((10, 0, 0, 2))
 
 
-def make(**settings: Any) -> MemberTable:
+def start_table(**settings: Any) -> MemberTable:
     table = MemberTable(Config.lan(name="me", **settings), port=7946, rng=random.Random(1))
     table.start(ME, None, 0.0)
     return table
@@ -37,13 +44,13 @@ def alive(incarnation: int = 1, name: str = "x", addr: bytes = X, **changes: Any
     return dataclasses.replace(Alive(incarnation, name, addr, 7946), **changes)
 
 
-def events(effects: list[MembershipEffect]) -> list[MemberEvent]:
-    others = Broadcast | Refutation | NotifySuspect | Unrefutable
-    return [one for one in effects if not isinstance(one, others)]
+def events_of(effects: list[MembershipEffect]) -> list[MemberEvent]:
+    not_events = Broadcast | Refutation | NotifySuspect | Unrefutable
+    return [effect for effect in effects if not isinstance(effect, not_events)]
 
 
-def with_x(**settings: Any) -> MemberTable:
-    table = make(**settings)
+def table_with_x(**settings: Any) -> MemberTable:
+    table = start_table(**settings)
     table.alive(alive(), 0.0)
     return table
 
@@ -60,34 +67,34 @@ def test_we_are_the_first_member() -> None:
 
 
 def test_a_new_member_is_broadcast() -> None:
-    table = make()
+    table = start_table()
     effects = table.alive(alive(), 1.0)
     assert effects[0] == Broadcast("x", alive())
-    assert [type(event) for event in events(effects)] == [Joined]
+    assert [type(event) for event in events_of(effects)] == [Joined]
     assert table.members["x"].to == ("10.0.0.2", 7946)
 
 
 def test_alive_again_needs_a_higher_incarnation() -> None:
-    table = with_x()
+    table = table_with_x()
     table.suspect(Suspect(1, "x", "y"), 1.0)
     assert table.alive(alive(1), 2.0) == []
     assert table.members["x"].state is State.SUSPECT
     effects = table.alive(alive(2), 3.0)
-    assert [type(event) for event in events(effects)] == [Refuted]
+    assert [type(event) for event in events_of(effects)] == [Refuted]
     assert table.members["x"].changed_at == 3.0
     assert table.next_deadline() == float("inf")
 
 
 def test_a_higher_incarnation_while_alive_is_no_event() -> None:
-    table = with_x()
+    table = table_with_x()
     effects = table.alive(alive(2), 9.0)
     assert effects == [Broadcast("x", alive(2))]
     assert table.members["x"].changed_at == 0.0
 
 
 def test_changed_metadata_is_an_update() -> None:
-    table = with_x()
-    assert [type(event) for event in events(table.alive(alive(2, meta=b"new"), 1.0))] == [Updated]
+    table = table_with_x()
+    assert [type(event) for event in events_of(table.alive(alive(2, meta=b"new"), 1.0))] == [Updated]
     assert table.members["x"].meta == b"new"
 
 
@@ -107,25 +114,25 @@ def test_changed_metadata_is_an_update() -> None:
     ids=str,
 )
 def test_invalid_alive_messages_are_ignored(change: dict[str, Any]) -> None:
-    table = make()
+    table = start_table()
     assert table.alive(alive(**change), 1.0) == []
     assert set(table.members) == {"me"}
 
 
 def test_a_member_without_versions_is_accepted() -> None:
-    table = make()
+    table = start_table()
     table.alive(alive(vsn=b""), 1.0)
     assert not table.members["x"].speaks(3)
 
 
 def test_port_0_means_our_own_port() -> None:
-    table = make()
+    table = start_table()
     table.alive(alive(port=0), 1.0)
     assert table.members["x"].to == ("10.0.0.2", 7946)
 
 
 def test_another_address_is_a_conflict_while_the_owner_lives() -> None:
-    table = with_x()
+    table = table_with_x()
     effects = table.alive(alive(9, addr=bytes((10, 0, 0, 3))), 1.0)
     (conflict,) = effects
     assert isinstance(conflict, Conflict)
@@ -136,36 +143,36 @@ def test_another_address_is_a_conflict_while_the_owner_lives() -> None:
     )
     assert table.members["x"].incarnation == 1
     assert table.alive(alive(9, addr=bytes((10, 0, 0, 3))), 1.5) == [], "reported once a second"
-    assert table.alive(alive(9, addr=bytes((10, 0, 0, 4))), 1.6) != [], "a third claims it: news"
+    assert table.alive(alive(9, addr=bytes((10, 0, 0, 4))), 1.6) != [], "a third address is reported at once"
     assert table.alive(alive(9, addr=bytes((10, 0, 0, 4))), 2.7) != []
 
 
 def test_our_own_name_elsewhere_is_a_conflict() -> None:
-    table = make()
+    table = start_table()
     (conflict,) = table.alive(alive(3, "me"), 1.0)
     assert isinstance(conflict, Conflict)
     assert conflict.node.name == "me"
     assert table.me.to == ("10.0.0.1", 7946)
 
 
-def test_the_two_forms_of_an_address_are_two_addresses() -> None:
-    table = with_x()
+def test_an_ipv4_mapped_address_counts_as_another_address() -> None:
+    table = table_with_x()
     mapped = bytes(10) + b"\xff\xff" + X
     assert isinstance(table.alive(alive(2, addr=mapped), 1.0)[0], Conflict)
 
 
 def test_a_dead_name_is_reclaimed_only_after_its_time() -> None:
-    table = with_x(dead_node_reclaim_time=10.0)
+    table = table_with_x(dead_node_reclaim_time=10.0)
     table.dead(Dead(1, "x", "y"), 1.0)
     other = bytes((10, 0, 0, 3))
     assert isinstance(table.alive(alive(1, addr=other), 5.0)[0], Conflict)
     effects = table.alive(alive(1, addr=other), 12.0)
-    assert [type(event) for event in events(effects)] == [Joined]
+    assert [type(event) for event in events_of(effects)] == [Joined]
     assert table.members["x"].to == ("10.0.0.3", 7946)
 
 
 def test_an_unreachable_member_may_return_from_another_address() -> None:
-    table = with_x(watch=True)
+    table = table_with_x(watch=True)
     other = bytes((10, 0, 0, 3))
     assert isinstance(table.alive(alive(5, addr=other), 1.0)[0], Conflict), "both are alive"
     table.members["x"].unreachable = True
@@ -176,15 +183,15 @@ def test_an_unreachable_member_may_return_from_another_address() -> None:
     assert isinstance(table.alive(alive(6), 1.3)[0], Conflict), "the old address lives after all"
 
 
-def test_a_dead_member_may_return_from_another_address_at_once_where_watchers_judge() -> None:
-    table = with_x(watch=True)
+def test_with_watchers_a_dead_member_may_return_from_another_address_at_once() -> None:
+    table = table_with_x(watch=True)
     table.dead(Dead(1, "x", "y"), 1.0)
     table.alive(alive(5, addr=bytes((10, 0, 0, 3))), 1.1)
     assert table.members["x"].to == ("10.0.0.3", 7946)
 
 
 def test_an_accusation_that_could_not_be_refuted_is_ignored() -> None:
-    table = with_x()
+    table = table_with_x()
     last = 2**32 - 1
     for name, effects in (("x", []), ("me", [Unrefutable(last)])):
         for accuser in ("y", name):
@@ -196,23 +203,23 @@ def test_an_accusation_that_could_not_be_refuted_is_ignored() -> None:
 
 
 def test_a_member_that_left_may_return_from_another_address_with_a_lower_incarnation() -> None:
-    table = with_x()
+    table = table_with_x()
     table.alive(alive(7), 0.5)
     table.dead(Dead(7, "x", "x"), 1.0)
     effects = table.alive(alive(1, addr=bytes((10, 0, 0, 3))), 2.0)
-    assert [type(event) for event in events(effects)] == [Joined]
+    assert [type(event) for event in events_of(effects)] == [Joined]
     assert table.members["x"].incarnation == 1
 
 
 def test_members_outside_the_allowed_networks_are_ignored() -> None:
-    table = make(cidrs_allowed=(ipaddress.ip_network("10.0.0.0/24"), ipaddress.ip_network("fd00::/8")))
+    table = start_table(cidrs_allowed=(ipaddress.ip_network("10.0.0.0/24"), ipaddress.ip_network("fd00::/8")))
     assert table.alive(alive(addr=bytes((10, 0, 1, 2))), 1.0) == []
     assert table.alive(alive(addr=bytes((10, 0, 0, 2))), 1.0) != []
     assert table.alive(alive(name="v6", addr=ipaddress.ip_address("fd00::1").packed), 1.0) != []
     assert table.alive(alive(name="no", addr=ipaddress.ip_address("2001:db8::1").packed), 1.0) == []
 
 
-def test_a_delegate_may_refuse() -> None:
+def test_the_application_may_refuse_a_new_member() -> None:
     table = MemberTable(
         Config.lan(name="me"),
         port=7946,
@@ -228,14 +235,14 @@ def test_a_delegate_may_refuse() -> None:
 
 
 def test_other_metadata_about_us_is_refuted_and_ours_is_kept() -> None:
-    table = make()
+    table = start_table()
     (refutation,) = table.alive(alive(1, "me", ME, meta=b"wrong"), 1.0)
     assert refutation == Refutation(Alive(2, "me", ME, 7946, None))
-    assert table.alive(alive(2, "me", ME), 1.0) == [], "our own words coming back"
+    assert table.alive(alive(2, "me", ME), 1.0) == [], "our own message, gossiped back"
 
 
 def test_suspect_and_dead_messages_about_us_are_refuted() -> None:
-    table = make()
+    table = start_table()
     assert table.suspect(Suspect(1, "me", "y"), 1.0) == [Refutation(Alive(2, "me", ME, 7946, None))]
     assert table.dead(Dead(9, "me", "y"), 1.0) == [Refutation(Alive(10, "me", ME, 7946, None))]
     assert table.dead(Dead(10, "me", "me"), 1.0) == [Refutation(Alive(11, "me", ME, 7946, None))]
@@ -244,7 +251,7 @@ def test_suspect_and_dead_messages_about_us_are_refuted() -> None:
 
 
 def test_an_incarnation_that_cannot_be_exceeded_is_not_taken_over() -> None:
-    table = make()
+    table = start_table()
     assert table.alive(alive(2**32 - 1, "me", ME, meta=b"wrong"), 1.0) == [Unrefutable(2**32 - 1)]
     assert table.me.incarnation == 1
     # Now others raise it as far as this member can refute it, again and again.
@@ -258,8 +265,8 @@ def test_an_incarnation_that_cannot_be_exceeded_is_not_taken_over() -> None:
     assert table.me.incarnation == 1
 
 
-def test_a_member_that_corrects_its_incarnation_causes_no_conflict() -> None:
-    table = with_x()
+def test_the_messages_of_an_incarnation_reset_cause_no_conflict() -> None:
+    table = table_with_x()
     table.alive(alive(7), 0.5)
     reset = IncarnationReset()
     reset.start(2**32 - 1, alive(7), 1.0)
@@ -272,7 +279,7 @@ def test_a_member_that_corrects_its_incarnation_causes_no_conflict() -> None:
 
 
 def test_a_forged_incarnation_changes_no_other_member() -> None:
-    table = with_x()
+    table = table_with_x()
     highest = MAX_ACCUSED_INCARNATION + MAX_STEP
     for incarnation in (2**32 - 1, 2**32 - 2, highest + 1):
         assert table.alive(alive(incarnation, meta=b"forged"), 1.0) == []
@@ -285,51 +292,51 @@ def test_a_forged_incarnation_changes_no_other_member() -> None:
 
 
 def test_after_leaving_messages_about_us_are_ignored() -> None:
-    table = with_x()
+    table = table_with_x()
     effects = table.leave(1.0)
     assert effects[0] == Broadcast("me", Dead(1, "me", "me"))
-    assert [type(event) for event in events(effects)] == [Left]
-    for rumour in (Dead(5, "me", "y"), Dead(5, "me", "me")):
-        assert table.dead(rumour, 2.0) == []
+    assert [type(event) for event in events_of(effects)] == [Left]
+    for message in (Dead(5, "me", "y"), Dead(5, "me", "me")):
+        assert table.dead(message, 2.0) == []
     assert table.suspect(Suspect(5, "me", "y"), 2.0) == []
     assert table.alive(alive(9, "me", ME), 2.0) == []
     assert table.leave(3.0) == []
 
 
 def test_an_update_raises_the_incarnation() -> None:
-    table = make()
+    table = start_table()
     effects = table.update(b"new")
     assert effects[0] == Broadcast("me", Alive(2, "me", ME, 7946, b"new"))
-    assert [type(event) for event in events(effects)] == [Updated]
+    assert [type(event) for event in events_of(effects)] == [Updated]
 
 
 # ----------------------------------------------------------------------------------- suspect, dead
 
 
 def test_a_suspect_is_dead_when_its_timeout_ends() -> None:
-    table = with_x()
+    table = table_with_x()
     effects = table.suspect(Suspect(1, "x", "y"), 10.0)
     assert effects[0] == Broadcast("x", Suspect(1, "x", "y"))
-    assert [type(event) for event in events(effects)] == [Suspected]
+    assert [type(event) for event in events_of(effects)] == [Suspected]
     warning = [NotifySuspect(table.members["x"], Suspect(1, "x", "me"))]
     for at in (13.5, 13.75):
-        assert table.next_deadline() == at, "it is warned, twice, a probe's timeout before"
+        assert table.next_deadline() == at, "the suspect gets two notices in the last 0.5 s"
         assert table.tick(at - 0.01) == []
         assert table.tick(at) == warning
     assert table.next_deadline() == 14.0, "no third member can confirm"
     assert table.tick(13.9) == []
     effects = table.tick(14.0)
     assert effects[0] == Broadcast("x", Dead(1, "x", "me"))
-    assert [type(event) for event in events(effects)] == [Died]
+    assert [type(event) for event in events_of(effects)] == [Died]
 
 
 def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
-    table = with_x()
+    table = table_with_x()
     for number in range(10):
         table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
     table.suspect(Suspect(1, "x", "me"), 0.0)
-    for echo in ("n1", "n2"):
-        table.suspect(Suspect(1, "x", echo), 10.0)
+    for confirmer in ("n1", "n2"):
+        table.suspect(Suspect(1, "x", confirmer), 10.0)
     assert table.next_deadline() < 10.0, "long overdue"
     warning = [NotifySuspect(table.members["x"], Suspect(1, "x", "me"))]
     assert table.tick(10.0) == warning
@@ -337,19 +344,19 @@ def test_a_suspect_is_notified_before_a_late_confirmation_kills_it() -> None:
     assert table.next_deadline() == 11.25
     assert table.tick(11.25) == warning
     assert table.tick(11.49) == []
-    assert [type(event) for event in events(table.tick(11.5))] == [Died]
+    assert [type(event) for event in events_of(table.tick(11.5))] == [Died]
 
 
 def test_a_suspect_that_refutes_after_the_notice_stays_alive() -> None:
-    table = with_x()
+    table = table_with_x()
     table.suspect(Suspect(1, "x", "y"), 10.0)
     assert table.tick(13.5) != []
-    assert [type(event) for event in events(table.alive(alive(2), 13.6))] == [Refuted]
+    assert [type(event) for event in events_of(table.alive(alive(2), 13.6))] == [Refuted]
     assert table.next_deadline() == float("inf")
 
 
 def test_suspicions_of_unknown_dead_and_newer_members_are_ignored() -> None:
-    table = with_x()
+    table = table_with_x()
     table.alive(alive(5), 0.0)
     assert table.suspect(Suspect(1, "nobody", "y"), 1.0) == []
     assert table.suspect(Suspect(4, "x", "y"), 1.0) == []
@@ -358,7 +365,7 @@ def test_suspicions_of_unknown_dead_and_newer_members_are_ignored() -> None:
 
 
 def test_a_new_confirmation_is_broadcast() -> None:
-    table = with_x()
+    table = table_with_x()
     for number in range(10):
         table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
     table.suspect(Suspect(1, "x", "a"), 0.0)
@@ -369,54 +376,54 @@ def test_a_new_confirmation_is_broadcast() -> None:
 
 
 def test_a_suspicion_can_be_delayed() -> None:
-    table = with_x()
+    table = table_with_x()
     table.suspect(Suspect(1, "x", "y"), 10.0)
     table.delay_suspicions(3.0)
     assert table.next_deadline() == 16.5
 
 
 def test_a_second_dead_message_is_ignored() -> None:
-    table = with_x()
+    table = table_with_x()
     assert table.dead(Dead(1, "nobody", "y"), 1.0) == []
-    assert [type(e) for e in events(table.dead(Dead(1, "x", "y"), 1.0))] == [Died]
+    assert [type(e) for e in events_of(table.dead(Dead(1, "x", "y"), 1.0))] == [Died]
     assert table.dead(Dead(1, "x", "y"), 2.0) == []
     assert table.dead(Dead(2, "x", "x"), 2.0) == []
     assert table.members["x"].state is State.DEAD
     assert table.alive(alive(1), 3.0) == [], "the same incarnation stays dead"
-    assert [type(e) for e in events(table.alive(alive(2), 3.0))] == [Joined]
+    assert [type(e) for e in events_of(table.alive(alive(2), 3.0))] == [Joined]
 
 
 def test_an_outdated_dead_message_is_ignored() -> None:
-    table = with_x()
+    table = table_with_x()
     table.alive(alive(10), 0.0)
     assert table.dead(Dead(1, "x", "y"), 1.0) == []
     assert table.members["x"].state is State.ALIVE
 
 
 def test_a_leave_is_not_a_death() -> None:
-    table = with_x()
-    assert [type(e) for e in events(table.dead(Dead(1, "x", "x"), 1.0))] == [Left]
+    table = table_with_x()
+    assert [type(e) for e in events_of(table.dead(Dead(1, "x", "x"), 1.0))] == [Left]
 
 
-# --------------------------------------------------------------------------------- merge, walk, reap
+# --------------------------------------------------------------------------------- merge, probe, remove
 
 
-def entry(name: str, state: int, incarnation: int = 1, last: int = 9) -> PushNodeState:
-    return PushNodeState(name, bytes((10, 0, 0, last)), 7946, None, incarnation, state)
+def list_entry(name: str, state: int, incarnation: int = 1, last_byte: int = 9) -> PushNodeState:
+    return PushNodeState(name, bytes((10, 0, 0, last_byte)), 7946, None, incarnation, state)
 
 
 def test_dead_members_in_a_push_pull_become_suspects() -> None:
-    table = make()
+    table = start_table()
     for number in range(1, 5):
         table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 0, number))), 0.0)
     table.suspect(Suspect(1, "n1", "y"), 0.0)
     effects = [
-        *table.merge(entry("n1", State.ALIVE, 2, 1), 1.0),
-        *table.merge(entry("n2", State.SUSPECT, 1, 2), 1.0),
-        *table.merge(entry("n3", State.DEAD, 1, 3), 1.0),
-        *table.merge(entry("n4", State.LEFT, 1, 4), 1.0),
-        *table.merge(entry("n5", State.ALIVE, 2, 5), 1.0),
-        *table.merge(entry("n6", 17, 2, 6), 1.0),
+        *table.merge(list_entry("n1", State.ALIVE, 2, 1), 1.0),
+        *table.merge(list_entry("n2", State.SUSPECT, 1, 2), 1.0),
+        *table.merge(list_entry("n3", State.DEAD, 1, 3), 1.0),
+        *table.merge(list_entry("n4", State.LEFT, 1, 4), 1.0),
+        *table.merge(list_entry("n5", State.ALIVE, 2, 5), 1.0),
+        *table.merge(list_entry("n6", 17, 2, 6), 1.0),
     ]
     states = {name: member.state for name, member in table.members.items() if name != "me"}
     assert states == {
@@ -426,7 +433,7 @@ def test_dead_members_in_a_push_pull_become_suspects() -> None:
         "n4": State.LEFT,
         "n5": State.ALIVE,
     }
-    assert [(type(e), e.node.name) for e in events(effects)] == [
+    assert [(type(e), e.node.name) for e in events_of(effects)] == [
         (Refuted, "n1"),
         (Suspected, "n2"),
         (Suspected, "n3"),
@@ -436,27 +443,27 @@ def test_dead_members_in_a_push_pull_become_suspects() -> None:
 
 
 def test_each_round_probes_every_member_once() -> None:
-    table = make()
+    table = start_table()
     for number in range(5):
         table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
     table.dead(Dead(1, "n4", "y"), 0.0)
     while table.next_to_probe(0.0) is not None and table._next_probe < len(table._probe_order):
         pass  # finish the first round, whose order is partly random
-    seen = [member.name for member in (table.next_to_probe(1.0) for _ in range(4)) if member is not None]
-    assert sorted(seen) == ["n0", "n1", "n2", "n3"]
+    probed = [member.name for member in (table.next_to_probe(1.0) for _ in range(4)) if member is not None]
+    assert sorted(probed) == ["n0", "n1", "n2", "n3"]
 
 
 def test_with_one_other_member_no_probe_is_lost() -> None:
-    table = with_x()
+    table = table_with_x()
     assert all(table.next_to_probe(float(second)) is table.members["x"] for second in range(20))
 
 
 def test_a_single_member_probes_no_other() -> None:
-    assert make().next_to_probe(0.0) is None
+    assert start_table().next_to_probe(0.0) is None
 
 
 def test_members_are_removed_some_time_after_their_death() -> None:
-    table = with_x()
+    table = table_with_x()
     table.alive(alive(name="y", addr=bytes((10, 0, 0, 3))), 0.0)
     table.dead(Dead(1, "x", "z"), 0.0)
     table.dead(Dead(1, "y", "y"), 25.0)
@@ -469,7 +476,7 @@ def test_members_are_removed_some_time_after_their_death() -> None:
 
 
 def test_a_sample_has_different_other_members() -> None:
-    table = make()
+    table = start_table()
     for number in range(8):
         table.alive(alive(name=f"n{number}", addr=bytes((10, 0, 1, number))), 0.0)
     chosen = [member.name for member in table.sample(3, lambda member: member.name != "n0")]
@@ -480,7 +487,7 @@ def test_a_sample_has_different_other_members() -> None:
 
 names = st.sampled_from(["me", "x", "y", "z"])
 numbers = st.integers(0, 5)
-rumours = st.one_of(
+MESSAGES = st.one_of(
     st.builds(
         alive, numbers, names, st.sampled_from([ME, X, bytes(16)]), meta=st.sampled_from([None, b"", b"m"])
     ),
@@ -489,20 +496,20 @@ rumours = st.one_of(
 )
 
 
-@given(st.lists(st.tuples(rumours, st.floats(0, 5)), max_size=40))
-def test_any_messages_keep_incarnations_growing_and_us_alive(effects: list[tuple[Any, float]]) -> None:
+@given(st.lists(st.tuples(MESSAGES, st.floats(0, 5)), max_size=40))
+def test_any_messages_keep_incarnations_growing_and_us_alive(steps: list[tuple[Any, float]]) -> None:
     """Also check that each suspect has a timeout."""
-    table, now = make(), 0.0
-    for rumour, wait in effects:
+    table, now = start_table(), 0.0
+    for message, wait in steps:
         now += wait
         before = {name: (m.incarnation, m.state) for name, m in table.members.items()}
-        match rumour:
+        match message:
             case Alive():
-                table.alive(rumour, now)
+                table.alive(message, now)
             case Suspect():
-                table.suspect(rumour, now)
+                table.suspect(message, now)
             case Dead():
-                table.dead(rumour, now)
+                table.dead(message, now)
         table.tick(now)
         assert table.me.state is State.ALIVE
         has_suspects = any(member.state is State.SUSPECT for member in table.members.values())

@@ -1,4 +1,12 @@
-"""Tests to which members broadcasts are sent, and in which packets."""
+"""Tests to which members broadcasts are sent, and in which packets.
+
+`start_core` returns the protocol of the member "me" at 10.0.0.1, without I/O.  `add_members` lets it know
+others, at 10.0.0.2 and so on.  Packets come from `SENDER`, 10.9.9.9.  `run_timers(core, start, end)` lets
+virtual time pass, and returns the effects.  `find_sent(Type, effects)` lists the receiver and the content of
+each sent message of a type.  `sent_messages` does so for all types.  The number in `Alive`, `Suspect` and
+`Dead` is the member's incarnation, the version of its state; `Dead(1, "x", "y")` means that y declares x
+dead, and `Dead(1, "x", "x")` that x leaves.  A `Delegate` has the application's hooks.
+"""
 
 from itertools import pairwise
 from typing import Any
@@ -12,34 +20,34 @@ from memberlist.swim.urgent_broadcast import UrgentBroadcast
 from memberlist.wire import codec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import VSN, Ack, Alive, Dead, PacketMessage, Ping, Suspect, User
-from tests.memberlist.one_core import SENDER, make, meet, only, parts, run
+from tests.memberlist.one_core import SENDER, add_members, find_sent, run_timers, sent_messages, start_core
 
 
 def test_a_broadcast_goes_to_three_members_in_each_round_until_it_was_sent_often_enough() -> None:
-    core = meet(make(probe_interval=0), "a", "b", "c", "d", "e")
+    core = add_members(start_core(probe_interval=0), "a", "b", "c", "d", "e")
     core.handle_packet([Alive(2, "a", bytes((10, 0, 0, 2)), 7946)], SENDER, 1.0)
-    effects = run(core, 1.0, 10.0)
-    assert len(only(Alive, effects)) == 4, "4 * ceil(log10(7)) transmissions"
+    effects = run_timers(core, 1.0, 10.0)
+    assert len(find_sent(Alive, effects)) == 4, "4 * ceil(log10(7)) transmissions"
     assert core.next_deadline() > 10.0, "and nothing to wake up for"
 
 
 def test_gossip_goes_to_recently_dead_members_but_not_to_those_that_left() -> None:
-    def changes(now: float, news: PacketMessage) -> set[str]:
-        core = meet(make(probe_interval=0, retransmit_mult=20), "dead")
+    def gossip_receivers(now: float, news: PacketMessage) -> set[str]:
+        core = add_members(start_core(probe_interval=0, retransmit_mult=20), "dead")
         core.handle_packet([Alive(1, "gone", bytes((10, 0, 0, 8)), 7946)], SENDER, 0.0)
         core.handle_packet([Dead(1, "dead", "y"), Dead(1, "gone", "gone")], SENDER, 0.0)
         core.broadcasts.prune(0)
         core.handle_packet([news], SENDER, now)
-        return {to for to, _ in parts(run(core, now, now + 0.5))} - {"10.0.0.7"}
+        return {to for to, _ in sent_messages(run_timers(core, now, now + 0.5))} - {"10.0.0.7"}
 
     news = Alive(1, "new", bytes((10, 0, 0, 7)), 7946)
-    assert changes(20.0, news) == {"10.0.0.2"}
-    assert changes(40.0, news) == set()
+    assert gossip_receivers(20.0, news) == {"10.0.0.2"}
+    assert gossip_receivers(40.0, news) == set()
 
 
 def test_a_checksum_is_sent_to_members_that_support_it() -> None:
     for vsn, crc in ((VSN, True), (bytes((1, 4, 2, 0, 0, 0)), False)):
-        core = meet(make(probe_interval=0), "x", vsn=vsn)
+        core = add_members(start_core(probe_interval=0), "x", vsn=vsn)
         (effect,) = core.send_user(["x"], b"hello")
         assert effect == SendPacket(("10.0.0.2", 7946), (codec.encode(User(b"hello")),), crc)
 
@@ -49,33 +57,33 @@ def test_delegate_broadcasts_fill_the_rest_of_a_packet() -> None:
         def broadcasts(self, overhead: int, limit: int) -> list[bytes]:
             return [b"u" * (limit - overhead)]
 
-    core = meet(make(Chatty(), probe_interval=0), "x")
-    effects = run(core, 1.0, 1.4)
-    users = [message.payload for _, message in only(User, effects)]
+    core = add_members(start_core(Chatty(), probe_interval=0), "x")
+    effects = run_timers(core, 1.0, 1.4)
+    users = [message.payload for _, message in find_sent(User, effects)]
     assert users
-    assert all(len(one) == 1400 - 2 - 3 for one in users)
+    assert all(len(payload) == 1400 - 2 - 3 for payload in users), "a packet, minus two headers"
 
 
 def test_the_room_shrinks_with_label_and_encryption() -> None:
-    core = make(label="blue", keyring=Keyring([bytes(16)]))
-    assert core._piggyback.overhead() == 2 + 4 + 29
-    core = make(keyring=Keyring([bytes(16)]), protocol_version=1)
-    assert core._piggyback.overhead() == 45
-    assert make(keyring=Keyring([bytes(16)]), verify_outgoing=False)._piggyback.overhead() == 0
+    core = start_core(label="blue", keyring=Keyring([bytes(16)]))
+    assert core._piggyback.overhead() == 2 + len("blue") + 29, "the label with its header, and AES-GCM"
+    core = start_core(keyring=Keyring([bytes(16)]), protocol_version=1)
+    assert core._piggyback.overhead() == 45, "the older encryption also pads"
+    assert start_core(keyring=Keyring([bytes(16)]), verify_outgoing=False)._piggyback.overhead() == 0
 
 
 def test_user_messages_reach_delegate_and_observers() -> None:
-    got: list[bytes] = []
+    received: list[bytes] = []
 
     class Inbox(Delegate):
         def notify_message(self, payload: bytes) -> None:
-            got.append(payload)
+            received.append(payload)
 
-    core = make(Inbox())
+    core = start_core(Inbox())
     effects = core.handle_packet([User(b"one"), User(b"two")], SENDER, 1.0)
     assert effects == [Notify(UserMessage(b"one")), Notify(UserMessage(b"two"))], "in their order"
     assert core.serve(User(b"three"), 1.0) == (None, [Notify(UserMessage(b"three"))])
-    assert got == [b"one", b"two", b"three"]
+    assert received == [b"one", b"two", b"three"]
 
 
 def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptureFixture) -> None:
@@ -83,8 +91,8 @@ def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptur
         def __getattribute__(self, name: str) -> Any:
             raise RuntimeError("the application's mistake")
 
-    core = meet(make(Broken()), "x")
-    assert only(Ack, core.handle_packet([Ping(1, "me")], SENDER, 1.0)) == [("10.9.9.9", Ack(1))]
+    core = add_members(start_core(Broken()), "x")
+    assert find_sent(Ack, core.handle_packet([Ping(1, "me")], SENDER, 1.0)) == [("10.9.9.9", Ack(1))]
     assert core.local_state(join=True).user_state == b""
     assert set(core.table.members) == {"me", "x"}
     assert "delegate_failed" in caplog.messages
@@ -92,47 +100,51 @@ def test_errors_of_a_delegate_do_not_reach_the_protocol(caplog: pytest.LogCaptur
 
 def test_an_outdated_suspicion_is_answered_with_the_refutation() -> None:
     """The sender has missed the refutation, and gets it again."""
-    core = meet(make(), "x")
+    core = add_members(start_core(), "x")
     core.handle_packet([Suspect(1, "me", "x")], SENDER, 1.0)
     effects = core.handle_packet([Suspect(1, "me", "x")], SENDER, 2.0)
-    assert only(Alive, effects) == [("10.0.0.2", Alive(2, "me", bytes((10, 0, 0, 1)), 7946))]
+    assert find_sent(Alive, effects) == [("10.0.0.2", Alive(2, "me", bytes((10, 0, 0, 1)), 7946))]
     assert core.handle_packet([Suspect(1, "me", "stranger")], SENDER, 2.0) == []
     assert core.table.me.incarnation == 2
 
 
 def test_an_urgent_broadcast_is_repeated_and_never_postponed() -> None:
-    flood = UrgentBroadcast()
+    urgent = UrgentBroadcast()
     for _ in range(5):
-        flood.start(b"first", 10.0)
+        urgent.start(b"first", 10.0)
     sent = []
     now = 10.0
     for _ in range(100):
-        if (message := flood.tick(now)) is not None:
+        if (message := urgent.tick(now)) is not None:
             sent.append((round(now - 10, 2), message))
         now += 0.01
-        flood.start(b"again", now)
+        urgent.start(b"again", now)
     assert sent[0] == (0.0, b"first")
-    begun = [at for at, _ in sent]
-    assert begun[1] <= 0.21
+    times = [at for at, _ in sent]
+    assert times[1] <= 0.21
     assert len(sent) <= 1 + 5
-    assert all(later - earlier >= 0.19 for earlier, later in pairwise(begun))
+    assert all(later - earlier >= 0.19 for earlier, later in pairwise(times))
 
 
-class Silent(Delegate):
+class WithoutBroadcasts(Delegate):
     def node_meta(self, limit: int) -> bytes:
         return b"meta"
 
 
-class Payloads(Delegate):
+class WithBroadcasts(Delegate):
     def broadcasts(self, overhead: int, limit: int) -> list[bytes]:
         return [b"x"]
 
 
 def test_gossip_stops_unless_the_delegate_may_have_messages() -> None:
     settings: dict[str, Any] = {"probe_interval": 0, "push_pull_interval": 0}
-    late = Silent()
-    late.broadcasts = lambda overhead, limit: [b"x"]  # type: ignore[method-assign]
-    for delegate, rests in ((None, True), (Silent(), True), (Payloads(), False), (late, False)):
-        core = meet(make(delegate, **settings), "x")
-        assert (core.next_deadline() > 1e9) == rests
-        assert bool(only(User, run(core, 0.0, 1.0))) != rests
+    for delegate in (None, WithoutBroadcasts()):
+        core = add_members(start_core(delegate, **settings), "x")
+        assert core.next_deadline() > 1e9
+        assert not find_sent(User, run_timers(core, 0.0, 1.0))
+    patched = WithoutBroadcasts()
+    patched.broadcasts = lambda overhead, limit: [b"x"]  # type: ignore[method-assign]
+    for delegate in (WithBroadcasts(), patched):
+        core = add_members(start_core(delegate, **settings), "x")
+        assert core.next_deadline() <= 1e9
+        assert find_sent(User, run_timers(core, 0.0, 1.0))

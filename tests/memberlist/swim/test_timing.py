@@ -1,4 +1,9 @@
-"""Tests the formulas for timeouts with tables that hashicorp/memberlist's code has computed."""
+"""Tests the timeouts of SWIM and Lifeguard.  `TABLES` has values that hashicorp/memberlist's code has
+computed.
+
+A `Suspicion` ends at `due_at`.  Each other member that confirms it moves this time from `longest` towards
+`shortest`, which `wanted` confirmations reach.
+"""
 
 import json
 from pathlib import Path
@@ -17,23 +22,23 @@ TABLES: dict[str, list[dict[str, Any]]] = json.loads(
 )["formulas"]
 
 
-def test_push_pull_interval() -> None:
+def test_the_push_pull_interval_is_that_of_go() -> None:
     for row in TABLES["pushPullScale"]:
         assert timing.push_pull_interval(row["interval_s"], row["n"]) == row["scaled_s"], row
 
 
-def test_remaining_suspicion() -> None:
+def test_the_remaining_time_of_a_suspicion_is_that_of_go() -> None:
     for row in TABLES["remainingSuspicionTime"]:
         left = timing.remaining_suspicion(row["n"], row["k"], row["elapsed_s"], row["min_s"], row["max_s"])
         assert left * 1000 == pytest.approx(row["remaining_ms"], abs=0.5), row
 
 
-def test_retransmit_limit() -> None:
+def test_the_retransmit_limit_is_that_of_go() -> None:
     for row in TABLES["retransmitLimit"]:
         assert timing.retransmit_limit(row["n"], mult=row["mult"]) == row["limit"], row
 
 
-def test_suspicion_timeout() -> None:
+def test_the_suspicion_timeout_is_that_of_go() -> None:
     for row in TABLES["suspicionTimeout"]:
         timeout = timing.suspicion_timeout(
             row["n"], mult=row["mult"], probe_interval=row["interval_ms"] / 1000
@@ -45,7 +50,10 @@ def test_suspicion_timeout() -> None:
     ("members", "mult", "wanted"),
     [(1, 4, 0), (2, 4, 0), (3, 4, 0), (4, 4, 1), (5, 4, 2), (100, 4, 2), (100, 6, 4), (5, 3, 1), (9, 1, 0)],
 )
-def test_one_missing_confirmation_does_not_delay_the_timeout(members: int, mult: int, wanted: int) -> None:
+def test_the_wanted_confirmations_spare_one_member_of_a_small_cluster(
+    members: int, mult: int, wanted: int
+) -> None:
+    """Of four members, one is the suspect and one the accuser.  Only one of the other two must confirm."""
     assert timing.confirmations_wanted(members, mult=mult) == wanted
 
 

@@ -1,4 +1,11 @@
-"""Tests in simulated time that all times of the watchers follow from the failover time."""
+"""Tests that the setting `failover_time` determines all timeouts of the fast failure detector.
+
+`Timing.derive(failover_time, watch_interval, round_trip)` computes them.  The other tests simulate members
+n0, n1, ... that also ping each other's hosts.  `crash` turns a host off, `kill` ends only the member's
+process, `freeze` stops the process for some seconds, and `pause` the whole host.  `first_reports(simulation,
+Event)` has the time of the first such event for each pair (reporter, subject).  `wait_until_unreachable`
+returns the seconds after which each member reports that.
+"""
 
 from typing import Any
 
@@ -7,11 +14,15 @@ import pytest
 from memberlist import Config, ConfigError, Delegate, Node, Suspected, Unreachable
 from memberlist.failover_time import Timing
 from memberlist.testing import Simulation
-from tests.memberlist.simulated_cluster import cluster as start_cluster
-from tests.memberlist.simulated_cluster import seeds, seen, wait_until_unreachable
+from tests.memberlist.simulated_cluster import (
+    first_reports,
+    for_each_seed,
+    start_cluster,
+    wait_until_unreachable,
+)
 
 
-def cluster(seed: int, size: int, **settings: Any) -> Simulation:
+def start_with_host_pings(seed: int, size: int, **settings: Any) -> Simulation:
     return start_cluster(seed, size, ping_hosts=True, **settings)
 
 
@@ -24,10 +35,10 @@ class TimesByName(Delegate):
 
 
 def test_the_default_is_100_ms() -> None:
-    usual, named = Timing.derive(None, 0.08), Timing.derive(0.1, 0.08)
-    assert usual.host == named.host
-    assert usual.silent_host.timeout == pytest.approx(named.silent_host.timeout)
-    assert usual.silent_process == named.silent_process
+    default, explicit = Timing.derive(None, 0.08), Timing.derive(0.1, 0.08)
+    assert default.host == explicit.host
+    assert default.silent_host.timeout == pytest.approx(explicit.silent_host.timeout)
+    assert default.silent_process == explicit.silent_process
 
 
 def test_a_short_time_is_at_least_ten_round_trips_but_never_longer_than_the_default() -> None:
@@ -41,23 +52,23 @@ def test_a_host_has_time_to_reply_with_the_shortest_failover_time(round_trip: fl
 
 
 @pytest.mark.parametrize("settings", [{"failover_time": 0.009}, {"failover_time": 11}, {"watch": False}])
-def test_a_time_without_effect_is_refused(settings: dict[str, Any]) -> None:
+def test_a_time_out_of_range_or_without_watchers_is_refused(settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigError, match="failover_time"):
         Config(**{"watch": True, "failover_time": 1.0, **settings})
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 10])
 @pytest.mark.parametrize("failover_time", [0.01, 0.02, 0.5, 10.0])
 def test_all_members_know_of_a_failure_after_the_failover_time(
     seed: int, size: int, failover_time: float
 ) -> None:
-    simulation = cluster(seed, size, failover_time=failover_time)
+    simulation = start_with_host_pings(seed, size, failover_time=failover_time)
     simulation.log.clear()
     began = simulation.now
     simulation.crash("n1")
     simulation.run(failover_time + 0.015)  # all members get the votes 10 ms after those that must act
-    unreachable = seen(simulation, Unreachable)
+    unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
     # The first ping without an answer may be on its way already.
     timeout = Timing.derive(
@@ -66,37 +77,37 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
     assert min(unreachable.values()) - began > timeout - max(simulation.network.latency)
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 10])
 @pytest.mark.parametrize(("failover_time", "pause"), [(2.0, 1.5), (10.0, 8.0)])
 def test_a_long_time_bridges_a_pause(seed: int, size: int, failover_time: float, pause: float) -> None:
     """SWIM alone would declare the member dead after five seconds."""
-    simulation = cluster(seed, size, failover_time=failover_time)
+    simulation = start_with_host_pings(seed, size, failover_time=failover_time)
     simulation.log.clear()
     simulation.pause("n1", pause)
     simulation.run(pause + 2 * failover_time)
-    assert not seen(simulation, Unreachable)
-    assert not seen(simulation, Suspected)
+    assert not first_reports(simulation, Unreachable)
+    assert not first_reports(simulation, Suspected)
 
 
-@seeds
+@for_each_seed
 def test_a_long_time_does_not_delay_the_end_of_a_process(seed: int) -> None:
-    simulation = cluster(seed, 3, failover_time=10.0)
+    simulation = start_with_host_pings(seed, 3, failover_time=10.0)
     simulation.kill("n1")
     assert max(wait_until_unreachable(simulation, "n1")) < 0.05
 
 
-@seeds
+@for_each_seed
 def test_a_short_time_gives_a_busy_process_as_long_as_the_default(seed: int) -> None:
-    simulation = cluster(seed, 3, failover_time=0.02)
+    simulation = start_with_host_pings(seed, 3, failover_time=0.02)
     simulation.log.clear()
     for _ in range(20):
         simulation.freeze("n1", 0.14)
         simulation.run(0.4)
-    assert not seen(simulation, Unreachable)
+    assert not first_reports(simulation, Unreachable)
 
 
-@seeds
+@for_each_seed
 def test_slow_replies_during_the_start_do_not_delay_the_first_failover(seed: int) -> None:
     simulation = Simulation(seed=seed, size=3, watch=True, ping_hosts=True, failover_time=0.01)
 
@@ -123,15 +134,15 @@ def test_a_slow_network_is_not_measured_again_and_again() -> None:
     assert count_packets(latency=0.002) < 1.2 * count_packets(latency=0.0002)
 
 
-@seeds
+@for_each_seed
 def test_the_application_can_change_the_time_of_one_member(seed: int) -> None:
     times: dict[str, float] = {}
-    simulation = cluster(seed, 4, delegate=lambda _: TimesByName(times))
+    simulation = start_with_host_pings(seed, 4, delegate=lambda _: TimesByName(times))
     times |= {"n1": 0.02, "n2": 2.0}
     simulation.run(2.0)
     simulation.log.clear()
     simulation.pause("n2", 1.0)
     simulation.run(5.0)
-    assert not seen(simulation, Unreachable)
+    assert not first_reports(simulation, Unreachable)
     simulation.crash("n1")
     assert max(wait_until_unreachable(simulation, "n1")) < 0.035

@@ -1,4 +1,12 @@
-"""Tests in simulated time what members conclude if they also ping each other's hosts."""
+"""Tests the fast failure detector in simulated clusters whose members also ping each other's hosts (ICMP).
+
+Three *watchers* ping each member, and hold an idle TCP connection to it.  All members report `Unreachable`
+once two of them *vote* against it.  A silent host or a closed connection makes them vote sooner.
+
+`crash` turns a host off, `kill` ends only the member's process, `freeze` stops the process for some seconds,
+and `pause` the whole host.  `first_reports(simulation, Event)` has the time of the first such event for each
+pair (reporter, subject).  `wait_until_unreachable` returns the seconds after which each member reports that.
+"""
 
 from collections.abc import Collection, Iterable
 from typing import Any
@@ -13,26 +21,30 @@ from memberlist.watchers.detector import COALESCING
 from memberlist.watchers.watched import PAUSE_MARGIN
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
-from tests.memberlist.churn import agree
-from tests.memberlist.simulated_cluster import cluster as start_cluster
-from tests.memberlist.simulated_cluster import seeds, seen, wait_until_unreachable
+from tests.memberlist.churn import all_agree
+from tests.memberlist.simulated_cluster import (
+    first_reports,
+    for_each_seed,
+    start_cluster,
+    wait_until_unreachable,
+)
 
 
-def cluster(seed: int, size: int, **settings: Any) -> Simulation:
+def start_with_host_pings(seed: int, size: int, **settings: Any) -> Simulation:
     return start_cluster(seed, size, ping_hosts=True, **settings)
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 4, 12])
 def test_the_failure_of_a_host_is_detected_sooner(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     simulation.crash("n1")
     seconds = wait_until_unreachable(simulation, "n1")
     assert min(seconds) > 0.05
     assert max(seconds) < 0.06 + DEFAULT_HOST_TIMING.interval + 0.005
 
 
-@seeds
+@for_each_seed
 def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
     """The other watchers until a vote is decisive, then the members that must act, and all others later."""
     must_act: list[str] = []
@@ -41,12 +53,12 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         def inform_first(self, name: str) -> Collection[str]:
             return must_act if name == "n1" else []
 
-    simulation = cluster(seed, 30, delegate=lambda _: Application())
+    simulation = start_with_host_pings(seed, 30, delegate=lambda _: Application())
     detectors = {name: simulation.hosts[name].core.detector for name in simulation.running}
-    one, two, three = (
+    watcher_1, watcher_2, watcher_3 = (
         name for name, detector in detectors.items() if detector and "n1" in detector.watched_names
     )
-    others = set(simulation.running) - {"n1", one, two, three}
+    others = set(simulation.running) - {"n1", watcher_1, watcher_2, watcher_3}
     must_act.append(max(others))
     names = {host.address: name for name, host in simulation.hosts.items()}
 
@@ -63,61 +75,63 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         assert isinstance(suspicion, Suspect)
         return suspicion
 
-    def suspect(detector, now: float) -> list[Effect]:
+    def vote_against_n1(detector, now: float) -> list[Effect]:
         watched = detector._watched["n1"]
         watched.note_ping(now)
         return detector._suspect(watched.member, watched.suspect(watched.begin_check(now), now), now)
 
-    first, second = detectors[one], detectors[two]
-    assert first is not None
-    assert second is not None
+    detector_1, detector_2 = detectors[watcher_1], detectors[watcher_2]
+    assert detector_1 is not None
+    assert detector_2 is not None
     now = simulation.now
-    assert voters(suspect(first, now)) == {two: [one], three: [one]}
-    second.suspect_received(Suspect(simulation.hosts["n1"].core.table.me.incarnation, "n1", one), now)
-    silent = second._watched["n1"]
-    assert voters(suspect(second, now)) == {must_act[0]: [two, one]}
+    assert voters(vote_against_n1(detector_1, now)) == {watcher_2: [watcher_1], watcher_3: [watcher_1]}
+    detector_2.suspect_received(
+        Suspect(simulation.hosts["n1"].core.table.me.incarnation, "n1", watcher_1), now
+    )
+    silent = detector_2._watched["n1"]
+    assert voters(vote_against_n1(detector_2, now)) == {must_act[0]: [watcher_2, watcher_1]}
     assert now < silent.state.vote_at < now + 0.02
-    assert voters(second._vote_sender.send_to_all(silent.member, silent.state, now)) == {
-        name: [two, one] for name in others | {one, three}
+    assert voters(detector_2._vote_sender.send_to_all(silent.member, silent.state, now)) == {
+        name: [watcher_2, watcher_1] for name in others | {watcher_1, watcher_3}
     }
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 5, 12])
 def test_the_end_of_a_process_is_detected_at_once(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     simulation.kill("n1")
     seconds = wait_until_unreachable(simulation, "n1")
     assert max(seconds) < 0.05, "the kernel closes its connections"
 
 
-@seeds
+@for_each_seed
 def test_a_busy_member_notices_that_all_others_have_ended(seed: int) -> None:
     """It reads their last packets only after it has noticed the end of their connections."""
-    simulation = cluster(seed, 3)
+    simulation = start_with_host_pings(seed, 3)
     simulation.freeze("n0", 1.0)
     for name in ("n1", "n2"):
         simulation.run(0.1)
         simulation.kill(name)
     simulation.run(1.8)
-    assert {("n0", "n1"), ("n0", "n2")} <= set(seen(simulation, Unreachable))
+    assert {("n0", "n1"), ("n0", "n2")} <= set(first_reports(simulation, Unreachable))
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [3, 5])
 def test_all_watchers_notice_at_the_same_time_that_a_process_hangs(seed: int, size: int) -> None:
     """They ping it only once a second, but the first suspicion makes the others ping at once."""
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     simulation.freeze("n1", 3.0)
     simulation.run(2.9)
-    unreachable = seen(simulation, Unreachable)
+    unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running if who != "n1"}
     assert max(unreachable.values()) - min(unreachable.values()) < 0.3
 
 
-@seeds
+@for_each_seed
 def test_without_a_connection_the_host_refuses_the_pings(seed: int) -> None:
-    simulation = cluster(seed, 5)
+    simulation = start_with_host_pings(seed, 5)
     for host in simulation.hosts.values():
         for address in host.connections:
             simulation._change_connection(host, address, is_open=False)
@@ -126,15 +140,15 @@ def test_without_a_connection_the_host_refuses_the_pings(seed: int) -> None:
     at = simulation.now
     simulation.kill("n1")
     simulation.run(1.0)
-    unreachable = seen(simulation, Unreachable)
+    unreachable = first_reports(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
     assert max(unreachable.values()) - at < 0.4
 
 
-@seeds
-def test_the_connection_to_an_unreachable_member_does_not_count(seed: int) -> None:
+@for_each_seed
+def test_watchers_drop_their_connection_to_an_unreachable_member(seed: int) -> None:
     """After its return, a new one may not be possible.  Then it must get as many pings as before."""
-    simulation = cluster(seed, 5)
+    simulation = start_with_host_pings(seed, 5)
     simulation.freeze("n1", 9.0)
     simulation.run(3.0)
     for name in simulation.running:
@@ -145,113 +159,114 @@ def test_the_connection_to_an_unreachable_member_does_not_count(seed: int) -> No
             assert not watched.connected
 
 
-@seeds
+@for_each_seed
 def test_a_member_stays_reachable_if_only_its_connections_end(seed: int) -> None:
     """A firewall may close them."""
-    simulation = cluster(seed, 5)
+    simulation = start_with_host_pings(seed, 5)
     for number in range(20):
         for host in simulation.hosts.values():
             for address in host.connections:
                 simulation._change_connection(host, address, is_open=False)
         simulation.run(0.1 * number)
-    assert seen(simulation, Unreachable) == {}
+    assert first_reports(simulation, Unreachable) == {}
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [3, 5, 12])
 def test_a_busy_member_stays_reachable_if_a_firewall_resets_all_connections(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     for host in simulation.hosts.values():
         for address in host.connections:
             simulation._change_connection(host, address, is_open=False)
     simulation.freeze("n1", 0.05)
     simulation.run(1.0)
-    assert seen(simulation, Unreachable) == {}
+    assert first_reports(simulation, Unreachable) == {}
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 12])
-def test_a_busy_process_gets_more_time_than_a_silent_host(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+def test_a_process_that_is_frozen_for_150_ms_stays_reachable(seed: int, size: int) -> None:
+    simulation = start_with_host_pings(seed, size)
     for number in range(20):
         simulation.freeze(f"n{number % size}", 0.15)
         simulation.run(0.7)
-    assert seen(simulation, Unreachable) == {}
+    assert first_reports(simulation, Unreachable) == {}
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 12])
 def test_a_machine_that_stands_still_for_50_ms_stays_reachable(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     for number in range(40):
         simulation.pause(f"n{number % size}", 0.05)
         simulation.run(0.7)
-    assert seen(simulation, Unreachable) == {}
+    assert first_reports(simulation, Unreachable) == {}
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 12])
 def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size: int) -> None:
     """Some machines stand still for 150 ms now and then, for example during a live migration."""
-    simulation = cluster(seed, size)
-    wrong = 0
+    simulation = start_with_host_pings(seed, size)
+    false_alarms = 0
     for _ in range(10):
         simulation.log.clear()
         simulation.pause("n1", 0.15)
         simulation.run(10.0)
-        wrong += bool(seen(simulation, Unreachable))
-    assert wrong <= 2
+        false_alarms += bool(first_reports(simulation, Unreachable))
+    assert false_alarms <= 2
     at = simulation.now
     simulation.crash("n1")
     simulation.run(1.0)
     # The silence of a host that pauses so often proves nothing.  The next ping to the member counts.
     next_ping = (1 + COALESCING) * simulation.hosts["n0"].core.config.watch_interval
     assert (
-        max(seen(simulation, Unreachable).values()) - at < next_ping + PAUSE_MARGIN * 0.15 + 2 * VOTING_TIME
+        max(first_reports(simulation, Unreachable).values()) - at
+        < next_ping + PAUSE_MARGIN * 0.15 + 2 * VOTING_TIME
     )
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [2, 3, 7])
 def test_lost_packets_make_no_member_unreachable(seed: int, size: int) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     simulation.network.loss = 0.05
     simulation.network.latency = (0.0001, 0.004)
     simulation.run(30.0)
-    assert seen(simulation, Unreachable) == {}
+    assert first_reports(simulation, Unreachable) == {}
 
 
-@seeds
-def test_without_answers_to_pings_the_members_decide_as_before(seed: int) -> None:
+@for_each_seed
+def test_with_icmp_blocked_no_member_is_suspected_and_a_crash_is_still_detected(seed: int) -> None:
     """A firewall can block ICMP from the start, or later."""
-    simulation = cluster(seed, 4)
+    simulation = start_with_host_pings(seed, 4)
     for host in simulation.hosts.values():
-        host.powered = False
+        host.powered = False  # only its kernel stops replying to pings
     simulation.run(20.0)
-    assert seen(simulation, Suspected) == {}
+    assert first_reports(simulation, Suspected) == {}
     simulation.freeze("n1", 0.15)
     simulation.run(1.0)
-    assert seen(simulation, Suspected) == {}
+    assert first_reports(simulation, Suspected) == {}
     simulation.crash("n1")
     simulation.run(1.0)
-    assert set(seen(simulation, Unreachable)) == {(who, "n1") for who in simulation.running}
+    assert set(first_reports(simulation, Unreachable)) == {(who, "n1") for who in simulation.running}
 
 
-@seeds
+@for_each_seed
 @pytest.mark.parametrize("size", [3, 6])
 @pytest.mark.parametrize("seconds", [1.0, 2.0])
 def test_a_short_partition_is_repaired(seed: int, size: int, seconds: float) -> None:
-    simulation = cluster(seed, size)
+    simulation = start_with_host_pings(seed, size)
     others = {f"n{number}" for number in range(1, size)}
     simulation.partition({"n0"}, others)
     simulation.run(seconds)
-    assert {subject for who, subject in seen(simulation, Unreachable) if who != "n0"} == {"n0"}
+    assert {subject for who, subject in first_reports(simulation, Unreachable) if who != "n0"} == {"n0"}
     detector = simulation.hosts["n0"].core.detector
     assert detector is not None
     assert detector.isolated
     simulation.heal()
-    assert simulation.run_until(lambda: agree(simulation), limit=0.5)
-    assert set(seen(simulation, Reachable)) == {(name, "n0") for name in others} | {
+    assert simulation.run_until(lambda: all_agree(simulation), limit=0.5)
+    assert set(first_reports(simulation, Reachable)) == {(name, "n0") for name in others} | {
         ("n0", name) for name in others
     }
 

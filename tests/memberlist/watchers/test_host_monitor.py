@@ -1,4 +1,8 @@
-"""Tests which hosts are reported as silent, and how often they get pings."""
+"""Tests `HostMonitor`, which decides when to ping hosts (ICMP), and reports them as responsive or silent.
+
+Firewalls often rate-limit pings.  So a host counts as responsive only after a *probation* in which it replies
+to all of them, and each silence doubles that time.  `FAST` has the times for a failover time of 20 ms.
+"""
 
 import itertools
 from collections import Counter
@@ -17,7 +21,7 @@ SILENT_AFTER = DEFAULT_HOST_TIMING.silent_after
 FAST = HostTiming.derive(0.02)
 
 
-def usual(*addresses: str) -> dict[str, HostTiming]:
+def with_default_timing(*addresses: str) -> dict[str, HostTiming]:
     return dict.fromkeys(addresses, DEFAULT_HOST_TIMING)
 
 
@@ -35,7 +39,7 @@ def run(
 
 def test_a_host_is_reported_when_it_falls_silent_and_when_it_answers_again() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a", "b"), 0.0)
+    monitor.set_hosts(with_default_timing("a", "b"), 0.0)
     reports = run(monitor, 9.0, lambda address, now: address == "b" or not 1 < now < 2)
     assert [(report.address, report.state) for _, report in reports] == [
         ("a", HostState.RESPONSIVE),
@@ -59,7 +63,7 @@ def test_rounding_errors_do_not_delay_the_report_by_one_more_ping(fails_at: floa
 
 def test_only_a_lost_ping_is_repeated_soon() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a", "b"), 0.0)
+    monitor.set_hosts(with_default_timing("a", "b"), 0.0)
     monitor.tick(0.0)
     monitor.reply_received("a")
     assert monitor.due_at == RETRY_INTERVAL
@@ -69,7 +73,7 @@ def test_only_a_lost_ping_is_repeated_soon() -> None:
 
 def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a", "b"), 0.0)
+    monitor.set_hosts(with_default_timing("a", "b"), 0.0)
     run(monitor, 2.0, lambda *_: True)
     monitor.tick(monitor.due_at)
     monitor.reply_received("a")
@@ -84,7 +88,7 @@ def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
 
 def test_one_lost_ping_is_not_reported() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     pings = itertools.count()
     reports = run(monitor, 9.0, lambda *_: next(pings) % 5 != 4)
     assert [report.state for _, report in reports] == [HostState.RESPONSIVE]
@@ -92,10 +96,15 @@ def test_one_lost_ping_is_not_reported() -> None:
 
 def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
-    pings = itertools.count()
-    assert run(monitor, 1000.0, lambda *_: next(pings) < 0) == []
-    assert next(pings) < 1.1 * 1000.0 / IDLE_INTERVAL
+    monitor.set_hosts(with_default_timing("a"), 0.0)
+    pings: list[float] = []
+
+    def count_and_drop(_: str, now: float) -> bool:
+        pings.append(now)
+        return False
+
+    assert run(monitor, 1000.0, count_and_drop) == []
+    assert len(pings) < 1.1 * 1000.0 / IDLE_INTERVAL
 
 
 @pytest.mark.parametrize("burst", [1, 5, 100])
@@ -108,16 +117,18 @@ def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(r
     def answers(_: str, now: float) -> bool:
         nonlocal tokens, before
         tokens, before = min(tokens + rate * (now - before), burst), now
-        tokens -= (answered := tokens >= 1)
-        return answered
+        if tokens < 1:
+            return False
+        tokens -= 1
+        return True
 
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     assert len(run(monitor, 600.0, answers)) <= 2
 
 
 def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)
     assert [report.state for _, report in reports] == 4 * [HostState.RESPONSIVE, HostState.SILENT]
 
@@ -126,7 +137,7 @@ def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> No
 def test_time_in_which_this_process_did_not_run_does_not_count(pause: float) -> None:
     """The answers to the last pings may have been lost."""
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     run(monitor, 1.0, lambda *_: True)
     monitor.reply_received("a")
     monitor.tick(monitor.due_at)
@@ -135,31 +146,36 @@ def test_time_in_which_this_process_did_not_run_does_not_count(pause: float) -> 
 
 def test_a_late_process_still_notices_a_silent_host() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     reports = run(monitor, 9.0, lambda _, now: now < 2, lateness=0.2)
     assert [report.state for _, report in reports] == [HostState.RESPONSIVE, HostState.SILENT]
 
 
 def test_only_monitored_hosts_are_reported() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     assert monitor.reply_received("b") is None
     assert monitor.port_unreachable_received("b") is None
     assert monitor.port_unreachable_received("a") == HostReport("a", HostState.PORT_CLOSED)
-    monitor.set_hosts(usual(), 1.0)
+    monitor.set_hosts(with_default_timing(), 1.0)
     assert monitor.due_at == float("inf")
 
 
 def test_only_the_host_with_a_short_failover_time_gets_many_pings() -> None:
     monitor, pings = HostMonitor(), Counter[str]()
-    monitor.set_hosts({"fast": FAST, **usual("usual")}, 0.0)
-    reports = run(monitor, 10.0, lambda address, _: pings.update([address]) is None)
+    monitor.set_hosts({"fast": FAST, **with_default_timing("usual")}, 0.0)
+
+    def count_and_reply(address: str, _: float) -> bool:
+        pings[address] += 1
+        return True
+
+    reports = run(monitor, 10.0, count_and_reply)
     assert pings == {"fast": pytest.approx(10 / 0.007, rel=0.1), "usual": pytest.approx(250, rel=0.05)}
     assert {report.state for _, report in reports} == {HostState.RESPONSIVE}
 
 
 def test_jitter_does_not_cost_a_host_its_short_failover_time() -> None:
-    """Each new proof would take twice as long, and meanwhile the host's silence would mean nothing."""
+    """Each new probation would take twice as long, and meanwhile the host's silence would mean nothing."""
     monitor = HostMonitor()
     monitor.set_hosts({"a": FAST}, 0.0)
     reports = run(monitor, 100.5, lambda _, now: now < 1 or now % 1 > 0.018)
@@ -180,9 +196,9 @@ def test_a_firewall_that_drops_only_fast_pings_causes_few_reports() -> None:
     assert len(run(monitor, 100.0, answers)) < 40
 
 
-def test_a_host_keeps_its_proof_when_its_times_change() -> None:
+def test_a_host_needs_no_new_probation_when_its_times_change() -> None:
     monitor = HostMonitor()
-    monitor.set_hosts(usual("a"), 0.0)
+    monitor.set_hosts(with_default_timing("a"), 0.0)
     run(monitor, 1.0, lambda *_: True)
     monitor.set_hosts({"a": FAST}, 1.0)
     ((at, report),) = run(monitor, 2.0, lambda *_: False)

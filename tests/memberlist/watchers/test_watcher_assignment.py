@@ -1,4 +1,9 @@
-"""Tests which members watch which."""
+"""Tests which members watch which, for the fast failure detector.
+
+`rank(member, watcher)` is a hash, and the reachable members with the highest ranks are a member's watchers.
+`WatcherAssignment.select_watched(members, reachable)` returns those that "me" must watch.  It reuses earlier
+results, so the tests compare it with the plain `compute_watched`.
+"""
 
 from collections.abc import Iterable
 
@@ -13,7 +18,7 @@ ME = "me"
 NAMES = [f"n{number}" for number in range(14)]
 
 
-def computed(names: Iterable[str], reachable: Iterable[str], watchers: int) -> list[str]:
+def compute_watched(names: Iterable[str], reachable: Iterable[str], watchers: int) -> list[str]:
     """Compute the members that one member must watch, in the simplest way."""
     others = list(reachable)
 
@@ -25,13 +30,16 @@ def computed(names: Iterable[str], reachable: Iterable[str], watchers: int) -> l
 
 @given(st.sets(st.text(min_size=1, max_size=5), min_size=5, max_size=12), st.integers(0, 100))
 def test_a_member_that_leaves_changes_only_its_own_assignments(members: set[str], pick: int) -> None:
-    def first(among: set[str], watched: str) -> set[str]:
+    def watchers_among(among: set[str], watched: str) -> set[str]:
         return set(sorted(among - {watched}, key=lambda one: rank(watched, one), reverse=True)[:3])
 
     gone = sorted(members)[pick % len(members)]
     for watched in members - {gone}:
-        before, after = first(members, watched), first(members - {gone}, watched)
-        assert before == after if gone not in before else before - {gone} <= after
+        before, after = watchers_among(members, watched), watchers_among(members - {gone}, watched)
+        if gone in before:
+            assert before - {gone} <= after
+        else:
+            assert before == after
 
 
 def test_the_rank_never_changes() -> None:
@@ -40,18 +48,18 @@ def test_the_rank_never_changes() -> None:
     assert rank("n2", "n1") != rank("n1", "n2")
 
 
-SOME = st.lists(st.sampled_from(NAMES), unique=True)
+SOME_NAMES = st.lists(st.sampled_from(NAMES), unique=True)
 
 
-@given(st.lists(st.tuples(SOME, SOME), min_size=1, max_size=12), st.integers(1, 4))
+@given(st.lists(st.tuples(SOME_NAMES, SOME_NAMES), min_size=1, max_size=12), st.integers(1, 4))
 def test_any_changes_lead_to_the_same_assignment_as_a_new_computation(
     history: list[tuple[list[str], list[str]]], watchers: int
 ) -> None:
-    order = WatcherAssignment(ME, watchers)
+    assignment = WatcherAssignment(ME, watchers)
     for present, reachable in history:
-        assert order.select_watched(present, reachable) == computed(present, reachable, watchers)
-        assert order._higher_ranked.keys() == set(present), "it stores results only for members"
-        assert all(len(higher.names) <= watchers for higher in order._higher_ranked.values())
+        assert assignment.select_watched(present, reachable) == compute_watched(present, reachable, watchers)
+        assert assignment._higher_ranked.keys() == set(present), "it stores results only for members"
+        assert all(len(higher.names) <= watchers for higher in assignment._higher_ranked.values())
 
 
 @given(st.lists(st.integers(0, len(NAMES) - 1), max_size=60), st.integers(1, 4))
@@ -59,11 +67,11 @@ def test_single_changes_lead_to_the_same_assignment_as_a_new_computation(
     steps: list[int], watchers: int
 ) -> None:
     """After each change of one member, the stored results must equal a new computation."""
-    order, reachable = WatcherAssignment(ME, watchers), list(NAMES)
+    assignment, reachable = WatcherAssignment(ME, watchers), list(NAMES)
     for step in steps:
         name = NAMES[step]
         reachable = [n for n in reachable if n != name] if name in reachable else [*reachable, name]
-        assert order.select_watched(NAMES, reachable) == computed(NAMES, reachable, watchers)
+        assert assignment.select_watched(NAMES, reachable) == compute_watched(NAMES, reachable, watchers)
 
 
 def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,14 +84,14 @@ def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.
 
     monkeypatch.setattr(watcher_assignment, "rank", counted)
     names = [f"n{number}" for number in range(1000)]
-    order = WatcherAssignment(ME, 3)
-    order.select_watched(names, names)
-    at_first, dearest = hashes, 0
+    assignment = WatcherAssignment(ME, 3)
+    assignment.select_watched(names, names)
+    at_first, most_hashes = hashes, 0
     assert at_first > 10_000
     for gone in names[::50]:
         rest = [name for name in names if name != gone]
-        for now in (rest, names):
+        for members in (rest, names):
             hashes = 0
-            order.select_watched(now, now)
-            dearest = max(dearest, hashes)
-    assert dearest < at_first / 5
+            assignment.select_watched(members, members)
+            most_hashes = max(most_hashes, hashes)
+    assert most_hashes < at_first / 5

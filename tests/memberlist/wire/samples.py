@@ -13,7 +13,7 @@ NONCE = bytes(range(12))
 NACK = codec.encode(Nack(8))
 
 
-def ring(size: int = 16) -> Keyring:
+def make_keyring(size: int = 16) -> Keyring:
     return Keyring([bytes(range(size))])
 
 
@@ -23,12 +23,12 @@ def encode_plain(message: StreamMessage) -> bytes:
 
 
 LABELS = st.sampled_from(["", "blue", "x" * 255, "é", "\udcff"])
-RINGS = st.sampled_from([None, Keyring(), ring(16), ring(24), ring(32)])
+RINGS = st.sampled_from([None, Keyring(), make_keyring(16), make_keyring(24), make_keyring(32)])
 WIRES = st.builds(Wire, RINGS, LABELS, st.booleans(), encryption_version=st.sampled_from([0, 1]))
-STEPS = (
+ENCRYPTION_STEPS = (
     Wire(),
-    Wire(ring(), verify_incoming=False, verify_outgoing=False),
-    Wire(ring(), verify_incoming=False),
-    Wire(ring()),
+    Wire(make_keyring(), verify_incoming=False, verify_outgoing=False),
+    Wire(make_keyring(), verify_incoming=False),
+    Wire(make_keyring()),
 )
 """The wires of a cluster that changes from plain text to encryption."""

@@ -1,3 +1,10 @@
+"""Tests the encoding of single gossip messages: one byte for the type, and a MessagePack map as Go writes it.
+
+`TOLERANCE` has odd inputs, each with what several releases of Go's decoder made of it: "OK" and the struct,
+or an error.  `measure` returns where a MessagePack object ends, or None if it is incomplete.  The type bytes
+used here are 0x02 for an ack, 0x04 for alive and 0x0b for a nack.
+"""
+
 from __future__ import annotations
 
 import json
@@ -102,7 +109,7 @@ BODIES: dict[str, StructCodec[Any]] = {
     "pns": codec.NODE_STATE,
 }
 # Rows without bytes in the table, made from their names.
-OCTETS = {
+MISSING_BYTES = {
     "ping empty input": b"",
     "indirect nack int 1": b"\x81\xa4Nack\x01",
     "indirect nack int 0": b"\x81\xa4Nack\x00",
@@ -113,15 +120,15 @@ ROWS = [row for row in TOLERANCE if row["name"].split()[0] in BODIES]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row["name"])
-def test_structs_that_a_go_release_accepts_are_accepted(row: dict[str, str]) -> None:
+def test_a_struct_is_accepted_if_and_only_if_some_go_release_accepts_it(row: dict[str, str]) -> None:
     layout = BODIES[row["name"].split()[0]]
-    octets = bytes.fromhex(row["hex"]) or OCTETS[row["name"]]
+    encoded = bytes.fromhex(row["hex"]) or MISSING_BYTES[row["name"]]
     accepted = [text.removeprefix("OK ") for text in row.values() if text.startswith("OK ")]
     if not accepted:
         with pytest.raises(DecodeError):
-            layout.decode(octets)
+            layout.decode(encoded)
         return
-    assert go_text(layout, layout.decode(octets)) in accepted
+    assert go_text(layout, layout.decode(encoded)) in accepted
 
 
 def test_a_key_that_is_no_text_is_refused() -> None:
@@ -206,7 +213,7 @@ def test_other_message_types_are_refused_in_a_packet() -> None:
             codec.decode(bytes((kind, 0x80)))
 
 
-def test_a_body_has_a_bound() -> None:
+def test_a_message_has_a_size_limit() -> None:
     fits = packed(Payload=bytes(MAX_BODY - 20))
     assert isinstance(codec.decode(b"\x02" + fits), Ack)
     with pytest.raises(DecodeError, match="at most"):
@@ -220,7 +227,7 @@ def test_a_declared_length_does_not_reserve_memory(head: bytes) -> None:
         codec.decode(b"\x0b" + (head + b"\xff\xff") * 1000)
 
 
-def test_depth_has_a_bound() -> None:
+def test_deep_nesting_is_refused() -> None:
     for opening in (b"\x91", b"\x81\xa1x"):
         with pytest.raises(DecodeError):
             codec.decode(b"\x0b\x81\xa1x" + opening * 20_000)
@@ -247,14 +254,14 @@ def test_measure_finds_the_end_of_an_object(
 
 
 @pytest.mark.parametrize("size", [0, 1, 255, 256, 65535, 65536])
-def test_lengths_of_every_width(size: int) -> None:
+def test_measure_reads_length_fields_of_every_width(size: int) -> None:
     for value in (bytes(size), "x" * size, msgpack.ExtType(5, bytes(size))):
         for new_types in (False, True):
             body = msgpack.packb(value, use_bin_type=new_types)
             assert measure(body + b"z") == len(body)
 
 
-def test_all_256_heads() -> None:
+def test_measure_agrees_with_msgpack_for_each_first_byte() -> None:
     for head in range(256):
         data = bytes((head,)) + bytes(100)
         if head == 0xC1:

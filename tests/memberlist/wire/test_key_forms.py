@@ -1,4 +1,9 @@
-"""Members that derive different keys from one secret, as the versions of MetalLB do."""
+"""Tests gossip between members that derive different AES keys from one secret, as MetalLB's versions do.
+
+These keys are the *forms* 0 (MetalLB 0.14 to 0.16.1), 1 (later) and 2 (`SHORT`, 0.13).  `Keyring.metallb`
+knows all of them.  `PeerForms.record` notes the form of a received packet, and `choose` returns the forms in
+which to send: `FIRST` is form 0 alone, and `ALL` is one packet in form 0 and one in form 1.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +20,20 @@ from memberlist.wire.keyring import NONCE_SIZE
 from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
 from memberlist.wire.peer_forms import ALL, FIRST, FORM_CHANGE_GRACE_PERIOD, MAX_PEERS, SHORT, PeerForms
-from tests.memberlist.local_members import at, config, names
+from tests.memberlist.local_members import address_of, config, member_names
 from tests.tools.waiting import PATIENCE, until
 
 SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
 NONCE = bytes(NONCE_SIZE)
-FORMER = (SECRET + hashlib.sha256().digest())[:32]
-PRESENT = hashlib.sha256(SECRET).digest()
-OF_0_13 = SECRET[:16]
+KEY_0_16_1 = (SECRET + hashlib.sha256().digest())[:32]
+KEY_0_16_2 = hashlib.sha256(SECRET).digest()
+KEY_0_13 = SECRET[:16]
 PEER = ("10.0.0.1", 7946)
 
 
 def test_a_ring_reads_and_writes_each_form() -> None:
     ring = Keyring.metallb(SECRET)
-    for form, key in enumerate((FORMER, PRESENT, OF_0_13)):
+    for form, key in enumerate((KEY_0_16_1, KEY_0_16_2, KEY_0_13)):
         theirs = Keyring([key])
         assert ring.open(theirs.encrypt(b"text", aad=b"", nonce=NONCE), aad=b"") == (b"text", form)
         assert theirs.decrypt(ring.encrypt(b"text", aad=b"", nonce=NONCE, form=form), aad=b"") == b"text"
@@ -45,9 +50,9 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
     ring, old = Keyring([metallb_key(b"old")]), Keyring([hashlib.sha256(b"old").digest()])
     payload = old.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.add(metallb_key(SECRET))
-    ring.use(FORMER)
+    ring.use(KEY_0_16_1)
     assert (len(ring), ring.forms) == (2, 3)
-    assert Keyring([PRESENT]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
+    assert Keyring([KEY_0_16_2]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
     assert ring.decrypt(payload, aad=b"") == b"text"
     ring.remove(bytes(metallb_key(b"old")))
     with pytest.raises(DecodeError, match="no installed keys"):
@@ -58,7 +63,7 @@ def test_a_large_message_in_the_second_form_is_read() -> None:
     """The key of a large message is checked before the message is complete."""
     nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)
-    theirs = Wire(Keyring([PRESENT]), compress=False)
+    theirs = Wire(Keyring([KEY_0_16_2]), compress=False)
     data = stream.encode(message, theirs, dialling=True, nonce=NONCE)
     assert len(data) > stream.MAX_UNCHECKED
     reader = stream.Reader(Wire(Keyring.metallb(SECRET)), accepted=True)
@@ -119,14 +124,14 @@ def test_forged_addresses_fill_no_memory() -> None:
 
 
 def test_a_single_form_needs_no_choice() -> None:
-    for keyring in (None, Keyring(), Keyring([FORMER])):
+    for keyring in (None, Keyring(), Keyring([KEY_0_16_1])):
         assert Wire(keyring).choose_forms(PEER, 0.0) == FIRST
 
 
 # ------------------------------------------------------------------------------------ members on loopback
 
 
-class Versatile(Delegate):
+class FormsInMetadata(Delegate):
     """The members that read all forms say so in their metadata."""
 
     def __init__(self, metadata: bytes) -> None:
@@ -136,23 +141,23 @@ class Versatile(Delegate):
         return node.meta == b"both"
 
 
-@pytest.mark.parametrize("single", [OF_0_13, FORMER, PRESENT], ids=["0.13", "0.16.1", "0.16.2"])
+@pytest.mark.parametrize("old_key", [KEY_0_13, KEY_0_16_1, KEY_0_16_2], ids=["0.13", "0.16.1", "0.16.2"])
 @pytest.mark.parametrize("watch", [False, True], ids=["Go", "Crier"])
-async def test_a_cluster_is_updated_member_by_member_and_back(single: bytes, watch: bool) -> None:
-    """All members see each other in each mixture."""
+async def test_old_and_new_members_communicate_in_each_mixture(old_key: bytes, watch: bool) -> None:
+    """All four list each other, and exchange pings and messages over TCP."""
 
-    async def gather(rings: Sequence[Keyring]) -> None:
+    async def assert_all_communicate(rings: Sequence[Keyring]) -> None:
         async with AsyncExitStack() as stack:
             members: list[Member] = []
             for name, ring in zip("abcd", rings, strict=True):
-                delegate = Versatile(b"both" if ring.forms > 1 else b"")
+                delegate = FormsInMetadata(b"both" if ring.forms > 1 else b"")
                 settings = config(name, watch=watch or ring.forms > 1, keyring=ring)
                 member = await stack.enter_async_context(open_member(settings, delegate=delegate))
-                await member.join([at(other) for other in members[-1:]])
+                await member.join([address_of(other) for other in members[-1:]])
                 members.append(member)
             for member in members:
-                await until(lambda member=member: names(member) == list("abcd"))  # type: ignore[misc]
-            if single == OF_0_13:  # a member gets the short form only after it has sent a message itself
+                await until(lambda member=member: member_names(member) == list("abcd"))  # type: ignore[misc]
+            if old_key == KEY_0_13:  # a member gets the short form only after it has sent a message itself
                 members.sort(key=lambda member: rings["abcd".index(member.name)].forms)
             for member in members:
                 for other in members:
@@ -165,29 +170,29 @@ async def test_a_cluster_is_updated_member_by_member_and_back(single: bytes, wat
                                 pass
 
     def old() -> Keyring:
-        return Keyring([single])
+        return Keyring([old_key])
 
     def new() -> Keyring:
         return Keyring.metallb(SECRET)
 
-    await gather([old(), old(), old(), new()])
-    await gather([new(), old(), new(), old()])
-    await gather([new(), new(), new(), old()])
+    await assert_all_communicate([old(), old(), old(), new()])
+    await assert_all_communicate([new(), old(), new(), old()])
+    await assert_all_communicate([new(), new(), new(), old()])
 
 
-async def test_members_of_both_kinds_reach_each_other_through_one_that_reads_both() -> None:
-    """MetalLB 0.16.1 and 0.16.2 cannot read each other, but ask Crier's speaker to ping."""
+async def test_members_with_different_forms_learn_of_each_other_through_one_that_reads_both() -> None:
+    """MetalLB 0.16.1 and 0.16.2 cannot read each other's packets, but Crier's speaker reads both."""
     async with AsyncExitStack() as stack:
         members = [
             await stack.enter_async_context(
-                open_member(config(name, watch=False, keyring=keyring), delegate=Versatile(b""))
+                open_member(config(name, watch=False, keyring=keyring), delegate=FormsInMetadata(b""))
             )
             for name, keyring in (
-                ("a", Keyring([FORMER])),
+                ("a", Keyring([KEY_0_16_1])),
                 ("b", Keyring.metallb(SECRET)),
-                ("c", Keyring([PRESENT])),
+                ("c", Keyring([KEY_0_16_2])),
             )
         ]
-        await members[1].join([at(members[0]), at(members[2])])
+        await members[1].join([address_of(members[0]), address_of(members[2])])
         for member in members:
-            await until(lambda member=member: names(member) == list("abc"))  # type: ignore[misc]
+            await until(lambda member=member: member_names(member) == list("abc"))  # type: ignore[misc]

@@ -1,3 +1,9 @@
+"""Tests `Keyring`, which encrypts gossip with AES-GCM: with its first (primary) key, and decrypts with any.
+
+A payload is the format's version, a nonce, the ciphertext and a tag.  Version 1 adds 29 bytes; version 0 also
+pads the text to a multiple of 16.  `ROWS` has payloads that hashicorp/memberlist was tried with.
+"""
+
 from __future__ import annotations
 
 import hashlib
@@ -22,13 +28,13 @@ def test_an_empty_ring_is_false() -> None:
     assert Keyring([K16])
 
 
-def test_sizes_other_than_three_are_refused() -> None:
+def test_a_key_has_16_24_or_32_bytes() -> None:
     for size in (*range(16), *range(17, 24), *range(25, 32), 33, 38, 64):
         with pytest.raises(ConfigError, match=f"keyring: a key has {size} bytes; it must have 16, 24 or 32"):
             Keyring([bytes(size)])
 
 
-def test_add_use_and_remove_while_running() -> None:
+def test_keys_can_be_added_made_primary_and_removed() -> None:
     ring = Keyring([K16])
     ring.add(K24)
     ring.add(K16)  # known: nothing changes
@@ -78,9 +84,7 @@ KEYS = st.sampled_from([K16, K24, K32])
     st.binary(min_size=12, max_size=12),
     st.sampled_from([0, 1]),
 )
-def test_decompress_reverses_compress(
-    text: bytes, key: bytes, aad: bytes, nonce: bytes, version: int
-) -> None:
+def test_decrypt_reverses_encrypt(text: bytes, key: bytes, aad: bytes, nonce: bytes, version: int) -> None:
     ring = Keyring([key])
     payload = ring.encrypt(text, aad=aad, nonce=nonce, version=version)
     assert ring.decrypt(payload, aad=aad) == text
@@ -91,7 +95,7 @@ def test_decompress_reverses_compress(
 
 
 @given(st.binary(max_size=100))
-def test_any_octets_are_refused(data: bytes) -> None:
+def test_random_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(DecodeError):
         Keyring([K16, K32]).decrypt(data, aad=b"")
 
@@ -123,7 +127,7 @@ ROWS = [row for row in json.loads(DATA.read_text())["decoder_tolerance"] if row[
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row["hex"][:12])
-def test_payloads_that_go_accepts_are_accepted(row: dict[str, str]) -> None:
+def test_payloads_that_go_refuses_are_refused(row: dict[str, str]) -> None:
     assert row["go_msgpack_0.5.5"].startswith("ERR")
     with pytest.raises(DecodeError):
         Keyring([K16]).decrypt(bytes.fromhex(row["hex"]), aad=b"")
@@ -156,7 +160,7 @@ def test_the_representation_of_a_keyring_has_no_keys() -> None:
         (b"K6Yl0q5mWb2s1l9RkQ3u7A", "4b36596c3071356d57623273316c39526b5133753741e3b0c44298fc1c149afb"),
     ],
 )
-def test_the_keys_metallb_makes(secret: bytes, key: str) -> None:
+def test_the_derived_key_is_that_of_metallb(secret: bytes, key: str) -> None:
     assert metallb_key(secret).hex() == key
     assert Keyring.metallb(secret).keys == (bytes.fromhex(key),)
 

@@ -1,3 +1,9 @@
+"""Tests the LZW compression, which must give the same bytes as Go's compress/lzw.
+
+The codes 0 to 255 are bytes, 256 clears the table, 257 ends the data, and higher ones are entries of the
+table.  Codes grow from 9 to 12 bits.  `pack` turns pairs of code and width into bytes.
+"""
+
 from __future__ import annotations
 
 import random
@@ -84,17 +90,17 @@ def test_the_end_may_fall_anywhere(size: int) -> None:
         assert lzw.compress_below(len(deflated), text) is None
 
 
-def test_repeated_octets_use_every_code_width() -> None:
+def test_long_runs_of_one_byte_are_restored() -> None:
     for size in (1, 2, 3, 1000, 200_000):
         assert lzw.decompress(lzw.compress(bytes(size)), LIMIT) == bytes(size)
 
 
-def test_empty_data() -> None:
+def test_empty_data_is_a_clear_code_and_an_end_code() -> None:
     assert lzw.compress(b"") == bytes.fromhex("000302")
     assert lzw.decompress(bytes.fromhex("000302"), LIMIT) == b""
 
 
-def test_octets_after_the_end_are_ignored() -> None:
+def test_bytes_after_the_end_are_ignored() -> None:
     assert lzw.decompress(lzw.compress(b"hello") + b"more", LIMIT) == b"hello"
 
 
@@ -108,8 +114,8 @@ def test_a_full_table_without_a_clear_stays_as_it_is() -> None:
     """Other encoders may continue with codes of 12 bits.  Go's decoder accepts this, too."""
     text = noise(1, 5000)
     codes, width, highest = [], 9, 257
-    for octet in text:
-        codes.append((octet, width))
+    for byte in text:
+        codes.append((byte, width))
         highest = min(highest + 1, 4096)
         width = min(12, highest.bit_length())
     codes.append((257, width))

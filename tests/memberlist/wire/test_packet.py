@@ -1,3 +1,13 @@
+"""Tests gossip's UDP packets: `Wire.seal` builds one from encoded messages, and `Wire.open` returns them.
+
+A packet has optional layers, from the outside: the cluster's label (first byte 0xf4), encryption, a checksum
+(0x0c), compression (0x09, made by `deflate`), and a compound of several messages (0x07).  `Wire.examine` also
+lists the layers and the errors.
+
+`NACK` is the encoded `Nack(8)`, and `WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings
+through which a cluster goes from plain text to encryption.  `TABLE` has results of Go's decoder.
+"""
+
 from __future__ import annotations
 
 import gc
@@ -17,7 +27,7 @@ from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ack, Nack, PacketMessage, User
 from memberlist.wire.packet import MAX_COMMANDS, MAX_DEPTH, MAX_INFLATED, MAX_PARTS, Wire, deflate
 from tests.memberlist.messages import PACKET_MESSAGES
-from tests.memberlist.wire.samples import NACK, NONCE, STEPS, WIRES, ring
+from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NACK, NONCE, WIRES, make_keyring
 
 PLAIN = Wire(compress=False)
 
@@ -36,25 +46,27 @@ def test_open_returns_the_sealed_messages(messages: list[PacketMessage], wire: W
 
 
 @given(st.binary(max_size=300), WIRES)
-def test_any_octets_are_messages_or_an_error(data: bytes, wire: Wire) -> None:
+def test_any_bytes_are_messages_or_a_decode_error(data: bytes, wire: Wire) -> None:
     for datagram in (data, wire.label_header + data):
         with suppress(DecodeError):
             wire.open(datagram)
 
 
 @given(st.binary(max_size=300), st.sampled_from([0, 1]), st.booleans())
-def test_any_octets_within_good_layers_too(data: bytes, version: int, crc: bool) -> None:
+def test_any_bytes_within_valid_layers_are_messages_or_a_decode_error(
+    data: bytes, version: int, crc: bool
+) -> None:
     """The sender has the right key and label, but the content is invalid."""
-    wire = Wire(ring(), "blue")
+    wire = Wire(make_keyring(), "blue")
     inner = struct.pack("!BI", 12, zlib.crc32(data)) + data if crc else data
     for text in (inner, deflate(inner)):
-        payload = ring().encrypt(text, aad=b"blue", nonce=NONCE, version=version)
+        payload = make_keyring().encrypt(text, aad=b"blue", nonce=NONCE, version=version)
         with suppress(DecodeError):
             wire.open(wire.label_header + payload)
 
 
 @given(st.lists(PACKET_MESSAGES, min_size=1, max_size=5), WIRES, st.data())
-def test_damage_is_an_error_or_other_messages(
+def test_a_damaged_packet_raises_only_a_decode_error_and_does_not_pass_encryption(
     messages: list[PacketMessage], wire: Wire, data: st.DataObject
 ) -> None:
     sealed = bytearray(wire.seal([codec.encode(message) for message in messages], crc=True, nonce=NONCE))
@@ -62,7 +74,9 @@ def test_damage_is_an_error_or_other_messages(
     sealed[position] ^= data.draw(st.integers(1, 255))
     with suppress(DecodeError):
         opened = wire.open(bytes(sealed))
-        assert not wire.keyring or wire.encryption_version == 0 or position == len(wire.label_header), opened
+        if wire.keyring and wire.encryption_version == 1:
+            version_byte = len(wire.label_header)  # the only one that is not authenticated
+            assert position == version_byte, opened
 
 
 # --- label --------------------------------------------------------------------------------------------------
@@ -81,7 +95,7 @@ def test_packets_with_another_label_are_refused() -> None:
 
 
 def test_a_label_is_authenticated_when_encrypted() -> None:
-    blue, red = Wire(ring(), "blue"), Wire(ring(), "redd")
+    blue, red = Wire(make_keyring(), "blue"), Wire(make_keyring(), "redd")
     sealed = blue.seal([NACK], crc=False, nonce=NONCE)
     with pytest.raises(DecodeError, match="no installed keys"):
         red.open(red.label_header + sealed[len(blue.label_header) :])
@@ -89,13 +103,13 @@ def test_a_label_is_authenticated_when_encrypted() -> None:
 
 @pytest.mark.parametrize("header", [b"\xf4", b"\xf4\x00", b"\xf4\x04blu", b"\xf4\xff"])
 @pytest.mark.parametrize("wire", [Wire(), Wire(label="blue"), Wire(label="blue", skip_label=True)])
-def test_wrong_label_headers(header: bytes, wire: Wire) -> None:
+def test_an_invalid_label_header_is_refused(header: bytes, wire: Wire) -> None:
     with pytest.raises(DecodeError, match="label"):
         wire.open(header)
 
 
 def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
-    member = Wire(ring(), "blue", skip_label=True)
+    member = Wire(make_keyring(), "blue", skip_label=True)
     sealed = member.seal([NACK], crc=False, nonce=NONCE)
     assert sealed.startswith(b"\xf4\x04blue"), "what it sends still has the header"
     assert member.open(sealed.removeprefix(b"\xf4\x04blue")) == [Nack(8)]
@@ -104,7 +118,7 @@ def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
     assert Wire(label="blue", skip_label=True).open(NACK) == [Nack(8)]
 
 
-def test_labels_have_a_bound() -> None:
+def test_a_label_has_at_most_255_bytes() -> None:
     assert len(Wire(label="é" * 127).label_header) == 256
     with pytest.raises(ConfigError, match="label: 256 bytes; at most 255 are allowed"):
         Wire(label="é" * 128)
@@ -117,13 +131,13 @@ def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
     """The change has three steps.  In each one, members before and after it can read each other's packets."""
     for one in range(4):
         for other in range(4):
-            sealed = STEPS[one].seal([NACK], crc=True, nonce=NONCE)
+            sealed = ENCRYPTION_STEPS[one].seal([NACK], crc=True, nonce=NONCE)
             if abs(one - other) <= 1:
-                assert STEPS[other].open(sealed) == [Nack(8)]
+                assert ENCRYPTION_STEPS[other].open(sealed) == [Nack(8)]
     with pytest.raises(DecodeError):
-        STEPS[3].open(STEPS[0].seal([NACK], crc=False, nonce=b""))
+        ENCRYPTION_STEPS[3].open(ENCRYPTION_STEPS[0].seal([NACK], crc=False, nonce=b""))
     with pytest.raises(DecodeError):
-        STEPS[0].open(STEPS[3].seal([NACK], crc=False, nonce=NONCE))
+        ENCRYPTION_STEPS[0].open(ENCRYPTION_STEPS[3].seal([NACK], crc=False, nonce=NONCE))
 
 
 def test_keys_change_while_the_wire_is_in_use() -> None:
@@ -144,7 +158,7 @@ def test_keys_change_while_the_wire_is_in_use() -> None:
 
 
 def test_both_encryption_versions_are_read() -> None:
-    old, new = Wire(ring(), encryption_version=0), Wire(ring(), encryption_version=1)
+    old, new = Wire(make_keyring(), encryption_version=0), Wire(make_keyring(), encryption_version=1)
     for sender in (old, new):
         sealed = sender.seal([NACK], crc=False, nonce=NONCE)
         assert sealed[0] == sender.encryption_version
@@ -159,7 +173,7 @@ def test_an_unknown_encryption_version_is_a_wrong_setting() -> None:
 
 def test_the_error_names_both_failed_readings() -> None:
     with pytest.raises(DecodeError, match=r"no installed keys.*; and as plain text: INDIRECT_PING"):
-        Wire(ring(), verify_incoming=False).open(b"\x01" + b"\xc1" * 40)
+        Wire(make_keyring(), verify_incoming=False).open(b"\x01" + b"\xc1" * 40)
 
 
 def test_the_representation_of_a_wire_has_no_key() -> None:
@@ -196,7 +210,7 @@ ROWS = [row for row in TABLE if row["name"] == "decodeCompound"]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row["hex"])
-def test_compounds_that_go_accepts_are_accepted(row: dict[str, str]) -> None:
+def test_a_compound_is_split_or_refused_as_in_go(row: dict[str, str]) -> None:
     data, fields = b"\x07" + bytes.fromhex(row["hex"]), row["go_msgpack_0.5.5"]
     if fields.startswith("ERR"):
         with pytest.raises(DecodeError):
@@ -211,7 +225,7 @@ def test_only_several_messages_are_sent_as_a_compound() -> None:
     assert PLAIN.seal([NACK, NACK], crc=False, nonce=b"") == b"\x07\x02\x00\x09\x00\x09" + NACK * 2
 
 
-def test_limits_of_what_is_sent() -> None:
+def test_many_messages_are_split_and_invalid_compounds_are_not_sent() -> None:
     parts = [NACK] * 300
     sizes = [len(piece) for piece in packet.split(parts)]
     assert sizes == [MAX_PARTS, MAX_PARTS, 300 - 2 * MAX_PARTS]
@@ -281,7 +295,7 @@ def nested(depth: int) -> bytes:
     return data
 
 
-def test_depth_has_a_bound() -> None:
+def test_too_many_nested_layers_are_refused() -> None:
     assert PLAIN.open(nested(MAX_DEPTH)) == [Nack(8)]
     with pytest.raises(DecodeError, match="layers"):
         PLAIN.open(nested(MAX_DEPTH + 1))
@@ -311,15 +325,15 @@ def test_the_number_of_messages_has_a_bound() -> None:
             PLAIN.open(packet.compound([bomb] * 17))
 
 
-def checked(data: bytes) -> bytes:
+def with_checksum(data: bytes) -> bytes:
     return struct.pack("!BI", 12, zlib.crc32(data)) + data
 
 
 CRASHES_GO = {
     "compress of nothing": deflate(b""),
     "compound with an empty part": b"\x07\x01\x00\x00",
-    "crc of nothing": checked(b""),
-    "crc of compress of nothing": checked(deflate(b"")),
+    "crc of nothing": with_checksum(b""),
+    "crc of compress of nothing": with_checksum(deflate(b"")),
     **{
         f"versions of {size} bytes": b"\x04\x81\xa3Vsn" + bytes((0xA0 | size,)) + bytes(size)
         for size in range(1, 6)
@@ -335,11 +349,11 @@ def test_packets_that_crash_go_are_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"\x20" * 16, b"\xff" * 32])
-def test_encrypted_nothing_and_wrong_padding(text: bytes) -> None:
-    payload = b"\x00" + ring().encrypt(text, aad=b"", nonce=NONCE)[1:]
-    for datagram in (ring().encrypt(b"", aad=b"", nonce=NONCE), payload):
+def test_an_empty_encrypted_text_and_wrong_padding_are_refused(text: bytes) -> None:
+    payload = b"\x00" + make_keyring().encrypt(text, aad=b"", nonce=NONCE)[1:]
+    for datagram in (make_keyring().encrypt(b"", aad=b"", nonce=NONCE), payload):
         with pytest.raises(DecodeError):
-            Wire(ring()).open(datagram)
+            Wire(make_keyring()).open(datagram)
 
 
 def test_junk_leaves_nothing_to_the_garbage_collector() -> None:
@@ -347,7 +361,7 @@ def test_junk_leaves_nothing_to_the_garbage_collector() -> None:
     gc.disable()
     try:
         for junk in (b"", b"\x01" + bytes(40), b"\x07\x09", b"\x09\x82junk", b"\x0c" + bytes(9)):
-            for wire in (Wire(ring()), Wire(ring(), verify_incoming=False), PLAIN):
+            for wire in (Wire(make_keyring()), Wire(make_keyring(), verify_incoming=False), PLAIN):
                 with suppress(DecodeError):
                     wire.open(junk)
         assert gc.collect() == 0

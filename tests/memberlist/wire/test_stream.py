@@ -1,3 +1,14 @@
+"""Tests gossip's messages on TCP: `encode` builds one, and `Reader.feed` returns it once it is complete.
+
+The side that has connected (`dialling`) sends the cluster's label first (0xf4), which the other side
+(`accepted`) expects.  Then comes an encrypted message (0x0a), a compressed one (0x09, made by `deflate`), or
+a plain one, such as a member list (0x06).  After the error `Refused` the peer gets the reason; after any
+other `DecodeError` it gets no reply.
+
+`WIRES` generates any settings.  `ENCRYPTION_STEPS` has the four settings through which a cluster goes from
+plain text to encryption.
+"""
+
 from __future__ import annotations
 
 import gc
@@ -15,13 +26,12 @@ from hypothesis import strategies as st
 from memberlist.errors import DecodeError
 from memberlist.wire import codec, lzw
 from memberlist.wire.gomsgpack import MAX_BODY, MAX_ELEMENTS
-from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import Ack, Error, Ping, PushNodeState, PushPull, StreamMessage, User
 from memberlist.wire.packet import Wire, deflate
 from memberlist.wire.stream import MAX_ENCRYPTED, MAX_TEXT, Reader, Refused, encode
 from tests.memberlist.messages import STREAM_MESSAGES
 from tests.memberlist.wire.lzw_codes import pack as pack_codes
-from tests.memberlist.wire.samples import NONCE, STEPS, WIRES, encode_plain, ring
+from tests.memberlist.wire.samples import ENCRYPTION_STEPS, NONCE, WIRES, encode_plain, make_keyring
 
 PLAIN = Wire(compress=False)
 
@@ -50,9 +60,7 @@ def test_a_message_can_arrive_in_any_pieces(
 
 
 @given(STREAM_MESSAGES, WIRES, st.booleans())
-def test_a_message_is_complete_with_its_last_octet(
-    message: StreamMessage, wire: Wire, dialling: bool
-) -> None:
+def test_a_message_is_complete_with_its_last_byte(message: StreamMessage, wire: Wire, dialling: bool) -> None:
     sent = encode(message, wire, dialling=dialling, nonce=NONCE)
     reader = Reader(wire, accepted=dialling)
     for position in range(len(sent) - 1):
@@ -62,7 +70,7 @@ def test_a_message_is_complete_with_its_last_octet(
 
 
 @given(st.binary(max_size=300), WIRES, st.booleans())
-def test_any_octets_are_a_message_an_error_or_not_all(data: bytes, wire: Wire, accepted: bool) -> None:
+def test_any_bytes_raise_nothing_but_a_decode_error(data: bytes, wire: Wire, accepted: bool) -> None:
     label = wire.label_header if accepted else b""
     for sent in (data, label + data, label + deflate(data)):
         with suppress(DecodeError):
@@ -70,7 +78,7 @@ def test_any_octets_are_a_message_an_error_or_not_all(data: bytes, wire: Wire, a
 
 
 @given(STREAM_MESSAGES, WIRES, st.data())
-def test_damage_is_an_error_another_message_or_not_all(
+def test_a_damaged_message_raises_nothing_but_a_decode_error(
     message: StreamMessage, wire: Wire, data: st.DataObject
 ) -> None:
     sent = bytearray(encode(message, wire, dialling=True, nonce=NONCE))
@@ -83,7 +91,7 @@ def test_damage_is_an_error_another_message_or_not_all(
 
 
 def test_only_the_side_that_dialled_sends_the_label() -> None:
-    wire = Wire(ring(), "blue")
+    wire = Wire(make_keyring(), "blue")
     request = encode(Ack(1), wire, dialling=True, nonce=NONCE)
     answer = encode(Ack(1), wire, dialling=False, nonce=NONCE)
     assert request == b"\xf4\x04blue" + answer
@@ -92,7 +100,7 @@ def test_only_the_side_that_dialled_sends_the_label() -> None:
         with pytest.raises(DecodeError):
             read(data, wire, accepted=accepted)
     with pytest.raises(Refused, match="no installed keys"):
-        read(answer, Wire(ring(), "redd"), accepted=False)
+        read(answer, Wire(make_keyring(), "redd"), accepted=False)
 
 
 @pytest.mark.parametrize("data", [b"\xf4\x00", b"\xf4\x03red\x02", b"\x02", b"\xf4\x05blue!\x02"])
@@ -103,7 +111,7 @@ def test_another_label_is_not_answered(data: bytes) -> None:
 
 
 def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
-    wire = Wire(ring(), "blue", skip_label=True)
+    wire = Wire(make_keyring(), "blue", skip_label=True)
     sent = encode(Ack(1), wire, dialling=True, nonce=NONCE)
     assert read(sent.removeprefix(b"\xf4\x04blue"), wire) == Ack(1)
     with pytest.raises(DecodeError, match="taken off"):
@@ -114,18 +122,18 @@ def test_behind_a_proxy_the_header_is_gone_and_still_authenticated() -> None:
 
 
 def test_an_invalid_outer_layer_is_reported_to_the_peer() -> None:
-    encrypted = encode(Ack(1), Wire(ring()), dialling=True, nonce=NONCE)
+    encrypted = encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE)
     plain = encode(Ack(1), PLAIN, dialling=True, nonce=b"")
     cases = [
         (encrypted, PLAIN, "remote state is encrypted and encryption is not configured"),
-        (plain, Wire(ring()), "encryption is configured but remote state is not encrypted"),
-        (encrypted, Wire(ring(32)), "no installed keys could decrypt the message"),
+        (plain, Wire(make_keyring()), "encryption is configured but remote state is not encrypted"),
+        (encrypted, Wire(make_keyring(32)), "no installed keys could decrypt the message"),
         (
             b"\x0a" + struct.pack("!I", MAX_ENCRYPTED + 1),
-            Wire(ring()),
+            Wire(make_keyring()),
             "remote state is larger than 20971520 bytes",
         ),
-        (b"\x0a\x00\x00\x00\x05\x01ello", Wire(ring()), "5 bytes are too few to decrypt"),
+        (b"\x0a\x00\x00\x00\x05\x01ello", Wire(make_keyring()), "5 bytes are too few to decrypt"),
         (b"\x09\x82\xa4Algo\x01\xa3Buf\xa0", PLAIN, "compress: algorithm 1 is unknown"),
         (b"\x09\xc1", PLAIN, "bad MessagePack: byte c1"),
         (b"\x09\x80", PLAIN, "LZW stream ends without its end code"),
@@ -141,16 +149,16 @@ def test_an_invalid_outer_layer_is_reported_to_the_peer() -> None:
 def test_a_cluster_can_change_from_plain_text_to_encryption() -> None:
     for one in range(4):
         for other in range(4):
-            sent = encode(Ack(1), STEPS[one], dialling=True, nonce=NONCE)
+            sent = encode(Ack(1), ENCRYPTION_STEPS[one], dialling=True, nonce=NONCE)
             if abs(one - other) <= 1:
-                assert read(sent, STEPS[other]) == Ack(1)
+                assert read(sent, ENCRYPTION_STEPS[other]) == Ack(1)
 
 
 def test_the_length_is_authenticated() -> None:
-    sent = bytearray(encode(Ack(1), Wire(ring()), dialling=True, nonce=NONCE) + b"x")
+    sent = bytearray(encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE) + b"x")
     sent[4] += 1
     with pytest.raises(Refused):
-        read(bytes(sent), Wire(ring()))
+        read(bytes(sent), Wire(make_keyring()))
 
 
 def test_messages_that_peers_would_refuse_are_not_sent() -> None:
@@ -159,12 +167,17 @@ def test_messages_that_peers_would_refuse_are_not_sent() -> None:
     with pytest.raises(ValueError, match="UserStateLen"):
         encode_plain(PushPull(False, (), bytes(codec.MAX_USER_STATE + 1)))
     with pytest.raises(ValueError, match="at most 20971520"):
-        encode(User(bytes(codec.MAX_USER_STATE)), Wire(ring(), compress=False), dialling=True, nonce=NONCE)
+        encode(
+            User(bytes(codec.MAX_USER_STATE)),
+            Wire(make_keyring(), compress=False),
+            dialling=True,
+            nonce=NONCE,
+        )
 
 
 def test_the_largest_message_is_sent_and_read() -> None:
     for version in (0, 1):
-        wire = Wire(ring(), compress=False, encryption_version=version)
+        wire = Wire(make_keyring(), compress=False, encryption_version=version)
         message = User(bytes(MAX_ENCRYPTED - 64))
         assert read(encode(message, wire, dialling=True, nonce=NONCE), wire) == message
 
@@ -232,26 +245,28 @@ def test_versions_that_crash_go_are_refused(size: int) -> None:
         read(b"\x06" + packed(Nodes=1) + state)
 
 
-def test_compressed_nothing_is_refused() -> None:
+def test_an_empty_compressed_message_is_refused() -> None:
     """All versions of hashicorp/memberlist crash on it."""
     with pytest.raises(DecodeError, match="holds nothing"):
         read(deflate(b""))
 
 
-def test_encrypted_nothing_is_refused() -> None:
+def test_an_empty_encrypted_message_is_refused() -> None:
     for version, size in ((0, 45), (1, 29)):
         header = b"\x0a" + struct.pack("!I", size)
-        sent = header + ring().encrypt(b"", aad=header, nonce=NONCE, version=version)
+        sent = header + make_keyring().encrypt(b"", aad=header, nonce=NONCE, version=version)
         with pytest.raises(DecodeError, match="cut off"):
-            read(sent, Wire(ring()))
+            read(sent, Wire(make_keyring()))
 
 
-def test_octets_after_the_message_are_ignored() -> None:
+def test_bytes_after_the_message_are_ignored() -> None:
     assert read(encode_plain(Ack(1)) + b"junk") == Ack(1)
-    assert read(encode(Ack(1), Wire(ring()), dialling=True, nonce=NONCE) + b"junk", Wire(ring())) == Ack(1)
+    assert read(
+        encode(Ack(1), Wire(make_keyring()), dialling=True, nonce=NONCE) + b"junk", Wire(make_keyring())
+    ) == Ack(1)
 
 
-def test_a_large_cluster_in_small_pieces() -> None:
+def test_a_large_member_list_is_read_from_small_pieces() -> None:
     message = PushPull(False, tuple(node(f"node-{n}") for n in range(3000)), b"state" * 1000)
     sent = encode_plain(message)
     reader = Reader(PLAIN, accepted=True)
@@ -316,7 +331,7 @@ def test_many_items_in_an_object_are_refused() -> None:
     assert MAX_BODY < MAX_TEXT
 
 
-def test_pings_error_answers_and_users_are_read_as_the_reference_has_them() -> None:
+def test_user_messages_errors_and_pings_have_the_format_of_go() -> None:
     user = bytes.fromhex("0881aa557365724d73674c656e1072656c6961626c65207061796c6f6164")
     assert read(user) == User(b"reliable payload")
     assert encode_plain(User(b"reliable payload")) == user
@@ -324,17 +339,16 @@ def test_pings_error_answers_and_users_are_read_as_the_reference_has_them() -> N
     ping = Ping(8, "node-b", bytes((127, 0, 0, 11)), 17100, "node-a")
     assert read(encode_plain(ping)) == ping
     assert lzw.decompress(lzw.compress(user), 100) == user
-    assert not Keyring()
 
 
 @pytest.mark.parametrize(
     "data", [b"\x0a\0\0\xff\xff" + bytes(100), b"\x0a\0\0\0\x40" + bytes(100), b"\x09\x82junk", b"\x06"]
 )
-def test_received_octets_are_freed_with_the_reader(data: bytes) -> None:
+def test_received_bytes_are_freed_with_the_reader(data: bytes) -> None:
     """They are freed without the garbage collector, which may run only every 30 s."""
     gc.disable()
     try:
-        reader = Reader(Wire(ring(), verify_incoming=False), accepted=True)
+        reader = Reader(Wire(make_keyring(), verify_incoming=False), accepted=True)
         with suppress(DecodeError):
             reader.feed(data)
         freed = weakref.ref(reader)
@@ -344,8 +358,8 @@ def test_received_octets_are_freed_with_the_reader(data: bytes) -> None:
         gc.enable()
 
 
-def test_a_large_message_without_the_key_is_refused_at_its_first_octets() -> None:
+def test_a_large_message_without_the_key_is_refused_at_its_first_bytes() -> None:
     header = b"\x0a" + struct.pack("!I", MAX_ENCRYPTED)
     for junk in (bytes(16), b"\1" * 16, random.Random(1).randbytes(16)):
         with pytest.raises(Refused, match="no installed keys could decrypt the message"):
-            Reader(Wire(ring()), accepted=True).feed(header + junk)
+            Reader(Wire(make_keyring()), accepted=True).feed(header + junk)

@@ -1,4 +1,8 @@
-"""Tests decoding and encoding with captured packets of hashicorp/memberlist 0.2.2, 0.5.1 and 0.6.0."""
+"""Tests decoding and encoding with captured packets of hashicorp/memberlist 0.2.2, 0.5.1 and 0.6.0.
+
+A `Vector` has the recorded bytes in `hex`, their meaning in `decoded`, and the key and label that were used.
+Each test decodes the bytes, and encodes the result to the same bytes again, with the recorded nonce.
+"""
 
 from __future__ import annotations
 
@@ -14,27 +18,27 @@ from memberlist.wire.gomsgpack import StructCodec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
 from tests.memberlist.wire.samples import encode_plain
-from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, leaves, name_of
+from tests.memberlist.wire.vectors import PACKETS, STREAMS, VECTORS, Vector, inner_messages, name_of
 
 BODIES = [vector for vector in VECTORS if vector["kind"] == "codec" and "inner_len" not in vector["decoded"]]
 DEFLATED = [vector for vector in VECTORS if "inner_len" in vector["decoded"]]
 PAYLOADS = [vector for vector in VECTORS if vector["kind"].startswith("encrypted-payload")]
 
 
-def ring(vector: Vector) -> Keyring | None:
+def keyring_of(vector: Vector) -> Keyring | None:
     return Keyring([bytes.fromhex(vector["key"])]) if "key" in vector else None
 
 
 def wire_of(vector: Vector, **options: Any) -> Wire:
-    return Wire(ring(vector), vector.get("label", ""), **options)
+    return Wire(keyring_of(vector), vector.get("label", ""), **options)
 
 
 @pytest.mark.parametrize("vector", PACKETS, ids=name_of)
-def test_packets(vector: Vector) -> None:
+def test_udp_packets_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     datagram = bytes.fromhex(vector["hex"])
     wire = wire_of(vector)
     opened = wire.examine(datagram)
-    assert [describe(message) for message in opened.messages] == leaves(vector["decoded"]["msg"])
+    assert [describe(message) for message in opened.messages] == inner_messages(vector["decoded"]["msg"])
     assert wire.open(datagram) == opened.messages
     assert not opened.problems
 
@@ -47,7 +51,7 @@ def test_packets(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", STREAMS, ids=name_of)
-def test_streams(vector: Vector) -> None:
+def test_tcp_streams_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
     dialling = vector["kind"] == "tcp-stream-c2s"
     wire = wire_of(vector)
@@ -61,7 +65,7 @@ def test_streams(vector: Vector) -> None:
         assert described == {key: vector["decoded"][key] for key in described}
         assert encode_plain(message).hex() == vector["decoded"]["plain_hex"]
 
-    at = len(wire.label_header) * dialling
+    at = len(wire.label_header) if dialling else 0
     version, nonce = (data[at + 5], data[at + 6 : at + 18]) if "key" in vector else (1, b"")
     same = wire_of(vector, compress="compress" in reader.layers, encryption_version=version)
     assert vector["python_reencode_identical"]
@@ -77,7 +81,7 @@ HEADERS: dict[str, StructCodec[Any]] = {
 
 
 @pytest.mark.parametrize("vector", BODIES, ids=name_of)
-def test_bodies(vector: Vector) -> None:
+def test_single_structs_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
     kind = vector["name"].removeprefix("codec ").split(".")[0]
     if kind == "compound":  # its parts are no messages
@@ -109,7 +113,7 @@ def test_bodies(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", DEFLATED, ids=name_of)
-def test_compression(vector: Vector) -> None:
+def test_compressed_messages_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
     assert data[0] == 9
     text = packet.inflate(data[1:], 1 << 20)
@@ -123,9 +127,9 @@ def test_compression(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", PAYLOADS, ids=name_of)
-def test_encryption(vector: Vector) -> None:
+def test_encrypted_payloads_are_decoded_and_encoded_as_recorded(vector: Vector) -> None:
     data = bytes.fromhex(vector["hex"])
-    keys = ring(vector)
+    keys = keyring_of(vector)
     assert keys is not None
     plain, aad = bytes.fromhex(vector["decoded"]["plain"]), bytes.fromhex(vector["decoded"]["aad"])
     assert keys.decrypt(data, aad=aad) == plain

@@ -18,9 +18,9 @@ def name_of(vector: Vector) -> str:
     return str(vector["name"])
 
 
-def leaves(message: Vector) -> list[Vector]:
+def inner_messages(message: Vector) -> list[Vector]:
     if message["type"] in ("hasCrc", "compress"):
-        return leaves(message["inner"])
+        return inner_messages(message["inner"])
     if message["type"] == "compound":
-        return [leaf for part in message["parts"] for leaf in leaves(part)]
+        return [leaf for part in message["parts"] for leaf in inner_messages(part)]
     return [message]
