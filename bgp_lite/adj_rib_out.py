@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from ipaddress import IPv6Address
 from itertools import repeat
 from operator import itemgetter
 from typing import Final
@@ -94,7 +93,8 @@ def session_next_hops(
     """
     hops = dict(local)
     own = hops.get(Family.IPV6, b"")
-    if len(own) == 16 and IPv6Address(own).is_link_local and not theirs.link_local_next_hop:
+    is_link_local = len(own) == 16 and own[0] == 0xFE and own[1] & 0xC0 == 0x80  # fe80::/10
+    if is_link_local and not theirs.link_local_next_hop:
         # Peers without the capability expect two addresses: repeat the link-local one.
         hops[Family.IPV6] = own + own
     if six and theirs.extended_next_hop and Family.IPV6 in hops:
@@ -299,9 +299,7 @@ class AdjRibOut:
             gone = [prefix for prefix in all_gone if prefix.family is family]
             for batch in _packed(gone, _room_for_withdrawals(family)):
                 due = batch
-                if (
-                    self._change_count != count_at_start
-                ):  # skip prefixes that are wanted again since the start
+                if self._change_count != count_at_start:  # skip prefixes that are wanted again by now
                     due = [prefix for prefix in batch if is_gone(prefix)]
                 done.append(batch)
                 for prefix in due:

@@ -142,11 +142,8 @@ class PeerConfig:
         if self.source is not None:
             is_ipv6 = self.interface is not None or ":" in self.peer
             yield "source", _is_ip(self.source), f"{self.source!r} is not an IP address"
-            yield (
-                "source",
-                (":" in self.source) is is_ipv6,
-                f"{self.source} is not of the peer's address family",
-            )
+            same_family = (":" in self.source) is is_ipv6
+            yield "source", same_family, f"{self.source} is not of the peer's address family"
         valid = _is_router_id(self.router_id)
         yield "router_id", valid, f"{self.router_id!r} must be an IPv4 address, not 0.0.0.0"
 

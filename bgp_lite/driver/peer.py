@@ -452,10 +452,8 @@ def _list_host_addresses() -> list[addresses.Address]:
 
 def is_distant(stream: Connection) -> bool:
     """Return True if the router is not on one of this host's networks."""
-    router, host_addresses = (
-        ipaddress.ip_address(peer_address(stream).partition("%")[0]),
-        _list_host_addresses(),
-    )
+    router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
+    host_addresses = _list_host_addresses()
     return bool(host_addresses) and not addresses.on_link(router, host_addresses)
 
 

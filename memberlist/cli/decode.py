@@ -150,11 +150,8 @@ def decode_packet(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
     if opened.problems and not opened.messages:
         return {"error": opened.problems[0]}
     problems = {"problems": opened.problems} if opened.problems else {}
-    return {
-        "layers": opened.layers,
-        "messages": [describe(message) for message in opened.messages],
-        **problems,
-    }
+    messages = [describe(message) for message in opened.messages]
+    return {"layers": opened.layers, "messages": messages, **problems}
 
 
 def decode_stream(data: bytes, wire: Wire, *, any_label: bool = True) -> Description:

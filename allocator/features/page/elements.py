@@ -44,16 +44,14 @@ def folded(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
 def table(
     caption: str, heads: Sequence[str], rows: Sequence[Row], empty_text: str, css_class: str = ""
 ) -> str:
-    """Return a table, or the text `empty_text` if there are no rows.  `css_class`: the table's CSS class.
+    """Return a table, or the text `empty_text` if there are no rows.
 
     A column whose heading begins with # contains numbers.  Each cell carries its heading, because a phone
     shows each row as a paragraph.
     """
     if not rows:
         return f'<p class="none">{escape(empty_text)}</p>'
-    columns = [
-        (escape(head.lstrip("#")), ' class="number"' if head.startswith("#") else "") for head in heads
-    ]
+    columns = [(escape(head.lstrip("#")), ' class="number"' if head[:1] == "#" else "") for head in heads]
     heading_cells = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in columns)
     cell_tags = [f'<td data-head="{name}"{style}>' for name, style in columns]
     row_cells = (

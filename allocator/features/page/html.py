@@ -219,9 +219,8 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: M
     working = [line for line in nodes if not line.is_unusual]
     unusual = [line for line in nodes if line.is_unusual]
     unusual_table = show("Nodes with a note", unusual) if unusual else ""
-    return unusual_table + folded(
-        "nodes-well", f"{len(working)} nodes work", show("Nodes that work", working)
-    )
+    working_table = show("Nodes that work", working)
+    return unusual_table + folded("nodes-well", f"{len(working)} nodes work", working_table)
 
 
 def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:

@@ -181,12 +181,8 @@ class Watches:
                 start(watch_namespace, kind, mirror, listeners.plan)
             start(self.passwords.run, api, listeners.plan)
             start(watch_namespace, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
-            start(
-                watch_namespace,
-                resources.CONFIGURATION_STATES,
-                self.config_states,
-                self._config_states_changed,
-            )
+            config_states = functools.partial(watch_namespace, resources.CONFIGURATION_STATES)
+            start(config_states, self.config_states, self._config_states_changed)
             node_leases = functools.partial(watch_namespace, label_selector=SELECTOR)
             start(node_leases, resources.LEASES, self.node_leases, self._node_leases_changed)
             api_slices = functools.partial(watch_cluster, namespace="default", label_selector=_API_SERVICE)
