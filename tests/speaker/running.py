@@ -102,13 +102,13 @@ class DataPlane:
             found = reported[0] if reported else found if report["type"] == "vipchanges" else {}
         return found or {"answering": False, "owner": None}
 
-    def until_answering(self, *addresses: str) -> None:
+    def until_responding(self, *addresses: str) -> None:
         def all_answered() -> bool:
             return all(self.vip(address)["answering"] for address in addresses)
 
         wait_until(all_answered)
 
-    def happened(self, what: str) -> list[dict[str, Any]]:
+    def events(self, what: str) -> list[dict[str, Any]]:
         return [report for report in self.reports(DataPlaneEvent) if report["what"] == what]
 
     def controlplane(self) -> int:

@@ -51,7 +51,7 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
-from tests.speaker.announcers import set_reachable
+from tests.speaker.ownership_helpers import set_reachable
 
 SYN_TIMEOUT: Final = 1.0
 """Seconds until Linux repeats a SYN.  The time doubles with each further attempt."""
@@ -156,13 +156,13 @@ class SpeakerSimulation(Simulation):
         self.speakers: dict[str, Speaker] = {}
         self.outages: list[tuple[str, float, float]] = []
         """VIP, begin and end of each time without an answer."""
-        self.shared: list[tuple[str, float, float]] = []
+        self.overlaps: list[tuple[str, float, float]] = []
         """VIP, begin and end of each time in which hosts may find two nodes."""
         self.moves: list[tuple[str, float, str]] = []
         """VIP, time and node whenever another node than before answers or is answered for."""
         self.last_heard: dict[str, dict[str, str]] = {}
         """By VIP, the sender of the last announcement that each node has received."""
-        self.streams_take = 0.0
+        self.tcp_delay = 0.0
         """Additional seconds for each TCP exchange."""
         self._silent: dict[_View, float] = {}
         self._shared: dict[_View, float] = {}
@@ -251,7 +251,7 @@ class SpeakerSimulation(Simulation):
         for speaker in self.speakers.values():
             self._when_awake(self._configure, speaker)
 
-    def record_owners(self, among: Collection[str] = ()) -> None:
+    def place_vips_on_owners(self, among: Collection[str] = ()) -> None:
         """Do the controller's part: put the node that has each VIP first, and inform all speakers.
 
         `among`: during a partition, the nodes that reach the API.
@@ -286,13 +286,13 @@ class SpeakerSimulation(Simulation):
         """End the records of the present sides, and begin those of other ones."""
         for (address, _), since in self._silent.items():
             self.outages += [(address, since, self.now)] if self.now > since else []
-        self.shared += [(address, since, self.now) for (address, _), since in self._shared.items()]
+        self.overlaps += [(address, since, self.now) for (address, _), since in self._shared.items()]
         for record in (self._silent, self._shared, self._last):
             record.clear()
         self.sides = tuple(map(frozenset, sides))
         self._look()
 
-    def believe(self, name: str, members: set[str]) -> None:
+    def set_believed_members(self, name: str, members: set[str]) -> None:
         """Let a speaker take these nodes for the living ones, until its gossip has news."""
         speaker = self.speakers[name]
         self._act(speaker, speaker.core._emit(set_reachable(speaker.ownership, members, self.now), self.now))
@@ -309,12 +309,12 @@ class SpeakerSimulation(Simulation):
 
         self.at(work(), take)
 
-    def relieve(self) -> None:
+    def end_load(self) -> None:
         self._loaded.clear()
 
     # ------------------------------------------------------------------------------ what is observed
 
-    def answering(self, vip: str) -> list[str]:
+    def responders(self, vip: str) -> list[str]:
         return [name for name, one in self.speakers.items() if one.host.running and vip in one.answering]
 
     def owners(self, vip: str) -> set[str]:
@@ -322,7 +322,7 @@ class SpeakerSimulation(Simulation):
         return set().union(*(self._owners(vip, side) for side in self.sides))
 
     def _owners(self, vip: str, side: frozenset[str]) -> set[str]:
-        claims = {self.speakers[name].answering[vip] for name in self.answering(vip) if name in side}
+        claims = {self.speakers[name].answering[vip] for name in self.responders(vip) if name in side}
         return (claims & side) - self.dead_nodes
 
     def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
@@ -342,7 +342,7 @@ class SpeakerSimulation(Simulation):
         if len(owners) > 1:
             self._shared.setdefault(view, self.now)
         elif (began := self._shared.pop(view, None)) is not None:
-            self.shared.append((address, began, self.now))
+            self.overlaps.append((address, began, self.now))
         if owners or not self._expects_answer(address, side):
             since = self._silent.pop(view, None)
             if since is not None and self.now > since:
@@ -582,7 +582,7 @@ class SpeakerSimulation(Simulation):
 
     def _repeats(self) -> float:
         """Return the delay that lost segments cause in a TCP exchange."""
-        loss, late, timeout = self.network.loss, self.streams_take, SYN_TIMEOUT
+        loss, late, timeout = self.network.loss, self.tcp_delay, SYN_TIMEOUT
         while self._chance.random() < loss:
             late, timeout = late + timeout, 2 * timeout
         for _ in range(SEGMENTS):

@@ -101,14 +101,14 @@ class Story(SpeakerSimulation):
         """For each VIP that another node than the first candidate has: that node, and since when."""
         self.at(RECORD_INTERVAL, self._record)
         self.run(4.0)
-        for record in (self.outages, self.shared, self.moves, self.lost_for_no_reason):
+        for record in (self.outages, self.overlaps, self.moves, self.lost_for_no_reason):
             record.clear()
         self.network.loss = self.rng.choice((0.0, 0.0, 0.01, 0.03))
 
-    def tell(self) -> None:
+    def play_faults(self) -> None:
         """Let accidents happen, then repair everything."""
         for _ in range(self.rng.randrange(3, 12)):
-            self._happen()
+            self._play_one_fault()
             self.run(self.rng.uniform(0.5, 1.5) * self.rng.choice(PAUSES))
         self.network.loss = 0.0
         self._repair()
@@ -123,7 +123,7 @@ class Story(SpeakerSimulation):
         for name in sorted(self.away):
             self._start(name)
 
-    def _happen(self) -> None:
+    def _play_one_fault(self) -> None:
         up = [name for name in self.running if name not in self.away]
         node = self.rng.choice(self._names)
         events: list[tuple[int, str, Callable[[], None]]] = [
@@ -328,8 +328,8 @@ class Story(SpeakerSimulation):
 
     # ------------------------------------------------------------------------------------ observation
 
-    def answering(self, vip: str) -> list[str]:
-        return [name for name in super().answering(vip) if self.now >= self.hosts[name].frozen_until]
+    def responders(self, vip: str) -> list[str]:
+        return [name for name in super().responders(vip) if self.now >= self.hosts[name].frozen_until]
 
     def _look_from(self, address: str, side: frozenset[str]) -> None:
         before = self._last.get((address, side), set())
@@ -351,7 +351,7 @@ class Story(SpeakerSimulation):
             self._without_record.discard((address, node))
         for node in after - before:
             self._came.setdefault((address, node), self.now)
-        for name in side.intersection(self.answering(address)):
+        for name in side.intersection(self.responders(address)):
             record = self.speakers[name].ownership.record(address)
             first = self.speakers[name].ownership.entries(address)[:1]
             if record.version == 1 and first and first[0].candidates[0] != record.node:
@@ -449,9 +449,9 @@ class StoryWithBadNodes(Story):
     def __init__(self, seed: int) -> None:
         super().__init__(seed, is_placed=True)
 
-    def _happen(self) -> None:
+    def _play_one_fault(self) -> None:
         if self.rng.random() < 0.5:
-            super()._happen()
+            super()._play_one_fault()
             return
         name, fault = self.rng.choice(self._names), self.rng.choice((*FAULTS, Serving.YES))
         self.diary.append((self.now, f"{name}: {fault.name}"))

@@ -46,12 +46,12 @@ from speaker.ipc.state_changes import shorten
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
-    counted,
     endpoint,
     nodes,
     service,
     slice_of,
     view,
+    with_changes,
 )
 
 NODES = ("a", "b", "c")
@@ -94,8 +94,8 @@ class RandomCluster:
             case "nodes":
                 self.nodes = nodes(*NODES[: rng.randint(2, 3)])
 
-    def look(self):
-        self.view = counted(
+    def next_view(self):
+        self.view = with_changes(
             view(self.services.values(), self.slices.values(), self.nodes, CONFIGURATION), self.view
         )
         return self.view
@@ -180,7 +180,7 @@ async def test_the_incremental_result_is_that_of_a_fresh_start(seed, autojump_cl
     monkeypatch.setattr(trio.to_thread, "run_sync", run_here)
     cluster, speaker = RandomCluster(seed), Speaker()
     for _ in range(20):
-        await speaker.handle(cluster.look())
+        await speaker.handle(cluster.next_view())
         await check_against_a_fresh_start(speaker, cluster.view)
         for _ in range(cluster.rng.randint(1, 4)):
             cluster.change_one()
@@ -194,7 +194,7 @@ async def run_here(function, *arguments):
 async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, monkeypatch):
     monkeypatch.setattr(trio.to_thread, "run_sync", run_here)
     cluster, speaker = RandomCluster(0), Speaker()
-    await speaker.handle(cluster.look())
+    await speaker.handle(cluster.next_view())
     steps = [
         (speaker.planner, "_plan_service"),
         (speaker.dataplane.ownership, "entries"),
@@ -209,7 +209,7 @@ async def test_an_endpoint_costs_only_the_work_for_its_service(autojump_clock, m
     owned = next(key for key in speaker.announced.services if speaker.plan.services[key].service.is_local)
     number = int(owned.removeprefix("default/s"))
     cluster.slices[number] = slice_of(f"s{number}", endpoint("b"))
-    await speaker.handle(cluster.look())
+    await speaker.handle(cluster.next_view())
     (address, *_) = speaker.plan.services[owned].addresses
     assert find_entries(speaker.reported.vip_statuses, address)[0].owner == "b"
     for owner, name in steps:

@@ -18,11 +18,11 @@ from tests.speaker.controlplane.lab import (
     Cluster,
     Speaker,
     announcing,
-    assigned,
+    assigned_event,
     open_cluster,
     running,
-    statuses,
     wait_for_events,
+    wait_for_l2_statuses,
 )
 from tests.tools.waiting import until
 
@@ -42,7 +42,7 @@ def tier(*names: str) -> list[dict[str, Any]]:
 
 async def advertise(cluster: Cluster, name: str, **spec: Any) -> None:
     """Create the advertisement, or change its spec."""
-    if await cluster.found(resources.L2_ADVERTISEMENTS, name, SPACE) is None:
+    if await cluster.get_object(resources.L2_ADVERTISEMENTS, name, SPACE) is None:
         await cluster.make(resources.L2_ADVERTISEMENTS, name, SPACE, spec=spec)
         return
     empty = dict.fromkeys(
@@ -107,8 +107,8 @@ async def test_the_leader_moves_away_and_returns_to_the_same_node(cluster: Clust
             for speaker in (one, two):
                 await until_candidates(speaker, *(("iris2",) if away else ("iris1", "iris2")))
                 await speaker.dataplane.confirm_state()
-            await statuses(cluster, {("iris2" if away else "iris1", "web")})
-        await wait_for_events(cluster, assigned("web", count=2), assigned("web", "iris2"))
+            await wait_for_l2_statuses(cluster, {("iris2" if away else "iris1", "web")})
+        await wait_for_events(cluster, assigned_event("web", count=2), assigned_event("web", "iris2"))
 
 
 # ------------------------------------------------------------------------------------- interface selector
@@ -140,11 +140,11 @@ async def test_only_services_matching_both_pool_and_service_selectors(cluster: C
         assert speaker.dataplane.addresses == ()
         await label(cluster, "elsewhere", tier="front")
         await label(cluster, "web", tier="front")
-        await speaker.settle(IP)
+        await speaker.wait_for_vips(IP)
         await label(cluster, "web", tier="back")
-        await speaker.settle()
+        await speaker.wait_for_vips()
         await label(cluster, "web", tier="front")
-        await speaker.settle(IP)
+        await speaker.wait_for_vips(IP)
 
 
 # --------------------------------------------------------------------------------------------- the service
@@ -168,14 +168,14 @@ async def test_a_service_of_another_class_is_not_ours(cluster: Cluster) -> None:
     await cluster.make_service("foreign", "10.20.30.9", loadBalancerClass="foo")
     await cluster.make_service("web", IP)
     async with running(cluster) as ours, running(cluster, "--lb-class=foo", node="iris2") as theirs:
-        await ours.settle(IP)
-        await theirs.settle("10.20.30.9")
+        await ours.wait_for_vips(IP)
+        await theirs.wait_for_vips("10.20.30.9")
 
 
 @pytest.mark.parametrize("how", ["another type", "deleted"])
 async def test_a_service_that_ends_takes_its_status_and_series_with_it(cluster: Cluster, how: str) -> None:
     async with announcing(cluster) as speaker:
-        await statuses(cluster, {("iris1", "web")})
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
 
         async def announced() -> bool:
             return b'metallb_speaker_announced{service="default/web"' in (await speaker.fetch("/metrics"))[1]
@@ -186,8 +186,8 @@ async def test_a_service_that_ends_takes_its_status_and_series_with_it(cluster: 
         else:
             patch = {"spec": {"type": "ClusterIP"}}
             await cluster.api.patch(resources.SERVICES, "web", patch, namespace="default")
-        await speaker.settle()
-        await statuses(cluster, set())
+        await speaker.wait_for_vips()
+        await wait_for_l2_statuses(cluster, set())
         await until(announced, lambda found: not found)
 
 

@@ -74,7 +74,7 @@ class Scenario(SpeakerSimulation):
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
 
-    def happen(self, what: str) -> list[str]:
+    def perform(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""
         self.lines.clear()
         for pattern, action in self._inputs.items():
@@ -134,7 +134,7 @@ class Scenario(SpeakerSimulation):
     def _state(self, side: frozenset[str]) -> str:
         address = self.state.vips[0].address
         (owner,) = self._owners(address, side)
-        (speaker,) = set(self.answering(address)) & side
+        (speaker,) = set(self.responders(address)) & side
         where = f" for hosts near {', '.join(sorted(side))}" if len(self.sides) > 1 else ""
         answers = f"; the speaker of {speaker} answers" if speaker != owner else ""
         return f"= {owner} has the VIP{where}{answers}"
@@ -145,13 +145,13 @@ def play(text: str) -> str:
     scenario, lines = Scenario(re.findall("^@ (.*)", text, flags=re.MULTILINE)), []
     for line in text.splitlines():
         if line.startswith(">"):
-            lines += [line, *scenario.happen(line.removeprefix("> "))]
+            lines += [line, *scenario.perform(line.removeprefix("> "))]
         elif not line or line.startswith(("#", "@")):
             lines.append(line)
     return "\n".join(lines) + "\n"
 
 
-def group(text: str) -> list[list[str]]:
+def group_by_input(text: str) -> list[list[str]]:
     """Return the lines after each input, in the order of the nodes."""
     steps = [step.splitlines() for step in re.split("^(?=>)", text, flags=re.MULTILINE)]
     return [sorted(step, key=lambda line: line.split(" ")[0]) for step in steps]
@@ -160,8 +160,8 @@ def group(text: str) -> list[list[str]]:
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
 def test_the_speakers_do_what_the_scenario_says(path: Path) -> None:
     text = path.read_text()
-    played = play(text)
+    actual = play(text)
     if os.environ.get("CRIER_REWRITE"):
-        path.write_text(played)
+        path.write_text(actual)
     else:
-        assert group(played) == group(text)
+        assert group_by_input(actual) == group_by_input(text)

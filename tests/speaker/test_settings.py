@@ -30,22 +30,22 @@ MANIFEST: Mapping[str, str] = {
 
 
 def test_metallbs_manifest_starts_us() -> None:
-    found = parse(["--port=7472", "--log-level=info"], MANIFEST)
-    assert (found.node_name, found.metrics_port, found.log_level) == ("iris1", 7472, "info")
-    assert (found.ml_bind_addr, found.ml_bind_port) == (ip_address("10.0.0.1"), 7946)
-    assert found.ml_secret_key_path == Path("/etc/ml_secret_key")
-    assert found.frrk8s_namespace == "metallb-system"
-    assert found.membership
-    assert found.bgp_type is BgpType.NATIVE
-    assert (found.health_port, found.bgp_debounce_ms) == (17472, 3000)
-    assert found.realtime
-    assert found.ml_watch
-    assert found.controlplane_command == ()
-    assert found.dataplane_fd is None
+    settings = parse(["--port=7472", "--log-level=info"], MANIFEST)
+    assert (settings.node_name, settings.metrics_port, settings.log_level) == ("iris1", 7472, "info")
+    assert (settings.ml_bind_addr, settings.ml_bind_port) == (ip_address("10.0.0.1"), 7946)
+    assert settings.ml_secret_key_path == Path("/etc/ml_secret_key")
+    assert settings.frrk8s_namespace == "metallb-system"
+    assert settings.membership
+    assert settings.bgp_type is BgpType.NATIVE
+    assert (settings.health_port, settings.bgp_debounce_ms) == (17472, 3000)
+    assert settings.realtime
+    assert settings.ml_watch
+    assert settings.controlplane_command == ()
+    assert settings.dataplane_fd is None
 
 
 def test_every_flag_of_metallb_is_taken() -> None:
-    found = parse(
+    settings = parse(
         [
             "-bgp-debounce-timeout=1", "-frrk8s-namespace=f", "-health-probe-port=1", "-host=h",
             "-ignore-exclude-lb", "-kubeconfig=/k", "-lb-class=c", "-log-level=all", "-metrics-cert-dir=/d",
@@ -57,8 +57,8 @@ def test_every_flag_of_metallb_is_taken() -> None:
         ],
         {"METALLB_BGP_TYPE": "frr-k8s"},
     )  # fmt: skip
-    assert (found.kubeconfig, found.namespace, found.ml_wan_config) == ("/k", "n", True)
-    assert (found.gratuitous_interval, found.frrk8s_secret_passthrough) == (2147483647, True)
+    assert (settings.kubeconfig, settings.namespace, settings.ml_wan_config) == ("/k", "n", True)
+    assert (settings.gratuitous_interval, settings.frrk8s_secret_passthrough) == (2147483647, True)
 
 
 def test_only_frr_k8s_reads_passwords_itself() -> None:
@@ -120,9 +120,9 @@ def test_a_command_for_tests_is_split_like_a_shell_does() -> None:
 
 def test_tls_settings() -> None:
     argv = ["--tls-min-version=VersionTLS12", "--tls-cipher-suites=A, B", "--tls-curve-preferences=29,23"]
-    found = parse(argv, MANIFEST)
-    assert found.tls_cipher_suites == ("A", "B")
-    assert found.tls_curve_preferences == (29, 23)
+    settings = parse(argv, MANIFEST)
+    assert settings.tls_cipher_suites == ("A", "B")
+    assert settings.tls_curve_preferences == (29, 23)
 
 
 BAD = [

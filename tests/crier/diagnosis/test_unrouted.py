@@ -18,7 +18,15 @@ from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier_cli.why.command import explain
 from speaker.controlplane.bgp.reasons import find_unrouted
 from tests.crier_cli.builders import NODES, change_documents, cluster
-from tests.speaker.controlplane.bgp.builders import WEB4, WEB6, ad, bgp, look, peer, routes
+from tests.speaker.controlplane.bgp.builders import (
+    WEB4,
+    WEB6,
+    ad,
+    bgp_config,
+    cluster_view,
+    peer,
+    plan_routes,
+)
 from tests.speaker.controlplane.builders import endpoint, node, service, slice_of
 
 NOT_THIRD = {
@@ -48,10 +56,12 @@ def test_the_reason_is_that_of_the_speakers(
     objects: Any, pods: tuple[str, ...], cause: str, remedy: str
 ) -> None:
     web, ends = service("web", WEB4, local=len(pods) == 1), slice_of("web", *map(endpoint, pods))
-    view = look(web, at=[ends], found=[node(name) for name in NODES])
+    view = cluster_view(web, slices=[ends], nodes=[node(name) for name in NODES])
 
     def report(name: str) -> tuple[HinderedServices, ...]:
-        return find_unrouted(routes(bgp(*objects, on=node(name)), view, name).decisions.values(), name)
+        return find_unrouted(
+            plan_routes(bgp_config(*objects, on=node(name)), view, name).decisions.values(), name
+        )
 
     state = unannounced(report)
     (problem,) = overview(state).problems
@@ -62,8 +72,10 @@ def test_the_reason_is_that_of_the_speakers(
 
 
 def test_an_address_family_that_no_peer_exchanges() -> None:
-    view = look(service("web", WEB6), at=[slice_of("web", endpoint("iris1"))], found=[node("iris1")])
-    decisions = routes(bgp(peer(), ad(), on=node("iris1")), view, "iris1").decisions.values()
+    view = cluster_view(
+        service("web", WEB6), slices=[slice_of("web", endpoint("iris1"))], nodes=[node("iris1")]
+    )
+    decisions = plan_routes(bgp_config(peer(), ad(), on=node("iris1")), view, "iris1").decisions.values()
     state = unannounced(find_unrouted(decisions, "iris1"))
     explanation = explain(state, state.services["default/web"])
     assert [step.step for step in explanation.steps if step.state == "fail"] == ["bgp"]

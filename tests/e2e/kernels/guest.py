@@ -26,7 +26,7 @@ from speaker.features.persistence.kernel import loader
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.installation import Installation
 from speaker.ipc.messages import LanLink
-from tests.speaker.features.persistence.programs import NO_BPFFS, PORT, VIPS, Loaded
+from tests.speaker.features.persistence.programs import NO_BPFFS, PORT, VIPS, LoadedProgram
 
 CAPABILITIES = {"NET_ADMIN": 12, "NET_RAW": 13, "SYS_NICE": 23, "PERFMON": 38, "BPF": 39}
 INSTALLATION = Installation("crier-test", "node", NO_BPFFS, NO_BPFFS)
@@ -93,7 +93,7 @@ class Node:
         """Do what the speaker's first process does.  Raises NotLoaded."""
         for number in set(range(64)) - {CAPABILITIES[name] for name in granted}:
             capabilities.drop(number)
-        self.loaded = Loaded(self.name, LanLink(socket.if_nametoindex("veth0"), "veth0", self.mac))
+        self.loaded = LoadedProgram(self.name, LanLink(socket.if_nametoindex("veth0"), "veth0", self.mac))
         capabilities.drop(capabilities.Capability.PERFMON)
 
     def attach(self, nodes, use_tcx):

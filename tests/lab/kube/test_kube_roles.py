@@ -311,7 +311,7 @@ async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
         for speaker in speakers:
             await until(partial(has, speaker, "203.0.113.3"))
             await speaker.dataplane.confirm_state()
-            await speaker.dataplane.tell(NodeAddresses(()))
+            await speaker.dataplane.send(NodeAddresses(()))
         (vip,) = [v for v in speakers[0].dataplane.desired_state.vips if v.address == "203.0.113.3"]
         assert sorted(vip.candidates) == sorted(NODES)
         owner = vip.candidates[0]

@@ -112,7 +112,7 @@ def view(
     )
 
 
-def counted(world: ClusterView, before: ClusterView | None) -> ClusterView:
+def with_changes(world: ClusterView, before: ClusterView | None) -> ClusterView:
     """Return the view with the changes since the previous view, as `Watches.view` does."""
     if before is None:
         return replace(world, changes=ChangeSet(1, frozenset(world.services)))

@@ -8,7 +8,7 @@ from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipSta
 ADDRESS = "192.0.2.1"
 
 
-def dataplane(me: str, *states: VipStatus, dead: str = "") -> DataPlaneState:
+def dataplane_state(me: str, *states: VipStatus, dead: str = "") -> DataPlaneState:
     members = tuple(MemberStatus(n, "10.0.0.1", 7946, "alive", reachable=n not in dead) for n in "abc")
     return DataPlaneState(Hello(2, me, 1, True, 1), Members(members, True), VipStatuses(1, states))
 

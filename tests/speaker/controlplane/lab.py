@@ -98,17 +98,19 @@ class Cluster:
     async def set_status(self, kind: Resource, name: str, namespace: str | None, status: Any) -> None:
         await self.api.patch(kind, name, {"status": status}, namespace=namespace, subresource="status")
 
-    async def listed(self, kind: Resource, namespace: str | None = None) -> list[dict[str, Any]]:
+    async def list_objects(self, kind: Resource, namespace: str | None = None) -> list[dict[str, Any]]:
         pages = self.api.list_pages(kind, namespace=namespace)
         return [json.loads(bytes(item)) async for page in pages for item in page.items]
 
-    async def found(self, kind: Resource, name: str, namespace: str | None = None) -> dict[str, Any] | None:
+    async def get_object(
+        self, kind: Resource, name: str, namespace: str | None = None
+    ) -> dict[str, Any] | None:
         try:
             return dict(json.loads(await self.api.get(kind, name, namespace=namespace)))
         except NotFound:
             return None
 
-    async def furnish(self) -> None:
+    async def create_defaults(self) -> None:
         """Create two nodes with a speaker each, one pool and one L2Advertisement."""
         with contextlib.suppress(AlreadyExists):
             await self.make(resources.NAMESPACES, SPACE)
@@ -159,7 +161,7 @@ class Cluster:
 
     async def events(self) -> list[tuple[str, str, str, int]]:
         """Return Service, reason, message and count of all Events, the oldest first."""
-        found = await self.listed(resources.EVENTS, "default")
+        found = await self.list_objects(resources.EVENTS, "default")
         return [
             (each["involvedObject"]["name"], each["reason"], each["message"], each["count"]) for each in found
         ]
@@ -170,14 +172,14 @@ class FakeDataPlane:
 
     def __init__(self, stream: trio.SocketStream, node: str) -> None:
         self.node = node
-        self.down: list[ControlPlaneMessage] = []
+        self.received: list[ControlPlaneMessage] = []
         self.reachable: set[str] = set(NODES)
         self._stream = stream
         self._received = DesiredState(0, ())
 
     @property
     def desired_states(self) -> list[DesiredState]:
-        return [each for each in self.down if isinstance(each, DesiredState)]
+        return [each for each in self.received if isinstance(each, DesiredState)]
 
     @property
     def desired_state(self) -> DesiredState:
@@ -190,9 +192,9 @@ class FakeDataPlane:
 
     @property
     def seeds(self) -> tuple[str, ...]:
-        return next((each.addresses for each in reversed(self.down) if isinstance(each, Seeds)), ())
+        return next((each.addresses for each in reversed(self.received) if isinstance(each, Seeds)), ())
 
-    async def tell(self, message: DataPlaneMessage) -> None:
+    async def send(self, message: DataPlaneMessage) -> None:
         await self._stream.send_all(messages.encode(message))
 
     async def confirm_state(self, *, missing: Iterable[str] = ()) -> None:
@@ -201,17 +203,17 @@ class FakeDataPlane:
         members = tuple(
             MemberStatus(name, "192.0.2.9", 7946, "alive", name in self.reachable) for name in names
         )
-        await self.tell(Members(members, True))
+        await self.send(Members(members, True))
         states = []
         for vip in self.desired_state.vips:
             owner = next((name for name in vip.candidates if name in self.reachable), None)
             ours, lost = owner == self.node, vip.address in missing
             status = VipStatus(vip.address, owner, ours and not lost, (), ours and lost, 5, 4, 3)
             states.append(replace(status, announces=vip.services if ours else ()))
-        await self.tell(VipStatuses(self.desired_state.generation, tuple(states)))
+        await self.send(VipStatuses(self.desired_state.generation, tuple(states)))
 
-    async def happen(self, what: str, subject: str, why: str = "", mac: str = "") -> None:
-        await self.tell(DataPlaneEvent(0.0, what, subject, why, mac))
+    async def report_event(self, what: str, subject: str, why: str = "", mac: str = "") -> None:
+        await self.send(DataPlaneEvent(0.0, what, subject, why, mac))
 
     def end(self) -> None:
         """Close the socket, as at the end of the process."""
@@ -246,7 +248,7 @@ class FakeDataPlane:
                         message.leaving,
                         claimed=message.claimed,
                     )
-                self.down.append(message)
+                self.received.append(message)
                 del buffer[: messages.HEADER + size]
 
 
@@ -288,7 +290,7 @@ class Speaker:
     async def until_ready(self) -> None:
         await until(lambda: self.fetch("/readyz"), lambda answer: answer[0] == 200)
 
-    async def settle(self, *addresses: str) -> None:
+    async def wait_for_vips(self, *addresses: str) -> None:
         """Wait until the desired state has exactly these addresses, then apply it."""
         await until(lambda: self.dataplane.addresses == addresses)
         await self.dataplane.confirm_state()
@@ -305,7 +307,7 @@ async def running(
     stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
     link = DataPlaneConnection(trio.SocketStream(trio.socket.from_stdlib_socket(theirs)))
     dataplane = FakeDataPlane(stream, node)
-    await dataplane.tell(Hello(messages.PROTOCOL, node, generation, membership, 1))
+    await dataplane.send(Hello(messages.PROTOCOL, node, generation, membership, 1))
     speaker = Speaker(
         dataplane, ControlPlane(settings(node, *flags, port=port), link, await link.hello(), api), port
     )
@@ -333,17 +335,17 @@ async def announcing(cluster: Cluster) -> AsyncIterator[Speaker]:
     """Run a control plane that has ordered the VIP 10.20.30.2 of the Service `web`."""
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.2")
+        await speaker.wait_for_vips("10.20.30.2")
         yield speaker
 
 
 @asynccontextmanager
-async def open_cluster(*, furnished: bool = True) -> AsyncIterator[Cluster]:
+async def open_cluster(*, with_defaults: bool = True) -> AsyncIterator[Cluster]:
     async with open_embedded() as server:
         cluster = Cluster(server)
         try:
-            if furnished:
-                await cluster.furnish()
+            if with_defaults:
+                await cluster.create_defaults()
             yield cluster
         finally:
             cluster.api.close()
@@ -384,18 +386,18 @@ async def open_real(kube: Kube) -> AsyncIterator[Cluster]:
     )
     cluster = RealCluster(kube)
     try:
-        await cluster.furnish()
+        await cluster.create_defaults()
         yield cluster
         await cluster.rest()
     finally:
         cluster.api.close()
 
 
-faulty = pytest.mark.parametrize("opened", SEEDS, indirect=True)
+embedded_api_only = pytest.mark.parametrize("opened", SEEDS, indirect=True)
 """Marks tests that need faults or garbage collection, which only the embedded API has."""
 
 
-async def with_status(
+async def wait_for_status(
     cluster: Cluster, kind: resources.Resource, name: str, **expected: Any
 ) -> dict[str, Any]:
     """Wait until the object's status has these fields, and return it."""
@@ -404,10 +406,10 @@ async def with_status(
         status = (found or {}).get("status", {})
         return found is not None and all(status.get(key) == value for key, value in expected.items())
 
-    return await until(lambda: cluster.found(kind, name, SPACE), right) or {}
+    return await until(lambda: cluster.get_object(kind, name, SPACE), right) or {}
 
 
-async def statuses(cluster: Cluster, expected: set[tuple[str, str]]) -> list[dict[str, Any]]:
+async def wait_for_l2_statuses(cluster: Cluster, expected: set[tuple[str, str]]) -> list[dict[str, Any]]:
     """Wait until exactly these ServiceL2Statuses (node, Service) exist, and return them."""
 
     def right(found: list[dict[str, Any]]) -> bool:
@@ -415,7 +417,7 @@ async def statuses(cluster: Cluster, expected: set[tuple[str, str]]) -> list[dic
         said = [(state.get("node"), state.get("serviceName")) for state in states]
         return len(said) == len(expected) and set(said) == expected
 
-    return await until(lambda: cluster.listed(resources.SERVICE_L2_STATUSES, SPACE), right)
+    return await until(lambda: cluster.list_objects(resources.SERVICE_L2_STATUSES, SPACE), right)
 
 
 async def wait_for_events(cluster: Cluster, *expected: tuple[str, str, str, int]) -> None:
@@ -423,5 +425,5 @@ async def wait_for_events(cluster: Cluster, *expected: tuple[str, str, str, int]
     await until(cluster.events, lambda found: sorted(found) == sorted(expected))
 
 
-def assigned(service: str, node: str = "iris1", count: int = 1) -> tuple[str, str, str, int]:
+def assigned_event(service: str, node: str = "iris1", count: int = 1) -> tuple[str, str, str, int]:
     return (service, "nodeAssigned", f'announcing from node "{node}" with protocol "layer2"', count)

@@ -35,13 +35,13 @@ def vip(number: int, candidates: int) -> Vip:
 async def test_messages_come_up_whatever_the_pieces() -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
-    octets = b"".join(
+    data = b"".join(
         messages.encode(each) for each in (HELLO, Members((), True), DataPlaneHealth(1.0, 0.0, 0.0, 0, 0))
     )
 
     async def dribble() -> None:
-        for octet in octets:
-            await ours.send_all(bytes((octet,)))
+        for byte in data:
+            await ours.send_all(bytes((byte,)))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dribble)
@@ -63,19 +63,19 @@ async def test_messages_come_up_whatever_the_pieces() -> None:
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),
     ],
 )
-async def test_what_is_no_hello_ends_it(octets: bytes, error: type[Exception]) -> None:
+async def test_what_is_no_hello_ends_it(data: bytes, error: type[Exception]) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
-    await ours.send_all(octets)
+    await ours.send_all(data)
     await ours.aclose()
     with pytest.raises(error):
         await DataPlaneConnection(theirs).hello()
 
 
 @given(st.binary(max_size=200))
-def test_no_octets_do_worse_than_the_two_errors(octets: bytes) -> None:
+def test_no_octets_do_worse_than_the_two_errors(data: bytes) -> None:
     async def read() -> None:
         ours, theirs = trio.testing.memory_stream_pair()
-        await ours.send_all(octets)
+        await ours.send_all(data)
         await ours.aclose()
         link = DataPlaneConnection(theirs)
         with suppress(DataPlaneGone, MessageError):

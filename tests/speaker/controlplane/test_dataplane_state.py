@@ -6,7 +6,7 @@ import pytest
 
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, Vip, VipChanges
-from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane, state
+from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane_state, state
 
 VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
 
@@ -15,12 +15,12 @@ VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
     ("me", "dead", "tells"), [("a", "", True), ("b", "", True), ("c", "", False), ("c", "b", True)]
 )
 def test_the_owner_and_the_next_candidate_report(me: str, dead: str, tells: bool) -> None:
-    assert dataplane(me, state("a"), dead=dead).reports_vip(VIP) is tells
+    assert dataplane_state(me, state("a"), dead=dead).reports_vip(VIP) is tells
 
 
 def test_changes_replace_the_state_of_single_vips() -> None:
     other, removed = "192.0.2.2", "192.0.2.3"
-    reported = dataplane("a", state("a"), state("b", address=other))
+    reported = dataplane_state("a", state("a"), state("b", address=other))
     reported.record(VipChanges((state("b", "b", address=other), state("b", address=removed))))
     assert reported.vip_statuses == (state("a"), state("b", "b", address=other))
 
@@ -31,7 +31,7 @@ def test_changes_replace_the_state_of_single_vips() -> None:
 def test_a_nodes_own_speaker_reports_about_it_or_the_first_reachable_one(
     me: str, dead: str, reports: bool
 ) -> None:
-    assert dataplane(me, dead=dead).reports_node("b") is reports
+    assert dataplane_state(me, dead=dead).reports_node("b") is reports
 
 
 @pytest.mark.parametrize(("about", "reporter"), [("b", "b"), ("", "a"), ("without-speaker", "a")])
@@ -42,14 +42,14 @@ def test_without_gossip_one_of_the_speakers_in_the_api_reports(about: str, repor
 
 def test_a_speaker_knows_whether_it_reaches_most_others() -> None:
     everybody = frozenset("abc")
-    assert not dataplane("a", dead="b").is_in_minority(everybody)
-    assert dataplane("a", dead="bc").is_in_minority(everybody)
-    assert dataplane("a", dead="bc").is_in_minority(frozenset("ab"))
-    assert not dataplane("a", dead="bc").is_in_minority(frozenset("a"))
+    assert not dataplane_state("a", dead="b").is_in_minority(everybody)
+    assert dataplane_state("a", dead="bc").is_in_minority(everybody)
+    assert dataplane_state("a", dead="bc").is_in_minority(frozenset("ab"))
+    assert not dataplane_state("a", dead="bc").is_in_minority(frozenset("a"))
 
 
 def test_one_member_that_knows_no_placements_makes_all_elect_as_metallb_does() -> None:
-    ours = dataplane("a").member_statuses
+    ours = dataplane_state("a").member_statuses
     theirs = MemberStatus("d", "10.0.0.1", 7946, "alive", reachable=True, metallb_election=True)
     hello = Hello(2, "a", 1, True, 1)
     mixed = DataPlaneState(hello, Members((*ours, theirs), True))

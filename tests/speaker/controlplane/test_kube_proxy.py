@@ -53,19 +53,19 @@ PENDING = f"{SYNC}endpoint_changes_pending 0\n{SYNC}last_queued_timestamp_second
     ids=["zero", "no series", "synced", "with labels", "no metrics", "other metrics", "cut off"],
 )
 async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkeypatch, metrics, has_rules):
-    paths, told = [], []
+    paths, reported = [], []
 
     async def http_get(host, port, path):
         paths.append(path)
         return Reply("works", metrics if path == "/metrics" else "")
 
     monkeypatch.setattr(kube_proxy, "http_get", http_get)
-    watch = KubeProxyWatch("a", changed=lambda state: told.append(state.works))
+    watch = KubeProxyWatch("a", changed=lambda state: reported.append(state.works))
     await watch.check()
     assert (watch.works, watch.problem) == (has_rules, "")
     metrics = f"{SYNC}last_timestamp_seconds 1.7e+09\n"
     await watch.check()
-    assert told == ([True] if has_rules else [False, True])
+    assert reported == ([True] if has_rules else [False, True])
     paths.clear()
     await watch.check()
     assert paths == ["/healthz"], "the metrics are long"
@@ -88,20 +88,20 @@ class Watched:
     """A kube-proxy that answers as the test says, and what the data plane learns of it."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.told: list[KubeProxyState] = []
+        self.reported: list[KubeProxyState] = []
         self._state = "absent"
-        self._watch = KubeProxyWatch("a", changed=self.told.append)
+        self._watch = KubeProxyWatch("a", changed=self.reported.append)
         monkeypatch.setattr(kube_proxy, "http_get", self._ask)
 
     async def _ask(self, *_: object) -> Reply:
         return Reply(self._state)
 
-    async def stays(self, state: str, seconds: float) -> KubeProxyState:
+    async def stay(self, state: str, seconds: float) -> KubeProxyState:
         self._state = state
         for _ in range(round(seconds / CHECK_INTERVAL)):
             await self._watch.check()
             await trio.sleep(CHECK_INTERVAL)
-        return self.told[-1]
+        return self.reported[-1]
 
 
 WORKS, UNCONFIRMED, FAILED = (
@@ -113,24 +113,24 @@ WORKS, UNCONFIRMED, FAILED = (
 
 async def test_a_kube_proxy_that_never_ran_has_failed_until_it_starts(monkeypatch, autojump_clock):
     proxy = Watched(monkeypatch)
-    assert await proxy.stays("absent", 10) == FAILED
-    assert await proxy.stays("works", 2) == WORKS
+    assert await proxy.stay("absent", 10) == FAILED
+    assert await proxy.stay("works", 2) == WORKS
 
 
 async def test_an_update_of_kube_proxy_is_no_failure_but_its_end_is(monkeypatch, autojump_clock):
     proxy = Watched(monkeypatch)
     for state, seconds in (("works", 2), ("absent", 24), ("works", 2), ("absent", 30)):
-        await proxy.stays(state, seconds)
-    assert proxy.told == [WORKS, UNCONFIRMED, WORKS, UNCONFIRMED, FAILED]
+        await proxy.stay(state, seconds)
+    assert proxy.reported == [WORKS, UNCONFIRMED, WORKS, UNCONFIRMED, FAILED]
 
 
 async def test_a_kube_proxy_that_flaps_gets_no_vip_back_until_it_is_steady(monkeypatch, autojump_clock):
     proxy = Watched(monkeypatch)
     for _ in range(10):
-        await proxy.stays("works", 40)
-        await proxy.stays("absent", 40)
-    assert proxy.told.count(WORKS) == 2, "at the start, and after the first failure"
-    assert await proxy.stays("works", 70) == WORKS
+        await proxy.stay("works", 40)
+        await proxy.stay("absent", 40)
+    assert proxy.reported.count(WORKS) == 2, "at the start, and after the first failure"
+    assert await proxy.stay("works", 70) == WORKS
 
 
 async def test_a_node_that_is_being_deleted_stops_serving_at_once(monkeypatch, autojump_clock):
@@ -138,6 +138,6 @@ async def test_a_node_that_is_being_deleted_stops_serving_at_once(monkeypatch, a
         return Reply("works" if path == "/livez" else "unhealthy")
 
     monkeypatch.setattr(kube_proxy, "http_get", http_get)
-    told = []
-    await KubeProxyWatch("a", changed=told.append).check()
-    assert told == [FAILED]
+    reported = []
+    await KubeProxyWatch("a", changed=reported.append).check()
+    assert reported == [FAILED]

@@ -54,6 +54,6 @@ async def test_a_speaker_writes_and_finds_its_objects(size: int) -> None:
                 (node, "Valid")
             ]
             for kind in (resources.SERVICE_BGP_STATUSES, resources.CONFIGURATION_STATES):
-                (found,) = await cluster.listed(kind, SPACE)
+                (found,) = await cluster.list_objects(kind, SPACE)
                 assert NAME.fullmatch(found["metadata"]["name"])
                 assert all(map(LABEL.fullmatch, found["metadata"]["labels"].values()))

@@ -32,14 +32,14 @@ from tests.speaker.controlplane.lab import (
     SPACE,
     Cluster,
     announcing,
-    assigned,
+    assigned_event,
     connect,
-    faulty,
+    embedded_api_only,
     open_cluster,
     running,
-    statuses,
     wait_for_events,
-    with_status,
+    wait_for_l2_statuses,
+    wait_for_status,
 )
 from tests.tools.places import free_port
 from tests.tools.virtual import on_virtual_clock
@@ -62,17 +62,17 @@ async def test_removed_services_leave_the_desired_state(cluster: Cluster) -> Non
     await cluster.make_service("web", "10.20.30.2")
     await cluster.make_service("db", "10.20.30.3")
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.2", "10.20.30.3")
+        await speaker.wait_for_vips("10.20.30.2", "10.20.30.3")
         await cluster.api.delete(resources.SERVICES, "db", namespace="default")
-        await speaker.settle("10.20.30.2")
+        await speaker.wait_for_vips("10.20.30.2")
         await cluster.assign("web", "10.20.30.7")
-        await speaker.settle("10.20.30.7")
+        await speaker.wait_for_vips("10.20.30.7")
         patch = {"endpoints": [{"addresses": ["10.1.0.1"], "conditions": {"ready": False}}]}
         await cluster.api.patch(resources.ENDPOINT_SLICES, "web-1", patch, namespace="default")
-        await speaker.settle()
+        await speaker.wait_for_vips()
 
 
-@faulty
+@embedded_api_only
 async def test_a_new_controlplane_sends_nothing_before_all_lists_are_complete(cluster: Cluster) -> None:
     """Otherwise the data plane would stop answering for VIPs that the control plane has not read yet."""
     await cluster.make_service("web", "10.20.30.2")
@@ -111,13 +111,13 @@ async def test_a_speaker_that_can_answer_for_nothing_is_not_ready() -> None:
             await cluster.rest()
             assert await speaker.fetch("/readyz") == (503, b"waiting for the Node iris3: check --node-name\n")
         async with running(cluster) as speaker:
-            await speaker.dataplane.tell(Members((), False, problem="the port is in use"))
-            await speaker.dataplane.tell(NodeAddresses(()))
+            await speaker.dataplane.send(Members((), False, problem="the port is in use"))
+            await speaker.dataplane.send(NodeAddresses(()))
             await cluster.rest()
             assert await speaker.fetch("/readyz") == (503, b"waiting for gossip: the port is in use\n")
             status = json.loads((await speaker.fetch("/status"))[1])
             assert status["dataplane"]["gossip_problem"] == "the port is in use"
-            await speaker.settle("10.20.30.2")
+            await speaker.wait_for_vips("10.20.30.2")
             await cluster.rest()
             assert b"interface that is up and not excluded" in (await speaker.fetch("/readyz"))[1]
             await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
@@ -131,7 +131,7 @@ async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(kube_proxy, "http_get", ask)
     async with open_cluster() as cluster, running(cluster) as speaker:
-        await until(lambda: KubeProxyState(works=True) in speaker.dataplane.down)
+        await until(lambda: KubeProxyState(works=True) in speaker.dataplane.received)
 
 
 async def test_the_startup_probe_waits_for_the_gossip_key(
@@ -166,7 +166,7 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
         assert dataplane.desired_state.vips[0].tiers == (2,)
         for metallb, expected in ((True, hashed), (False, hashed[::-1])):
             member = MemberStatus("iris2", "192.0.2.9", 7946, "alive", True, metallb_election=metallb)
-            await dataplane.tell(Members((member,), True))
+            await dataplane.send(Members((member,), True))
             await until(lambda: dataplane.desired_state.vips[0].candidates == expected)  # noqa: B023
             assert dataplane.desired_state.vips[0].tiers == (() if metallb else (2,))
 
@@ -187,16 +187,16 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
 async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Cluster) -> None:
     """So the controller does not place all VIPs on its node.  The others have no ConfigurationState yet."""
     async with running(cluster) as speaker:
-        await speaker.dataplane.tell(NodeAddresses(()))
+        await speaker.dataplane.send(NodeAddresses(()))
         for names, expected in ((NODES[:1], "true"), (NODES, None)):
             members = tuple(MemberStatus(name, "192.0.2.9", 7946, "alive", True) for name in names)
-            await speaker.dataplane.tell(Members(members, True))
+            await speaker.dataplane.send(Members(members, True))
 
             def right(found: dict[str, Any] | None) -> bool:
                 annotations = (found or {}).get("metadata", {}).get("annotations", {})
                 return found is not None and (annotations.get(MINORITY_ANNOTATION) or None) == expected  # noqa: B023
 
-            await until(lambda: cluster.found(resources.LEASES, "speaker-iris1", SPACE), right)
+            await until(lambda: cluster.get_object(resources.LEASES, "speaker-iris1", SPACE), right)
 
 
 async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
@@ -242,7 +242,7 @@ async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("forgotten", [False, True])
-@faulty
+@embedded_api_only
 async def test_a_lost_watch_withdraws_no_vip_and_catches_up(cluster: Cluster, forgotten: bool) -> None:
     async with announcing(cluster) as speaker:
         if forgotten:
@@ -255,7 +255,7 @@ async def test_a_lost_watch_withdraws_no_vip_and_catches_up(cluster: Cluster, fo
         )
 
 
-@faulty
+@embedded_api_only
 async def test_after_an_interruption_of_the_network_the_watches_start_again(cluster: Cluster) -> None:
     """Otherwise the node may know an old state for as long as it was cut off."""
     counted = cluster.faults.counted
@@ -271,7 +271,7 @@ async def test_after_an_interruption_of_the_network_the_watches_start_again(clus
             assert counted["watch services"] == watches
 
 
-@faulty
+@embedded_api_only
 async def test_an_outage_of_the_api_withdraws_no_vip(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await speaker.until_ready()
@@ -289,7 +289,7 @@ async def test_an_outage_of_the_api_withdraws_no_vip(cluster: Cluster) -> None:
         )
 
 
-@faulty
+@embedded_api_only
 async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_it_is_over(
     cluster: Cluster,
 ) -> None:
@@ -298,7 +298,7 @@ async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_i
     async with running(cluster, generation=3) as speaker:
         assert (await speaker.fetch("/healthz"))[0] == 200
         assert (await speaker.fetch("/readyz"))[0] == 503
-        assert speaker.dataplane.down == []
+        assert speaker.dataplane.received == []
         cluster.faults.set_outage(False)
         await until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
         assert len(speaker.dataplane.desired_states) == 1
@@ -307,16 +307,16 @@ async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_i
 async def test_a_restarted_controlplane_sends_the_same_desired_state(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as first:
-        await first.settle("10.20.30.2")
-        (made,) = await statuses(cluster, {("iris1", "web")})
+        await first.wait_for_vips("10.20.30.2")
+        (made,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
     async with running(cluster, generation=first.dataplane.desired_state.generation) as second:
         await until(lambda: second.dataplane.desired_states)
         assert second.dataplane.desired_state.vips == first.dataplane.desired_state.vips
         assert second.dataplane.desired_state.generation > first.dataplane.desired_state.generation
         await second.dataplane.confirm_state()
         # MetalLB's tests look for the newest event: there is one more after a restart
-        await wait_for_events(cluster, assigned("web"), assigned("web"))
-        (still,) = await statuses(cluster, {("iris1", "web")})
+        await wait_for_events(cluster, assigned_event("web"), assigned_event("web"))
+        (still,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
         assert still["metadata"]["uid"] == made["metadata"]["uid"], "the status outlives the control plane"
 
 
@@ -337,8 +337,8 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
     await cluster.make_service("web", "10.20.30.2")
     state = (cluster, resources.CONFIGURATION_STATES, "speaker-iris1")
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.2")
-        good = await with_status(*state, result="Valid")
+        await speaker.wait_for_vips("10.20.30.2")
+        good = await wait_for_status(*state, result="Valid")
         assert good["metadata"]["labels"] == {
             "metallb.io/component-type": "speaker",
             "metallb.io/node-name": "iris1",
@@ -346,7 +346,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]
         before = len(speaker.dataplane.desired_states)
         await cluster.make_pool("overlapping", "10.20.30.128/25")
-        bad = await with_status(*state, result="Invalid")
+        bad = await wait_for_status(*state, result="Invalid")
         (condition,) = bad["status"]["conditions"]
         assert (condition["type"], condition["status"]) == ("configReconcilerValid", "False")
         assert condition["reason"] == "ConfigurationError"
@@ -359,7 +359,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         await cluster.make_service("db", "10.20.30.3")
         await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "overlapping", namespace=SPACE)
-        mended = await with_status(*state, result="Valid")
+        mended = await wait_for_status(*state, result="Valid")
         assert "errorSummary" not in mended["status"]
         assert not speaker.config_is_stale
         assert b"\nmetallb_k8s_client_config_loaded_bool 1\n" in speaker.program.metrics.registry.render()
@@ -370,8 +370,10 @@ async def test_a_speaker_that_starts_leaves_out_only_what_is_invalid(cluster: Cl
     await cluster.make_pool("overlapping", "10.20.30.128/25")
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.2")
-        bad = await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
+        await speaker.wait_for_vips("10.20.30.2")
+        bad = await wait_for_status(
+            cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid"
+        )
         assert "overlapping: spec.addresses: " in bad["status"]["errorSummary"]
         assert "wrong: spec.nodeSelectors[0]." in bad["status"]["errorSummary"]
         await speaker.until_ready()
@@ -383,7 +385,7 @@ async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: C
     await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster, generation=5) as speaker:
-        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
+        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
         assert speaker.dataplane.desired_states == []
         status, body = await speaker.fetch("/readyz")
         assert (status, b"a valid configuration: wrong: spec.nodeSelectors[0]" in body) == (503, True)
@@ -410,17 +412,19 @@ async def test_an_overwritten_status_stops_neither_the_vip_nor_new_pools(cluster
         await cluster.assign("web", "203.0.113.9")
         await cluster.make_pool("new", "10.20.31.0/24")
         await cluster.make_service("db", "10.20.31.1")
-        await speaker.settle("10.20.30.2", "10.20.31.1")
+        await speaker.wait_for_vips("10.20.30.2", "10.20.31.1")
         for state in speaker.dataplane.desired_states:
             assert "10.20.30.2" in [vip.address for vip in state.vips]
 
 
 async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> None:
     async with running(cluster):
-        first = await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        first = await wait_for_status(
+            cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"
+        )
         await cluster.api.delete(resources.CONFIGURATION_STATES, "speaker-iris1", namespace=SPACE)
         await until(
-            lambda: with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"),
+            lambda: wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"),
             lambda again: again["metadata"]["uid"] != first["metadata"]["uid"],
         )
 
@@ -438,19 +442,19 @@ async def test_labels_count_as_soon_as_an_advertisement_selects_them() -> None:
             labels = {"metadata": {"labels": {"team": team, "all": "yes"}}}
             await cluster.api.patch(resources.SERVICES, name, labels, namespace="default")
         async with running(cluster) as speaker:
-            await speaker.settle("10.20.30.1", "10.20.30.2")
+            await speaker.wait_for_vips("10.20.30.1", "10.20.30.2")
             begun = len(speaker.dataplane.desired_states)
             for selected in ({"all": "yes"}, {"team": "red"}):
                 selectors = {"spec": {"serviceSelectors": [{"matchLabels": selected}]}}
                 await cluster.api.patch(resources.L2_ADVERTISEMENTS, "all", selectors, namespace=SPACE)
-            await speaker.settle("10.20.30.2")
+            await speaker.wait_for_vips("10.20.30.2")
             for state in speaker.dataplane.desired_states[begun:]:
                 assert "10.20.30.2" in [vip.address for vip in state.vips]
 
 
 async def test_the_status_document(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
-        await statuses(cluster, {("iris1", "web")})
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
         status, body = await speaker.fetch("/status")
         assert status == 200
         document = json.loads(body)
@@ -500,9 +504,9 @@ async def test_the_status_document(cluster: Cluster) -> None:
 
 async def test_the_metrics(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
-        await speaker.dataplane.happen("took_over", "10.20.30.2")
+        await speaker.dataplane.report_event("took_over", "10.20.30.2")
         await until(lambda: speaker.program.metrics.events.value("took_over"))
-        await statuses(cluster, {("iris1", "web")})
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
         text = (await speaker.fetch("/metrics"))[1].decode()
         labels = 'service="default/web",protocol="layer2",node="iris1",ip="10.20.30.2"'
         for line in (
@@ -518,8 +522,8 @@ async def test_the_metrics(cluster: Cluster) -> None:
         ):
             assert line in text.splitlines()
         await cluster.api.delete(resources.SERVICES, "web", namespace="default")
-        await speaker.settle()
-        await statuses(cluster, set())
+        await speaker.wait_for_vips()
+        await wait_for_l2_statuses(cluster, set())
         # the metric follows the desired state, not the API
         fetch = partial(speaker.fetch, "/metrics")
         await until(fetch, lambda answer: b"metallb_speaker_announced{" not in answer[1])
@@ -529,14 +533,14 @@ async def test_without_gossip_the_first_candidate_announces(cluster: Cluster) ->
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster, membership=False) as speaker:
         speaker.dataplane.reachable = {"iris1"}
-        await speaker.settle("10.20.30.2")
-        await statuses(cluster, {("iris1", "web")})
+        await speaker.wait_for_vips("10.20.30.2")
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
 
 
 async def test_a_port_in_use_does_not_stop_the_announcements(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as first, running(cluster, f"--health-probe-port={first.port}") as second:
-        await second.settle("10.20.30.2")
+        await second.wait_for_vips("10.20.30.2")
 
 
 async def test_the_https_port_refuses_an_unknown_token(cluster: Cluster) -> None:

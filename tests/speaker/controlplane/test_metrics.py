@@ -8,7 +8,7 @@ import pytest
 from crier.ops.metrics import Registry
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus
 from speaker.metrics import MAX_HOSTS, Metrics
-from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane, state
+from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane_state, state
 
 
 def rendered(registry: Registry, name: str) -> list[str]:
@@ -17,10 +17,10 @@ def rendered(registry: Registry, name: str) -> list[str]:
 
 
 def test_the_metrics_have_answers_and_faults() -> None:
-    seen = dataplane(
+    reports = dataplane_state(
         "b", state("a", "02:00:00:00:00:99", "a", anomaly="answered_twice"), state(address="192.0.2.2")
     )
-    registry = Metrics("b", seen).registry
+    registry = Metrics("b", reports).registry
     assert rendered(registry, "crier_vip_answered_by") == [
         f'crier_vip_answered_by{{ip="{ADDRESS}",node="",mac="02:00:00:00:00:99"}} 1',
         f'crier_vip_answered_by{{ip="{ADDRESS}",node="a",mac=""}} 1',
@@ -32,20 +32,20 @@ def test_the_metrics_have_answers_and_faults() -> None:
 
 def test_a_vip_is_unserved_while_its_nodes_kube_proxy_does_not_work() -> None:
     here = msgspec.structs.replace(state("a"), answering=True)
-    seen = dataplane("a", here, state(address="192.0.2.2"))
+    reports = dataplane_state("a", here, state(address="192.0.2.2"))
     for problem, count in (("does not answer", 1), ("", 0)):
-        registry = Metrics("a", seen, kube_proxy=lambda: problem).registry  # noqa: B023
+        registry = Metrics("a", reports, kube_proxy=lambda: problem).registry  # noqa: B023
         assert len(rendered(registry, "crier_vip_anomaly")) == count
 
 
 def test_invented_hardware_addresses_do_not_fill_the_metrics() -> None:
     many = (state("a", f"02:00:00:00:{n >> 8:02x}:{n & 255:02x}", address=f"10.0.0.{n}") for n in range(200))
-    registry = Metrics("b", dataplane("b", *many)).registry
+    registry = Metrics("b", dataplane_state("b", *many)).registry
     assert len(rendered(registry, "crier_vip_answered_by")) == MAX_HOSTS
 
 
 def test_failovers_are_counted_and_timed() -> None:
-    found = Metrics("b", dataplane("b"))
+    metrics = Metrics("b", dataplane_state("b"))
     for at, what in [
         (9.0, "took_over"),  # no member was lost
         (10.0, "member_unreachable"),
@@ -55,26 +55,26 @@ def test_failovers_are_counted_and_timed() -> None:
         (98.0, "member_left"),
         (97.0, "took_over"),  # a clock that was set back
     ]:
-        found.count(DataPlaneEvent(at=at, what=what, subject="x"))
-    assert found.failovers.count.value() == 2
-    assert found.failovers.seconds.value() == pytest.approx(0.75)
-    assert found.events.value("took_over") == 5
-    found.count(DataPlaneEvent(at=200.0, what="took_over", subject="x"))
+        metrics.count(DataPlaneEvent(at=at, what=what, subject="x"))
+    assert metrics.failovers.count.value() == 2
+    assert metrics.failovers.seconds.value() == pytest.approx(0.75)
+    assert metrics.events.value("took_over") == 5
+    metrics.count(DataPlaneEvent(at=200.0, what="took_over", subject="x"))
     # reported after the take-over that it caused
-    found.count(DataPlaneEvent(at=200.001, what="member_unreachable", subject="x"))
-    assert found.failovers.count.value() == 3
-    assert found.failovers.seconds.value() == pytest.approx(0.75)
-    assert 'crier_speaker_events_total{what="conflict"} 0' in found.registry.render().decode().splitlines()
+    metrics.count(DataPlaneEvent(at=200.001, what="member_unreachable", subject="x"))
+    assert metrics.failovers.count.value() == 3
+    assert metrics.failovers.seconds.value() == pytest.approx(0.75)
+    assert 'crier_speaker_events_total{what="conflict"} 0' in metrics.registry.render().decode().splitlines()
 
 
 def test_gossip_has_metrics_once_it_runs() -> None:
-    seen = dataplane("b")
-    found = Metrics("b", seen)
-    assert b"crier_speaker_watch_up" not in found.registry.render()  # nothing is known yet
+    reports = dataplane_state("b")
+    metrics = Metrics("b", reports)
+    assert b"crier_speaker_watch_up" not in metrics.registry.render()  # nothing is known yet
     packets = {"received": 9, "dropped": 2, "sent": 8, "unsent": 0}
     gossip = GossipStatus({"a": False, "b": True}, False, 3, 70, 1, 0, packets)
-    seen.record(DataPlaneHealth(1.0, 0.0, 0.0, 0, 0, gossip))
-    printed = found.registry.render().decode().splitlines()
+    reports.record(DataPlaneHealth(1.0, 0.0, 0.0, 0, 0, gossip))
+    printed = metrics.registry.render().decode().splitlines()
     assert {line for line in printed if line.startswith("crier_speaker_watch_up")} == {
         'crier_speaker_watch_up{member="a"} 1',
         'crier_speaker_watch_up{member="b"} 0',

@@ -47,7 +47,7 @@ class ControlPlane:
             taken += part
         return taken
 
-    def ends(self) -> tuple[int, list[dict[str, object]], str]:
+    def wait_for_exit(self) -> tuple[int, list[dict[str, object]], str]:
         """Wait for the end of the process.  Return its exit status, log lines and standard error."""
         output, errors = self.process.communicate(timeout=PATIENCE)
         return self.process.returncode, [json.loads(line) for line in output.splitlines()], errors
@@ -90,28 +90,28 @@ def controlplane(kubeconfig: Path | None, **environ: str) -> Iterator[ControlPla
 
 @contextmanager
 def working_controlplane() -> Iterator[ControlPlane]:
-    with start_api_process("--metallb-crds") as api, controlplane(api.kubeconfig) as found:
-        found.dataplane.sendall(messages.encode(HELLO))
-        while not isinstance(found.receive(), DesiredState):
+    with start_api_process("--metallb-crds") as api, controlplane(api.kubeconfig) as child:
+        child.dataplane.sendall(messages.encode(HELLO))
+        while not isinstance(child.receive(), DesiredState):
             pass
-        yield found
+        yield child
 
 
 def test_it_ends_when_the_dataplane_closes_the_socket() -> None:
-    with working_controlplane() as found:
-        found.dataplane.close()
-        status, lines, errors = found.ends()
+    with working_controlplane() as child:
+        child.dataplane.close()
+        status, lines, errors = child.wait_for_exit()
     assert (status, errors) == (0, "")
     assert lines[-1]["event"] == "dataplane_gone"
     assert all({"ts", "level", "caller", "event"} <= line.keys() for line in lines)
 
 
 def test_it_ignores_ctrl_c() -> None:
-    with working_controlplane() as found:
-        found.process.send_signal(signal.SIGINT)
-        found.process.send_signal(signal.SIGQUIT)
-        found.process.send_signal(signal.SIGTERM)
-        assert found.ends()[0] == 0
+    with working_controlplane() as child:
+        child.process.send_signal(signal.SIGINT)
+        child.process.send_signal(signal.SIGQUIT)
+        child.process.send_signal(signal.SIGTERM)
+        assert child.wait_for_exit()[0] == 0
 
 
 def test_it_ends_with_its_dataplane_even_if_the_api_does_not_answer(tmp_path: Path) -> None:
@@ -130,13 +130,13 @@ def test_it_ends_with_its_dataplane_even_if_the_api_does_not_answer(tmp_path: Pa
                 }
             )
         )
-        with controlplane(kubeconfig) as found:
-            found.dataplane.sendall(messages.encode(HELLO))
+        with controlplane(kubeconfig) as child:
+            child.dataplane.sendall(messages.encode(HELLO))
             silent.settimeout(PATIENCE)
             connection, _ = silent.accept()
             with connection:
-                found.dataplane.close()
-                assert found.ends()[0] == 0
+                child.dataplane.close()
+                assert child.wait_for_exit()[0] == 0
 
 
 @pytest.mark.parametrize(
@@ -154,8 +154,8 @@ def test_it_ends_with_its_dataplane_even_if_the_api_does_not_answer(tmp_path: Pa
 )
 @pytest.mark.variants
 def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message: str) -> None:
-    with controlplane(None, **environ) as found:
-        status, lines, errors = found.ends()
+    with controlplane(None, **environ) as child:
+        status, lines, errors = child.wait_for_exit()
     assert (status, lines, errors) == (2, [], message)
 
 
@@ -169,18 +169,18 @@ def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message
     ids=["noise", "another protocol", "another node"],
 )
 @pytest.mark.variants
-def test_a_malformed_message_is_an_error(octets: bytes) -> None:
-    with controlplane(None) as found:
-        found.dataplane.sendall(octets)
-        status, lines, errors = found.ends()
+def test_a_malformed_message_is_an_error(data: bytes) -> None:
+    with controlplane(None) as child:
+        child.dataplane.sendall(data)
+        status, lines, errors = child.wait_for_exit()
     assert (status, errors) == (1, "")
     assert lines[-1]["event"] == "controlplane_failed"
     assert str(lines[-1]["error"]).startswith("MessageError: ")
 
 
 def test_it_reports_that_there_is_no_cluster() -> None:
-    with controlplane(None) as found:
-        found.dataplane.sendall(messages.encode(HELLO))
-        status, lines, _ = found.ends()
+    with controlplane(None) as child:
+        child.dataplane.sendall(messages.encode(HELLO))
+        status, lines, _ = child.wait_for_exit()
     assert status == 1
     assert str(lines[-1]["error"]).startswith("NoCluster: ")

@@ -27,12 +27,12 @@ from tests.speaker.controlplane.lab import (
     SPACE,
     Cluster,
     announcing,
-    assigned,
-    faulty,
+    assigned_event,
+    embedded_api_only,
     running,
-    statuses,
     wait_for_events,
-    with_status,
+    wait_for_l2_statuses,
+    wait_for_status,
 )
 from tests.tools.waiting import until
 
@@ -41,8 +41,8 @@ async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")  # iris1's
     await cluster.make_service("db", "10.20.30.1")  # iris2's
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.1", "10.20.30.2")
-        (found,) = await statuses(cluster, {("iris1", "web")})
+        await speaker.wait_for_vips("10.20.30.1", "10.20.30.2")
+        (found,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
         assert found["metadata"]["name"].startswith("l2-")
         assert found["metadata"]["labels"] == {
             "metallb.io/node": "iris1",
@@ -51,35 +51,37 @@ async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:
         }
         assert [each["kind"] for each in found["metadata"]["ownerReferences"]] == ["Pod"]
         assert found["status"] == {"node": "iris1", "serviceName": "web", "serviceNamespace": "default"}
-        await wait_for_events(cluster, assigned("web"))
+        await wait_for_events(cluster, assigned_event("web"))
 
         # iris2 dies: what was its own is ours now
         speaker.dataplane.reachable = {"iris1"}
         await speaker.dataplane.confirm_state()
-        await statuses(cluster, {("iris1", "web"), ("iris1", "db")})
-        await wait_for_events(cluster, assigned("web"), assigned("db"))
+        await wait_for_l2_statuses(cluster, {("iris1", "web"), ("iris1", "db")})
+        await wait_for_events(cluster, assigned_event("web"), assigned_event("db"))
 
         # and comes back
         speaker.dataplane.reachable = {"iris1", "iris2"}
         await speaker.dataplane.confirm_state()
-        await statuses(cluster, {("iris1", "web")})
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
 
 
 async def test_a_stand_in_writes_the_status_of_the_node_that_has_the_vip(cluster: Cluster) -> None:
     """The status of iris2 is deleted together with the pod of its speaker."""
     await cluster.make_service("db", "10.20.30.1")  # iris2's
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.1")
+        await speaker.wait_for_vips("10.20.30.1")
         status = VipStatus("10.20.30.1", "iris2", True, ("eth0",), False, 0, 0, 0, stand_in_for="iris2")
-        await speaker.dataplane.tell(VipStatuses(speaker.dataplane.desired_state.generation, (status,)))
-        (found,) = await statuses(cluster, {("iris2", "db")})
+        await speaker.dataplane.send(VipStatuses(speaker.dataplane.desired_state.generation, (status,)))
+        (found,) = await wait_for_l2_statuses(cluster, {("iris2", "db")})
         assert found["status"]["node"] == "iris2"
 
         # the speaker of iris2 is back: the object belongs to its pod now
         async with running(cluster, node="iris2") as two:
-            await two.settle("10.20.30.1")
+            await two.wait_for_vips("10.20.30.1")
             await speaker.dataplane.confirm_state()
-            find = partial(cluster.found, resources.SERVICE_L2_STATUSES, found["metadata"]["name"], SPACE)
+            find = partial(
+                cluster.get_object, resources.SERVICE_L2_STATUSES, found["metadata"]["name"], SPACE
+            )
             after = await until(find, lambda each: "speaker-iris2" in str(each and each["metadata"]))
             assert after is not None
             assert after["status"] == found["status"]
@@ -89,17 +91,17 @@ async def test_two_speakers_keep_one_status_for_a_service(cluster: Cluster) -> N
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
-            await speaker.settle("10.20.30.2")
-        await statuses(cluster, {("iris1", "web")})
+            await speaker.wait_for_vips("10.20.30.2")
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
         two.dataplane.reachable = {"iris2"}  # iris1 is dead, and cannot clean up after itself
         await two.dataplane.confirm_state()
-        await until(cluster.events, lambda found: assigned("web", "iris2") in found)
+        await until(cluster.events, lambda found: assigned_event("web", "iris2") in found)
         one.dataplane.reachable = {"iris2"}
         await one.dataplane.confirm_state()
-        await statuses(cluster, {("iris2", "web")})
+        await wait_for_l2_statuses(cluster, {("iris2", "web")})
 
 
-@faulty
+@embedded_api_only
 async def test_services_that_change_node_together_cause_no_crash(cluster: Cluster) -> None:
     """Each speaker deletes status objects that the other one is about to read."""
     names = [f"web-{number}" for number in range(20)]
@@ -108,9 +110,9 @@ async def test_services_that_change_node_together_cause_no_crash(cluster: Cluste
         await cluster.make_service(name, address)
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
-            await speaker.settle(*addresses)
+            await speaker.wait_for_vips(*addresses)
         await until(
-            lambda: cluster.listed(resources.SERVICE_L2_STATUSES, SPACE),
+            lambda: cluster.list_objects(resources.SERVICE_L2_STATUSES, SPACE),
             lambda found: len(found) == len(names),
         )
         label = "node.kubernetes.io/exclude-from-external-load-balancers"
@@ -121,10 +123,10 @@ async def test_services_that_change_node_together_cause_no_crash(cluster: Cluste
             )
         for speaker in (one, two):
             await speaker.dataplane.confirm_state()
-        await statuses(cluster, {("iris2", name) for name in names})
+        await wait_for_l2_statuses(cluster, {("iris2", name) for name in names})
 
 
-@faulty
+@embedded_api_only
 async def test_a_status_that_is_deleted_before_the_answer_to_its_creation_comes_back(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,7 +143,7 @@ async def test_a_status_that_is_deleted_before_the_answer_to_its_creation_comes_
 
     monkeypatch.setattr(Api, "create", create_and_lose)
     async with announcing(cluster):
-        (found,) = await statuses(cluster, {("iris1", "web")})
+        (found,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
         assert [found["metadata"]["name"]] != deleted != []
 
 
@@ -151,7 +153,7 @@ async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> Non
     )
     async with announcing(cluster) as speaker:
         assert speaker.dataplane.desired_state.vips[0].interfaces == ("eth0", "eth1")
-        (found,) = await statuses(cluster, {("iris1", "web")})
+        (found,) = await wait_for_l2_statuses(cluster, {("iris1", "web")})
         assert found["status"]["interfaces"] == [{"name": "eth0"}, {"name": "eth1"}]
         await cluster.api.patch(
             resources.L2_ADVERTISEMENTS, "all", {"spec": {"interfaces": None}}, namespace=SPACE
@@ -159,7 +161,7 @@ async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> Non
         await until(lambda: speaker.dataplane.desired_state.vips[0].interfaces is None)
         await speaker.dataplane.confirm_state()
         await until(
-            lambda: cluster.listed(resources.SERVICE_L2_STATUSES, SPACE),
+            lambda: cluster.list_objects(resources.SERVICE_L2_STATUSES, SPACE),
             lambda found: "interfaces" not in found[0]["status"],
         )
 
@@ -176,24 +178,24 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
         failed = ("web", "announceFailed", text, 1)
         await wait_for_events(cluster, failed)
         await speaker.dataplane.confirm_state()
-        await wait_for_events(cluster, assigned("web"), failed)
+        await wait_for_events(cluster, assigned_event("web"), failed)
         for _ in range(4):  # one or two are what a healed partition ends with
-            await speaker.dataplane.happen("conflict", "10.20.30.2", "heard")
+            await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard")
         used = ("web", "addressConflict", 'LB IP "10.20.30.2" is also in use by another host: heard', 2)
-        await wait_for_events(cluster, assigned("web"), failed, used)
+        await wait_for_events(cluster, assigned_event("web"), failed, used)
         mac = "02:00:00:00:00:99"
-        await speaker.dataplane.happen("conflict", "10.20.30.2", "heard", mac)
+        await speaker.dataplane.report_event("conflict", "10.20.30.2", "heard", mac)
         await until(lambda: speaker.program.metrics.conflicts.value("10.20.30.2", mac))
 
 
 async def read_node_lease(cluster: Cluster, node: str) -> dict[str, str]:
     """Return the annotations of the Lease with the facts about a node."""
-    found = await cluster.found(resources.LEASES, f"speaker-{node}", SPACE) or {"metadata": {}}
+    found = await cluster.get_object(resources.LEASES, f"speaker-{node}", SPACE) or {"metadata": {}}
     return dict(found["metadata"].get("annotations", {}))
 
 
 async def state_annotations(cluster: Cluster, node: str) -> dict[str, str]:
-    found = await cluster.found(resources.CONFIGURATION_STATES, f"speaker-{node}", SPACE)
+    found = await cluster.get_object(resources.CONFIGURATION_STATES, f"speaker-{node}", SPACE)
     return dict((found or {"metadata": {}})["metadata"].get("annotations", {}))
 
 
@@ -205,11 +207,11 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
 
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
-            await speaker.settle("10.20.30.2")
+            await speaker.wait_for_vips("10.20.30.2")
         outside, inside = InterfaceSubnet("192.0.2.0/24", "eth0"), InterfaceSubnet("10.20.0.0/16", "eth1")
         for subnets, wanted in (((outside, inside), ("iris2",)), ((outside,), ("iris1", "iris2"))):
-            await one.dataplane.tell(NodeAddresses((), (outside,)))
-            await two.dataplane.tell(NodeAddresses((), subnets))
+            await one.dataplane.send(NodeAddresses((), (outside,)))
+            await two.dataplane.send(NodeAddresses((), subnets))
             await until(partial(subnets_of, "iris1"), lambda text: text == "")
             text = "10.20.0.0/16=eth1" if inside in subnets else ""
             await until(partial(subnets_of, "iris2"), lambda found: found == text)  # noqa: B023
@@ -227,11 +229,11 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
     await cluster.make_service("web", vip)
     async with running(cluster) as one, running(cluster, node="iris2") as two:
         for speaker in (one, two):
-            await speaker.settle(vip)
+            await speaker.wait_for_vips(vip)
         # iris2 gets the address, and one outside of the pools
         addresses = (InterfaceAddress(vip, "eth1"), InterfaceAddress("192.0.2.2", "eth0"))
-        await one.dataplane.tell(NodeAddresses(()))
-        await two.dataplane.tell(NodeAddresses(addresses))
+        await one.dataplane.send(NodeAddresses(()))
+        await two.dataplane.send(NodeAddresses(addresses))
         await until(
             partial(read_node_lease, cluster, "iris2"),
             lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1",
@@ -241,17 +243,17 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
         assert one.dataplane.addresses == two.dataplane.addresses == (vip,)
         used = VipStatus(vip, "iris1", True, (), False, 5, 4, 3)
         used = msgspec.structs.replace(used, answered_by=("iris1", "iris2"), anomaly="answered_twice")
-        await one.dataplane.tell(VipStatuses(one.dataplane.desired_state.generation, (used,)))
+        await one.dataplane.send(VipStatuses(one.dataplane.desired_state.generation, (used,)))
         for speaker in (one, two):
-            await speaker.settle()
+            await speaker.wait_for_vips()
         why = (
             f"not announced: {vip} is an address of node iris2 (interface eth1). Give the Service "
             "another address, and take this one out of the IPAddressPool"
         )
         await until(cluster.events, lambda found: ("web", "addressUsedByNode", why, 1) in found)
-        await two.dataplane.tell(NodeAddresses(addresses[1:]))
+        await two.dataplane.send(NodeAddresses(addresses[1:]))
         for speaker in (one, two):
-            await speaker.settle(vip)
+            await speaker.wait_for_vips(vip)
         lost = await read_node_lease(cluster, "iris2")
         assert lost["crier.dev/former-node-addresses"].startswith(f"{vip}=20")
         assert lost["crier.dev/node-addresses"] == ""
@@ -260,7 +262,7 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
 async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
         await until(lambda: speaker.dataplane.desired_states)
-        await speaker.dataplane.tell(NodeAddresses(()))
+        await speaker.dataplane.send(NodeAddresses(()))
         look = partial(read_node_lease, cluster, "iris1")
         before = await until(look, bool)
         claims = dict.fromkeys(
@@ -278,12 +280,12 @@ async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) ->
     read = partial(state_annotations, cluster, "iris1")
     async with running(cluster) as speaker:
         await until(lambda: speaker.dataplane.desired_states)
-        await speaker.dataplane.tell(NodeAddresses((), (InterfaceSubnet("10.20.0.0/16", "eth1"),)))
+        await speaker.dataplane.send(NodeAddresses((), (InterfaceSubnet("10.20.0.0/16", "eth1"),)))
         ours, theirs = (MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in NODES)
         old = msgspec.structs.replace(theirs, needs_annotations=True)
-        await speaker.dataplane.tell(Members((ours, old), joined=True))
+        await speaker.dataplane.send(Members((ours, old), joined=True))
         await until(read, lambda found: found == facts)
-        await speaker.dataplane.tell(Members((ours, theirs), joined=True))
+        await speaker.dataplane.send(Members((ours, theirs), joined=True))
         await until(read, lambda found: found == {})
         # an older controller takes the Lease, and keeps no annotation that it does not know
         await cluster.make(resources.LEASES, "crier-controller", SPACE, **lease)
@@ -292,7 +294,7 @@ async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) ->
         await until(read, lambda found: found == facts)
 
 
-@faulty
+@embedded_api_only
 async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     cluster.faults.set(
@@ -302,19 +304,19 @@ async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
         FaultRule(verb="create", resource="events", status=429, times=2),
     )
     async with running(cluster) as speaker:
-        await speaker.settle("10.20.30.2")
-        await statuses(cluster, {("iris1", "web")})
-        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
-        await wait_for_events(cluster, assigned("web"))
+        await speaker.wait_for_vips("10.20.30.2")
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
+        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await wait_for_events(cluster, assigned_event("web"))
         assert speaker.program.metrics.api_errors.value("ServiceL2Status") >= 1
 
 
-@faulty
+@embedded_api_only
 async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
-        await statuses(cluster, {("iris1", "web")})
-        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
-        await wait_for_events(cluster, assigned("web"))
+        await wait_for_l2_statuses(cluster, {("iris1", "web")})
+        await wait_for_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await wait_for_events(cluster, assigned_event("web"))
 
         def writes() -> dict[str, int]:
             return {

@@ -19,39 +19,39 @@ from tests.speaker.running import DataPlane, dataplane
 from tests.tools.waiting import PATIENCE, wait_until
 
 V4, V6 = "10.77.0.100", "fd77::100"
-ALL = "ff:ff:ff:ff:ff:ff"
+BROADCAST = "ff:ff:ff:ff:ff:ff"
 
 
 def vips(*candidates: str, **more: object) -> tuple[dict[str, object], ...]:
     return tuple({"address": address, "candidates": candidates, **more} for address in (V4, V6))
 
 
-def ask(client: Station, address: str = V4) -> set[str]:
+def arping(client: Station, address: str = V4) -> set[str]:
     """Return the MAC addresses that answer one ARP request within a second."""
     out = client.run("arping", "-c", "1", "-w", "1", "-I", "eth0", address, check=False)
     return {line.split()[3] for line in out.splitlines() if " bytes from " in line}
 
 
-def ask_v6(client: Station, address: str = V6) -> str:
+def ndisc6(client: Station, address: str = V6) -> str:
     """Return the MAC address that answers a solicitation within a second, or an empty string."""
     out = client.run("ndisc6", "-q", "-r", "1", "-w", "1000", address, "eth0", check=False)
     return out.strip().lower()
 
 
-def who_has(client: Station, address: str = V4, *, answers: int = 1) -> set[str]:
+def wait_for_arp(client: Station, address: str = V4, *, answers: int = 1) -> set[str]:
     """Send ARP requests until this many MAC addresses have answered, and return them."""
     found: set[str] = set()
 
     def enough() -> bool:
-        found.update(ask(client, address))
+        found.update(arping(client, address))
         return len(found) >= answers
 
     wait_until(enough)
     return found
 
 
-def who_has_v6(client: Station, address: str = V6) -> str:
-    return str(wait_until(lambda: ask_v6(client, address)))
+def wait_for_ndp(client: Station, address: str = V6) -> str:
+    return str(wait_until(lambda: ndisc6(client, address)))
 
 
 def frames(sock: socket.socket, seconds: float = PATIENCE) -> Iterator[Packet]:
@@ -71,13 +71,13 @@ def arrived(sock: socket.socket) -> Iterator[Packet]:
             yield Ether(sock.recv(2048))
 
 
-def heard(sock: socket.socket, mac: str, seconds: float = PATIENCE) -> set[str]:
+def wait_for_gratuitous(sock: socket.socket, mac: str, seconds: float = PATIENCE) -> set[str]:
     """Wait for announcements of both VIPs from `mac`.  Return the VIPs that were announced."""
     found: set[str] = set()
     for frame in frames(sock, seconds):
         if frame.src != mac:
             continue
-        if ARP in frame and frame[ARP].psrc == frame[ARP].pdst == V4 and frame.dst == ALL:
+        if ARP in frame and frame[ARP].psrc == frame[ARP].pdst == V4 and frame.dst == BROADCAST:
             found.add(f"arp {frame[ARP].op}")
         if ICMPv6ND_NA in frame and frame[ICMPv6ND_NA].tgt == V6 and frame.dst == "33:33:00:00:00:01":
             found.add("na")
@@ -86,7 +86,7 @@ def heard(sock: socket.socket, mac: str, seconds: float = PATIENCE) -> set[str]:
     return found
 
 
-EVERYTHING = {"arp 1", "arp 2", "na"}
+ALL_GRATUITOUS = {"arp 1", "arp 2", "na"}
 
 
 @contextmanager
@@ -105,19 +105,19 @@ def three_nodes(
             for each in running.values():
                 each.set_vips(*vips("a", "b", "c"), seeds=seeds, leaving=leaving)
             for each in running.values():
-                wait_until(partial(sees, each, {"a", "b", "c"}))  # all nodes know each other
-            a.until_answering(V4, V6)
+                wait_until(partial(has_members, each, {"a", "b", "c"}))  # all nodes know each other
+            a.until_responding(V4, V6)
             wait_until(lambda: not b.vip(V4)["answering"] and not c.vip(V4)["answering"])
             yield client, running
 
 
-def alive(running: DataPlane) -> set[str]:
+def reachable_members(running: DataPlane) -> set[str]:
     newest = running.reports(Members)[-1:]
     return {member["name"] for report in newest for member in report["members"] if member["reachable"]}
 
 
-def sees(running: DataPlane, names: set[str]) -> bool:
-    return alive(running) == names
+def has_members(running: DataPlane, names: set[str]) -> bool:
+    return reachable_members(running) == names
 
 
 class Prober:
@@ -128,17 +128,17 @@ class Prober:
         self.sock.settimeout(0.005)
         self._mac = client.mac()
         self._mine = bytes.fromhex(self._mac.replace(":", ""))
-        self.asked: list[bytes] = []
-        self.answers: list[tuple[bytes, str]] = []
+        self.requests: list[bytes] = []
+        self.replies: list[tuple[bytes, str]] = []
 
     def probe_until(self, done: Callable[[], bool]) -> None:
         end = time.monotonic() + PATIENCE
         while not done():
-            assert time.monotonic() < end, f"last answer from {self.answers[-1:]}"
-            asker = bytes((10, 78, *divmod(len(self.asked), 256)))
-            self.asked.append(asker)
+            assert time.monotonic() < end, f"last answer from {self.replies[-1:]}"
+            asker = bytes((10, 78, *divmod(len(self.requests), 256)))
+            self.requests.append(asker)
             question = ARP(op=1, hwsrc=self._mac, psrc=socket.inet_ntoa(asker), pdst=V4)
-            self.sock.send(bytes(Ether(dst=ALL, src=self._mac) / question))
+            self.sock.send(bytes(Ether(dst=BROADCAST, src=self._mac) / question))
             self.read()
 
     def read(self) -> bool:
@@ -148,9 +148,9 @@ class Prober:
                 frame = self.sock.recv(2048)
                 about = (frame[12:14], frame[:6], frame[28:32])
                 if about == (b"\x08\x06", self._mine, socket.inet_aton(V4)):
-                    self.answers.append((frame[38:42], frame[22:28].hex(":")))
-        return bool(self.answers) and self.answers[-1][0] == self.asked[-1]
+                    self.replies.append((frame[38:42], frame[22:28].hex(":")))
+        return bool(self.replies) and self.replies[-1][0] == self.requests[-1]
 
-    def last(self, mac: str, count: int = 20) -> bool:
+    def last_replies_from(self, mac: str, count: int = 20) -> bool:
         """Return whether the last `count` answers all came from `mac`."""
-        return len(self.answers) >= count and {who for _, who in self.answers[-count:]} == {mac}
+        return len(self.replies) >= count and {who for _, who in self.replies[-count:]} == {mac}

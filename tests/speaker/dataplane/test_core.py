@@ -33,7 +33,7 @@ def test_a_speaker_that_stops_gets_a_stand_in_without_a_gap() -> None:
     lan = Cluster()
     lan.stop(lan.owner)
     lan.run(0.2)
-    assert (lan.owners(lan.vip), lan.answering(lan.vip), lan.outages) == ({lan.owner}, [lan.second], [])
+    assert (lan.owners(lan.vip), lan.responders(lan.vip), lan.outages) == ({lan.owner}, [lan.second], [])
 
 
 def test_the_speaker_of_a_cordoned_node_hands_its_vips_over_and_leaves_gossip() -> None:
@@ -83,9 +83,9 @@ def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, 
     lan.bpf_delay = delay
     lan.start(lan.owner)
     lan.run(wait - 0.1)
-    assert lan.answering(lan.vip) == [lan.second]
+    assert lan.responders(lan.vip) == [lan.second]
     lan.run(1.5)
-    assert lan.answering(lan.vip) == [lan.owner]
+    assert lan.responders(lan.vip) == [lan.owner]
 
 
 @pytest.mark.parametrize(("failover_time", "at_least"), [(0.01, 0.0), (0.02, 0.0), (0.1, 0.02), (1.0, 0.1)])

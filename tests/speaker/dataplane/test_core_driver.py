@@ -23,7 +23,7 @@ from speaker.dataplane.peers.away_nodes import FIRST_PINGS
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import AskLan, ConnectionRules, DesiredState, Vip
-from tests.speaker.announcers import VIP
+from tests.speaker.ownership_helpers import VIP
 
 ADDRESS, MAC = bytes([192, 0, 2, 102]), b"node-b"
 """Those of node b, which it publishes in its gossip metadata `META`."""

@@ -25,19 +25,19 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from tests.speaker.dataplane.on_lan import (
-    ALL,
-    EVERYTHING,
+    ALL_GRATUITOUS,
+    BROADCAST,
     V4,
     V6,
     Prober,
-    alive,
-    ask,
+    arping,
     frames,
-    heard,
+    reachable_members,
     three_nodes,
     vips,
-    who_has,
-    who_has_v6,
+    wait_for_arp,
+    wait_for_gratuitous,
+    wait_for_ndp,
 )
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane
@@ -53,14 +53,14 @@ def pair(tmp_path: Path) -> Iterator[tuple[Station, Station, DataPlane]]:
     """Yield a client and a node that answers for both VIPs."""
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a") as running:
         running.set_vips(*vips("a"))
-        running.until_answering(V4, V6)
+        running.until_responding(V4, V6)
         yield client, a, running
 
 
 def test_tools_and_kernels_find_the_vips(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
-    assert who_has(client) == {a.mac()}
-    assert who_has_v6(client) == a.mac()
+    assert wait_for_arp(client) == {a.mac()}
+    assert wait_for_ndp(client) == a.mac()
     # what kube-proxy does for a VIP, in short: the node takes the packets, and only we answer for the address
     a.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2")
     a.ip("address", "add", f"{V4}/32", "dev", "lo")
@@ -91,7 +91,7 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
         ]
 
     wait_until(announced)  # all announcements and the first check are reported
-    who_has(client)
+    wait_for_arp(client)
     assert wait_until(answered)[0] == [V4]
 
 
@@ -114,7 +114,7 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
         dataplane(a, tmp_path / "a") as running,
     ):
         running.set_vips(*vips("a"))
-        running.until_answering(V4)
+        running.until_responding(V4)
         running.set_vips(*vips("a", "b"))  # a new plan that changes nothing for us
         ours = (frame for frame in frames(sock) if ARP in frame and frame[ARP].psrc == V4)
         rounds = list(itertools.islice(ours, 2 * ROUNDS))
@@ -132,34 +132,34 @@ def test_an_interface_added_later_answers_and_announces(pair: tuple[Station, Sta
         a.ip("address", "delete", address, "dev", "eth0")
     with client.packet_socket() as sock:
         a.attach("eth1", mac="02:00:00:00:0a:01")
-        assert heard(sock, "02:00:00:00:0a:01") == EVERYTHING
-    assert who_has(client, answers=2) == {a.mac(), "02:00:00:00:0a:01"}
+        assert wait_for_gratuitous(sock, "02:00:00:00:0a:01") == ALL_GRATUITOUS
+    assert wait_for_arp(client, answers=2) == {a.mac(), "02:00:00:00:0a:01"}
     assert "ff02::1:ff00:100" in a.ip("maddr", "show", "dev", "eth1")
     a.ip("link", "del", "eth1")
     wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])  # the interface is gone
-    assert who_has(client) == {a.mac()}
-    assert wait_until(lambda: running.happened("interface_removed"))[-1]["subject"] == "eth1"
-    assert not running.happened("conflict"), "our own announcements, heard on our other interface, are none"
+    assert wait_for_arp(client) == {a.mac()}
+    assert wait_until(lambda: running.events("interface_removed"))[-1]["subject"] == "eth1"
+    assert not running.events("conflict"), "our own announcements, heard on our other interface, are none"
 
 
 def test_a_new_hardware_address_is_announced(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, _ = pair
     with client.packet_socket() as sock:
         a.ip("link", "set", "eth0", "address", "02:00:00:00:0a:02")
-        assert heard(sock, "02:00:00:00:0a:02") == EVERYTHING
-    assert who_has(client) == {"02:00:00:00:0a:02"}
-    assert who_has_v6(client) == "02:00:00:00:0a:02"
+        assert wait_for_gratuitous(sock, "02:00:00:00:0a:02") == ALL_GRATUITOUS
+    assert wait_for_arp(client) == {"02:00:00:00:0a:02"}
+    assert wait_for_ndp(client) == "02:00:00:00:0a:02"
 
 
 def test_an_interface_that_goes_down_and_comes_back(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, _ = pair
     a.ip("link", "set", "eth0", "down")
-    assert ask(client) == set()
+    assert arping(client) == set()
     with client.packet_socket() as sock:
         a.ip("link", "set", "eth0", "up")
-        assert heard(sock, a.mac()) == EVERYTHING
-    assert who_has(client) == {a.mac()}
-    assert who_has_v6(client) == a.mac()
+        assert wait_for_gratuitous(sock, a.mac()) == ALL_GRATUITOUS
+    assert wait_for_arp(client) == {a.mac()}
+    assert wait_for_ndp(client) == a.mac()
 
 
 @pytest.mark.parametrize("vlan", [0, 5])
@@ -172,7 +172,7 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
         def answered() -> bool:
             sock.send(
                 bytes(
-                    Ether(dst=ALL, src=mac)
+                    Ether(dst=BROADCAST, src=mac)
                     / Dot1Q(vlan=vlan)
                     / ARP(op=1, hwsrc=mac, psrc="10.77.0.1", pdst=V4)
                 )
@@ -189,18 +189,18 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
 def test_answers_go_on_without_a_control_plane(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
     first = running.controlplane()
-    wait_until(lambda: len(running.happened("took_over")) == 2)  # it has the events of both VIPs
+    wait_until(lambda: len(running.events("took_over")) == 2)  # it has the events of both VIPs
     os.kill(first, signal.SIGSTOP)
-    assert who_has(client) == {a.mac()}
+    assert wait_for_arp(client) == {a.mac()}
     os.kill(first, signal.SIGKILL)
-    assert who_has(client) == {a.mac()}
+    assert wait_for_arp(client) == {a.mac()}
     second = wait_until(lambda: running.controlplane() != first and running.controlplane())
     assert second != first
     wait_until(lambda: running.reports(Hello)[-1]["controlplane_starts"] == 2)
     hello = running.reports(Hello)[-1]
     assert (hello["node"], hello["generation"], hello["protocol"]) == ("a", 1, PROTOCOL)
-    assert who_has(client) == {a.mac()}
-    assert len(running.happened("took_over")) == 2
+    assert wait_for_arp(client) == {a.mac()}
+    assert len(running.events("took_over")) == 2
 
 
 @pytest.mark.parametrize("how", ["garbage", "flood", "deaf"])
@@ -214,8 +214,8 @@ def test_answers_go_on_with_a_faulty_control_plane(
         wait_until(lambda: running.controlplane() != first)  # it was replaced
         assert "sent an invalid message" in running.log.read_text()
     for _ in range(5):
-        assert who_has(client) == {a.mac()}
-        assert who_has_v6(client) == a.mac()
+        assert wait_for_arp(client) == {a.mac()}
+        assert wait_for_ndp(client) == a.mac()
 
 
 def test_a_killed_data_plane_leaves_no_process_address_or_group(
@@ -226,7 +226,7 @@ def test_a_killed_data_plane_leaves_no_process_address_or_group(
     running.process.kill()
     running.process.wait(PATIENCE)
     wait_until(lambda: not a.processes())  # the control plane went with it
-    assert ask(client) == set()
+    assert arping(client) == set()
     assert V4 not in a.ip("address")
     assert V6 not in a.ip("address")
     wait_until(lambda: "ff02::1:ff00:100" not in a.ip("maddr", "show", "dev", "eth0"))  # the group is left
@@ -254,17 +254,17 @@ def test_a_full_log_pipe_does_not_block_the_data_plane(tmp_path: Path) -> None:
         many = [{"address": f"10.77.{n >> 8}.{n & 255}", "candidates": ("a",)} for n in range(256, 3256)]
         running.set_vips(*many, *vips("a"))  # one log line for each, and the pipe is not read
         wait_until(lambda: answered(running) == 3002)  # all are answered
-        assert who_has(client) == {a.mac()}
+        assert wait_for_arp(client) == {a.mac()}
         running.set_vips(*vips("a"))
         wait_until(lambda: answered(running) == 2)  # the others are gone
-        assert who_has(client) == {a.mac()}
+        assert wait_for_arp(client) == {a.mac()}
 
 
 # ------------------------------------------------------------------------------------------- two and more
 
 
 @pytest.fixture
-def trio_of_nodes(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane]]]:
+def cluster(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane]]]:
     """Yield a client and three joined nodes a, b, c, which are candidates in this order.
 
     No node keeps a VIP without its speaker.
@@ -274,9 +274,9 @@ def trio_of_nodes(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane
 
 
 def test_a_leaving_node_answers_until_the_next_one_does(
-    trio_of_nodes: tuple[Station, dict[str, DataPlane]],
+    cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
-    client, nodes = trio_of_nodes
+    client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
     prober = Prober(client)
     already = len(nodes["b"].reports(DataPlaneEvent))
@@ -285,44 +285,44 @@ def test_a_leaving_node_answers_until_the_next_one_does(
         return [each["what"] for each in nodes["b"].reports(DataPlaneEvent)[already:]]
 
     with prober.sock:
-        prober.probe_until(lambda: prober.last(mac["a"]))
+        prober.probe_until(lambda: prober.last_replies_from(mac["a"]))
         nodes["a"].process.send_signal(signal.SIGTERM)
-        prober.probe_until(lambda: prober.last(mac["b"]))
+        prober.probe_until(lambda: prober.last_replies_from(mac["b"]))
         assert nodes["a"].process.wait(PATIENCE) == 0
         wait_until(prober.read)  # the last question answered
-    unanswered = set(prober.asked) - {asker for asker, _ in prober.answers}
+    unanswered = set(prober.requests) - {asker for asker, _ in prober.replies}
     assert not unanswered, "a answered until b did"
-    assert {who for _, who in prober.answers} == {mac["a"], mac["b"]}
+    assert {who for _, who in prober.replies} == {mac["a"], mac["b"]}
     assert "b answers" in nodes["a"].log.read_text()
     wait_until(lambda: "took_over" in event_names())  # b reports it
     assert event_names().index("member_left") < event_names().index("took_over"), (
         "the duration of a take-over is measured between them"
     )
-    assert not nodes["b"].happened("conflict")
+    assert not nodes["b"].events("conflict")
 
 
 def test_the_next_node_takes_over_after_a_crash_and_hands_back_after_the_return(
-    trio_of_nodes: tuple[Station, dict[str, DataPlane]],
+    cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
-    client, nodes = trio_of_nodes
+    client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
-    before = nodes["c"].happened("took_over")
+    before = nodes["c"].events("took_over")
     with client.packet_socket() as sock:
         killed_at = time.monotonic()
         nodes["a"].process.kill()
         nodes["a"].process.wait(PATIENCE)
-        assert heard(sock, mac["b"]) == EVERYTHING
+        assert wait_for_gratuitous(sock, mac["b"]) == ALL_GRATUITOUS
         print(f"announced by the next {(time.monotonic() - killed_at) * 1000:.0f} ms after the kill")
-    assert who_has(client) == {mac["b"]}
-    assert nodes["c"].happened("took_over") == before
+    assert wait_for_arp(client) == {mac["b"]}
+    assert nodes["c"].events("took_over") == before
     wait_until(lambda: ("a", True) in watched_by(nodes["b"]))  # b reports that it suspects a
     with client.packet_socket() as sock:
         nodes["a"].start()
-        assert heard(sock, mac["a"]) == EVERYTHING
+        assert wait_for_gratuitous(sock, mac["a"]) == ALL_GRATUITOUS
     wait_until(lambda: not nodes["b"].vip(V4)["answering"])  # b stopped
     wait_until(lambda: not nodes["b"].vip(V6)["answering"])  # b stopped
-    assert who_has(client) == {mac["a"]}
-    assert who_has_v6(client) == mac["a"]
+    assert wait_for_arp(client) == {mac["a"]}
+    assert wait_for_ndp(client) == mac["a"]
 
 
 def watched_by(node: DataPlane) -> set[tuple[str, bool]]:
@@ -332,48 +332,48 @@ def watched_by(node: DataPlane) -> set[tuple[str, bool]]:
 
 
 def test_the_vip_is_answered_while_a_returning_node_cannot_join_yet(
-    trio_of_nodes: tuple[Station, dict[str, DataPlane]],
+    cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
     """The returning node answers pings, but its TCP port, over which it gets the members, is blocked."""
-    client, nodes = trio_of_nodes
+    client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
     returning = nodes["a"]
     returning.process.kill()
     returning.process.wait(PATIENCE)
     prober = Prober(client)
     with prober.sock:
-        prober.probe_until(lambda: prober.last(mac["b"]))
+        prober.probe_until(lambda: prober.last_replies_from(mac["b"]))
         nft = "add table ip deaf; add chain ip deaf input { type filter hook input priority 0; }; "
         returning.station.run("nft", nft + "add rule ip deaf input meta l4proto tcp drop")
-        begun = len(prober.asked)
+        begun = len(prober.requests)
         returning.start()
-        prober.probe_until(lambda: mac["a"] in {who for _, who in prober.answers[begun:]})
+        prober.probe_until(lambda: mac["a"] in {who for _, who in prober.replies[begun:]})
         returning.station.run("nft", "delete table ip deaf")
-        prober.probe_until(lambda: prober.last(mac["a"]))
+        prober.probe_until(lambda: prober.last_replies_from(mac["a"]))
         wait_until(prober.read)  # the last question answered
-        assert set(prober.asked[begun:]) <= {asker for asker, _ in prober.answers}
+        assert set(prober.requests[begun:]) <= {asker for asker, _ in prober.replies}
 
 
-def test_a_healed_partition_ends_with_one_owner(trio_of_nodes: tuple[Station, dict[str, DataPlane]]) -> None:
-    client, nodes = trio_of_nodes
+def test_a_healed_partition_ends_with_one_owner(cluster: tuple[Station, dict[str, DataPlane]]) -> None:
+    client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
     bridge = client.lan.bridge
     cut = subprocess.run(["ip", "-n", bridge, "link", "set", "a-eth0", "nomaster"], check=False)
     assert cut.returncode == 0
-    nodes["b"].until_answering(V4, V6)
-    assert who_has(client) == {mac["b"]}
+    nodes["b"].until_responding(V4, V6)
+    assert wait_for_arp(client) == {mac["b"]}
     with client.packet_socket() as sock:
         subprocess.run(["ip", "-n", bridge, "link", "set", "a-eth0", "master", "br0"], check=True)
-        assert heard(sock, mac["a"]) == EVERYTHING
-    wait_until(lambda: ask(client) == {mac["a"]})  # only the better one answers
+        assert wait_for_gratuitous(sock, mac["a"]) == ALL_GRATUITOUS
+    wait_until(lambda: arping(client) == {mac["a"]})  # only the better one answers
 
 
 def test_a_flood_of_requests_makes_no_member_look_dead(
-    trio_of_nodes: tuple[Station, dict[str, DataPlane]],
+    cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
-    client, nodes = trio_of_nodes
+    client, nodes = cluster
     mac = client.mac()
-    request = bytes(Ether(dst=ALL, src=mac) / ARP(op=1, hwsrc=mac, psrc=client.ipv4, pdst=V4))
+    request = bytes(Ether(dst=BROADCAST, src=mac) / ARP(op=1, hwsrc=mac, psrc=client.ipv4, pdst=V4))
     sent = 0
     with client.packet_socket() as sock:
         end = time.monotonic() + 3.0
@@ -383,10 +383,10 @@ def test_a_flood_of_requests_makes_no_member_look_dead(
             sent += 100
     assert sent > 1000
     for node in nodes.values():
-        assert alive(node) == {"a", "b", "c"}
-        assert not node.happened("member_died")
+        assert reachable_members(node) == {"a", "b", "c"}
+        assert not node.events("member_died")
     # on a machine that starves it the owner may be passed over for a moment, but not for good
-    wait_until(lambda: ask(client) == {nodes["a"].station.mac()})  # the owner alone answers
+    wait_until(lambda: arping(client) == {nodes["a"].station.mac()})  # the owner alone answers
 
 
 @pytest.mark.parametrize(
@@ -432,9 +432,9 @@ def test_the_speaker_waits_for_a_taken_gossip_port_before_it_answers(tmp_path: P
                 with dataplane(a, tmp_path / "a", gossip=True) as running:
                     running.set_vips(*vips("a"))
                     wait_until(lambda: "gossip_not_open" in running.log.read_text())  # it says so
-                    assert ask(client) == set()
+                    assert arping(client) == set()
                     holder.kill()
-                    running.until_answering(V4)
-                    assert who_has(client) == {a.mac()}
+                    running.until_responding(V4)
+                    assert wait_for_arp(client) == {a.mac()}
             finally:
                 holder.kill()

@@ -28,10 +28,10 @@ from speaker.ipc.messages import (
     encode,
 )
 
-PULSE = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
 
 
-def desired(**vip: object) -> DesiredState:
+def state_with_one_vip(**vip: object) -> DesiredState:
     fields: dict[str, object] = {"address": "192.0.2.1", "services": ("n/s",), "candidates": ("a",), **vip}
     return DesiredState(1, (Vip(**fields),))  # type: ignore[arg-type]
 
@@ -42,7 +42,7 @@ def encoded(message: DesiredState) -> LazyDesiredState:
     return made
 
 
-def read(message: DesiredState, by: DesiredStateDecoder | None = None) -> DecodedState:
+def decode_state(message: DesiredState, by: DesiredStateDecoder | None = None) -> DecodedState:
     state = DecodedState()
     for _ in (by or DesiredStateDecoder("a")).decode(encoded(message), state):
         pass
@@ -50,10 +50,13 @@ def read(message: DesiredState, by: DesiredStateDecoder | None = None) -> Decode
 
 
 def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
-    both = (*desired().vips, *desired(candidates=("b",), interfaces=("eth1",), network_id=7).vips)
-    sixth = desired(address="2001:db8::1", network_id=9, interfaces=("eth0",)).vips
-    more = desired(address="192.0.2.2").vips
-    state = read(DesiredState(1, (*both, *sixth, *more)))
+    both = (
+        *state_with_one_vip().vips,
+        *state_with_one_vip(candidates=("b",), interfaces=("eth1",), network_id=7).vips,
+    )
+    sixth = state_with_one_vip(address="2001:db8::1", network_id=9, interfaces=("eth0",)).vips
+    more = state_with_one_vip(address="192.0.2.2").vips
+    state = decode_state(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
     assert set(state.texts.values()) == state.entries.keys()
     assert state.network_ids == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
@@ -62,30 +65,32 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
 @pytest.mark.parametrize(
     ("message", "why"),
     [
-        (desired(address="192.0.2.256"), "is not an IP address"),
-        (desired(address="eth0"), "is not an IP address"),
-        (desired(address="fe80::1%eth0"), "is not an IP address"),
-        (desired(address=""), "is not an IP address"),
+        (state_with_one_vip(address="192.0.2.256"), "is not an IP address"),
+        (state_with_one_vip(address="eth0"), "is not an IP address"),
+        (state_with_one_vip(address="fe80::1%eth0"), "is not an IP address"),
+        (state_with_one_vip(address=""), "is not an IP address"),
         (
-            DesiredState(1, (*desired(address="::1").vips, *desired(address="0::1").vips)),
+            DesiredState(
+                1, (*state_with_one_vip(address="::1").vips, *state_with_one_vip(address="0::1").vips)
+            ),
             "are the same address",
         ),
-        (desired(candidates=("",)), "a name of 0 characters"),
-        (desired(candidates=("x" * 256,)), "a name of 256 characters"),
-        (desired(interfaces=("x" * 256,)), "a name of 256 characters"),
-        (desired(candidates=("a",) * 20000), "20000 candidates"),
-        (desired(tiers=(1, 0)), "a tier without candidates"),
+        (state_with_one_vip(candidates=("",)), "a name of 0 characters"),
+        (state_with_one_vip(candidates=("x" * 256,)), "a name of 256 characters"),
+        (state_with_one_vip(interfaces=("x" * 256,)), "a name of 256 characters"),
+        (state_with_one_vip(candidates=("a",) * 20000), "20000 candidates"),
+        (state_with_one_vip(tiers=(1, 0)), "a tier without candidates"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_an_invalid_entry_is_named_in_the_error(message: DesiredState, why: str) -> None:
     with pytest.raises(MessageError, match=why):
-        read(message)
+        decode_state(message)
 
 
 def test_messages_of_the_data_plane_are_refused() -> None:
     with pytest.raises(MessageError):
-        decode_from_controlplane(encode(PULSE)[HEADER:])
+        decode_from_controlplane(encode(HEALTH)[HEADER:])
 
 
 @pytest.mark.parametrize("vip", [1, "x", {}, {"address": 1, "services": [], "candidates": []}])
@@ -97,7 +102,7 @@ def test_an_entry_of_another_type_is_refused(vip: object) -> None:
         list(DesiredStateDecoder("a").decode(message, DecodedState()))
 
 
-def _take(body: bytes) -> None:
+def decode_body(body: bytes) -> None:
     message = decode_from_controlplane(body)
     if isinstance(message, LazyDesiredState):
         list(DesiredStateDecoder("a").decode(message, DecodedState()))
@@ -108,23 +113,23 @@ def _take(body: bytes) -> None:
 @given(st.binary(max_size=200))
 def test_any_input_is_a_desired_state_or_raises_message_error(body: bytes) -> None:
     with suppress(MessageError):
-        _take(body)
+        decode_body(body)
 
 
 @given(st.lists(st.builds(Vip, st.text(st.characters(codec="utf-8")), st.just(()), st.just(()))), st.data())
 def test_damaged_messages_are_valid_or_raise_message_error(vips: list[Vip], data: st.DataObject) -> None:
     body = bytearray(encode(DesiredState(1, tuple(vips)))[HEADER:])
     with suppress(MessageError):
-        _take(bytes(body))
+        decode_body(bytes(body))
     body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
     with suppress(MessageError):
-        _take(bytes(body))
+        decode_body(bytes(body))
 
 
 def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    many = [*desired().vips] + [
+    many = [*state_with_one_vip().vips] + [
         Vip(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", (f"n/{n}",), ("a", "b")) for n in range(9999)
     ]
     read_now: list[Vip] = []
@@ -144,7 +149,7 @@ def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again
     assert sum(sizes) == 10_000
     assert max(sizes) <= BATCH_SIZE
     many[5000] = Vip("10.9.9.9", ("n/new",), ("b",))
-    state = read(DesiredState(2, tuple(many)), decoder)
+    state = decode_state(DesiredState(2, tuple(many)), decoder)
     assert [vip.address for vip in read_now] == ["10.9.9.9"]
     assert state.entries == {vip.address: (vip,) for vip in many}
 
@@ -177,7 +182,7 @@ def clusters(draw: st.DrawFn) -> GroupedVips:
 def test_vips_of_groups_get_the_newest_candidates(states: list[GroupedVips]) -> None:
     decoder = DesiredStateDecoder("a")
     for generation, cluster in enumerate(states, 1):
-        state = read(DesiredState(generation, (), grouped=cluster), decoder)
+        state = decode_state(DesiredState(generation, (), grouped=cluster), decoder)
         assert state.entries == {vip.address: (vip,) for vip in list_vips(cluster)}
 
 
@@ -202,11 +207,13 @@ def test_with_many_nodes_fewer_vips_are_decoded_at_once() -> None:
 )
 def test_an_invalid_group_is_named_in_the_error(cluster: GroupedVips, why: str) -> None:
     with pytest.raises(MessageError, match=why):
-        read(DesiredState(1, (), grouped=cluster))
+        decode_state(DesiredState(1, (), grouped=cluster))
 
 
 def test_entries_of_a_refused_message_are_not_remembered() -> None:
     decoder = DesiredStateDecoder("a")
     with pytest.raises(MessageError):
-        read(DesiredState(1, (*desired().vips, *desired(address="x").vips)), decoder)
-    assert read(desired(), decoder).entries == {"192.0.2.1": desired().vips}
+        decode_state(
+            DesiredState(1, (*state_with_one_vip().vips, *state_with_one_vip(address="x").vips)), decoder
+        )
+    assert decode_state(state_with_one_vip(), decoder).entries == {"192.0.2.1": state_with_one_vip().vips}

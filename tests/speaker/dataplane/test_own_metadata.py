@@ -13,7 +13,7 @@ from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
-from tests.speaker.announcers import VIP
+from tests.speaker.ownership_helpers import VIP
 
 LAN = 7
 

@@ -24,12 +24,12 @@ from tests.tools.waiting import until
 
 pytestmark = on_steady_clock
 
-PULSE = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
 
 
 # --------------------------------------------------------------------------------------- real processes
 
-TALK = """
+PRELUDE = """
 import os, socket, sys, time
 sys.path.insert(0, {root!r})
 from speaker.ipc.messages import *
@@ -50,26 +50,28 @@ class Supervised:
 
     def __init__(self, script: str) -> None:
         root = str(Path(__file__).parents[3])
-        self.taken: list[LazyControlPlaneMessage] = []
+        self.received: list[LazyControlPlaneMessage] = []
         self.outbox = Outbox({"pulse": self._pulse})
         self.controlplane = Supervisor(
-            partial(child_process.start, (sys.executable, "-c", TALK.format(root=root) + script), os.environ),
+            partial(
+                child_process.start, (sys.executable, "-c", PRELUDE.format(root=root) + script), os.environ
+            ),
             self.outbox,
             hello=lambda starts: Hello(1, "a", 7, True, starts),
             handle=self._handle,
         )
 
     async def _pulse(self) -> DataPlaneHealth:
-        return PULSE
+        return HEALTH
 
     async def _handle(self, message: LazyControlPlaneMessage) -> None:
-        self.taken.append(message)
+        self.received.append(message)
 
-    async def until_taken(self, count: int) -> None:
-        await until(lambda: self.taken, lambda taken: len(taken) >= count)
+    async def until_received(self, count: int) -> None:
+        await until(lambda: self.received, lambda taken: len(taken) >= count)
 
 
-async def running(supervised: Supervised, end: Awaitable[None]) -> None:
+async def run_until(supervised: Supervised, end: Awaitable[None]) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supervised.controlplane.run)
         await end
@@ -80,10 +82,10 @@ async def test_hello_is_the_first_message_and_snapshots_follow() -> None:
     supervised = Supervised(
         "said = [read(), read(), read()]\nsock.sendall(encode(Seeds(tuple(repr(m) for m in said))))\nread()\n"
     )
-    happened = DataPlaneEvent(1.0, "took_over", "192.0.2.1")
-    supervised.outbox.add_event(happened)
-    await running(supervised, supervised.until_taken(1))
-    assert supervised.taken == [Seeds((repr(Hello(1, "a", 7, True, 1)), repr(PULSE), repr(happened)))]
+    event = DataPlaneEvent(1.0, "took_over", "192.0.2.1")
+    supervised.outbox.add_event(event)
+    await run_until(supervised, supervised.until_received(1))
+    assert supervised.received == [Seeds((repr(Hello(1, "a", 7, True, 1)), repr(HEALTH), repr(event)))]
 
 
 async def test_a_message_can_arrive_byte_by_byte() -> None:
@@ -91,8 +93,8 @@ async def test_a_message_can_arrive_byte_by_byte() -> None:
         "for byte in encode(Seeds(('10.0.0.1',))): sock.sendall(bytes([byte])); time.sleep(0.001)\n"
         "time.sleep(60)"
     )
-    await running(supervised, supervised.until_taken(1))
-    assert supervised.taken == [Seeds(("10.0.0.1",))]
+    await run_until(supervised, supervised.until_received(1))
+    assert supervised.received == [Seeds(("10.0.0.1",))]
 
 
 def has_ended(pid: int) -> bool:
@@ -113,8 +115,8 @@ async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -
             await super()._handle(message)
 
     supervised = Slow("sock.sendall(encode(Seeds((str(os.getpid()),))))")
-    await running(supervised, supervised.until_taken(1))
-    assert supervised.taken
+    await run_until(supervised, supervised.until_received(1))
+    assert supervised.received
 
 
 @pytest.mark.parametrize(
@@ -134,8 +136,8 @@ async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -
 async def test_a_control_plane_that_fails_in_any_way_is_restarted(ending: str) -> None:
     hello = "first = read()\nsock.sendall(encode(Seeds((str(first.controlplane_starts),))))\n"
     supervised = Supervised(f"{hello}{ending}")
-    await running(supervised, supervised.until_taken(3))
-    assert supervised.taken[:3] == [Seeds(("1",)), Seeds(("2",)), Seeds(("3",))]
+    await run_until(supervised, supervised.until_received(3))
+    assert supervised.received[:3] == [Seeds(("1",)), Seeds(("2",)), Seeds(("3",))]
 
 
 async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
@@ -149,7 +151,7 @@ async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: tri
                 starts.append(trio.current_time())
             await trio.sleep(0.01)
 
-    await running(supervised, five_starts())
+    await run_until(supervised, five_starts())
     waits = [after - before for before, after in itertools.pairwise(starts)]
     # The simulated time advances only while all tasks sleep, so a pause is at least the backoff.
     assert all(wait >= backoff - 0.02 for wait, backoff in zip(waits, (0.1, 0.2, 0.4, 0.8), strict=True))
@@ -212,7 +214,7 @@ async def test_a_control_plane_may_work_on_its_start_for_longer_than_it_may_hang
     supervised = Supervised(
         "while time.process_time() < 1.5: pass\nsock.sendall(encode(Seeds(())))\nwhile True: read()"
     )
-    await running(supervised, supervised.until_taken(1))
+    await run_until(supervised, supervised.until_received(1))
     assert supervised.controlplane.starts == 1
 
 
@@ -220,7 +222,7 @@ async def test_a_control_plane_may_work_on_its_start_for_longer_than_it_may_hang
 @pytest.mark.parametrize("script", ["time.sleep(600)", "sock.sendall(encode(Seeds(())))\nwhile True: pass"])
 async def test_a_start_that_stands_still_and_a_loop_after_the_start_count_as_hung(script: str) -> None:
     supervised = Supervised(script)
-    await running(supervised, until(lambda: supervised.controlplane.starts, lambda starts: starts > 1))
+    await run_until(supervised, until(lambda: supervised.controlplane.starts, lambda starts: starts > 1))
     assert supervised.controlplane.starts > 1
 
 
@@ -230,8 +232,8 @@ async def test_a_control_plane_that_ignores_sigterm_is_killed(monkeypatch: pytes
         "import signal\nsignal.signal(signal.SIGTERM, lambda *_: None)\n"
         "sock.sendall(encode(Seeds((str(os.getpid()),))))\nwhile True: time.sleep(60)"
     )
-    await running(supervised, supervised.until_taken(1))
-    (message,) = supervised.taken
+    await run_until(supervised, supervised.until_received(1))
+    (message,) = supervised.received
     assert isinstance(message, Seeds)
     with pytest.raises(ProcessLookupError):
         os.kill(int(message.addresses[0]), signal.SIG_DFL)

@@ -121,15 +121,15 @@ async def add_gateway(cluster):
 async def after_each_input(cluster, *flags):
     """Run a control plane, and give it each kind of input that has a hook."""
     async with running(cluster, *flags) as speaker:
-        await speaker.settle(VIP)
-        await speaker.dataplane.tell(INTERFACES)
+        await speaker.wait_for_vips(VIP)
+        await speaker.dataplane.send(INTERFACES)
         await until(lambda: read_lease(cluster))
         await cluster.rest()
         yield speaker
 
 
 async def read_lease(cluster):
-    lease = await cluster.found(resources.LEASES, speaker_name("iris1"), SPACE)
+    lease = await cluster.get_object(resources.LEASES, speaker_name("iris1"), SPACE)
     return lease and lease["metadata"].get("annotations", {})
 
 
@@ -145,8 +145,8 @@ async def test_connection_persistence(cluster, monkeypatch):
     hooks.watch(ProgramManager, "set_plan", "set_scope", "update")
     monkeypatch.setattr(ProgramManager, "count_connections", count_connections)
     async with after_each_input(cluster, "--balance") as speaker:
-        spreading = speaker.find_feature(ConnectionPersistence).manager.balancer
-        monkeypatch.setattr(spreading, "find_weights", lambda _: (("iris1", 1), ("iris2", 3)))
+        balancer = speaker.find_feature(ConnectionPersistence).manager.balancer
+        monkeypatch.setattr(balancer, "find_weights", lambda _: (("iris1", 1), ("iris2", 3)))
         status = await read_status(speaker, "?connections=all")
         assert status["keeping"]["connections"] == {VIP: 7}
         assert "has not loaded its BPF program" in status["keeping"]["problem"]
@@ -194,7 +194,7 @@ async def test_symmetric_routing_is_loaded_for_the_first_gateway(cluster, monkey
         assert speaker.find_feature(symmetric_routing.SymmetricRouting) is None
         await add_gateway(cluster)
         await until(lambda: read_status(speaker), lambda status: status["gateways"])
-        await speaker.dataplane.tell(INTERFACES)
+        await speaker.dataplane.send(INTERFACES)
         await until(lambda: "handle_interfaces" in hooks.calls)
     hooks.check(handle_plan=[Wakeup.set], handle_interfaces=[Wakeup.set])
 
@@ -304,7 +304,7 @@ async def test_a_cilium_that_would_cut_the_node_off(cluster, monkeypatch, tag, s
     await cluster.make_pool("server", "192.0.2.1/32")
     async with running(cluster, *flags) as speaker:
         await speaker.until_ready()
-        await speaker.dataplane.tell(INTERFACES)
+        await speaker.dataplane.send(INTERFACES)
         await until(lambda: read_lease(cluster))
         await until_reported(
             cluster, f"gossip=7946,ipvs,{'dropping-cilium=1.19.0,' * is_dropping}tcp=22,udp="

@@ -33,7 +33,7 @@ TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
 FAULTS = [serving for serving in TEST_RESULTS if serving.verdict is False]
 
 
-def look(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
+def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
     """Return what both processes on node a know if the speakers have these results of their tests."""
     results: dict[str, Any] = {name: MemberMetadata(**TEST_RESULTS[each]) for name, each in nodes.items()}
     members = {
@@ -50,7 +50,7 @@ def look(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
 
 @pytest.mark.parametrize("serving", TEST_RESULTS)
 def test_both_processes_find_the_same_reason(serving: Serving) -> None:
-    view, state = look(a=serving, b=serving, c=Serving.YES)
+    view, state = views_of_both_planes(a=serving, b=serving, c=Serving.YES)
     for node in "ab":
         assert view.judge(node, 0) is state.availability.judge(node, 0) is serving
     assert state.availability.list_impaired() == (set() if serving is Serving.YES else {"a", "b"})
@@ -71,7 +71,7 @@ def test_both_processes_find_the_same_reason(serving: Serving) -> None:
 def test_a_node_needs_kube_proxy_only_if_another_one_has_it(
     own: Serving, other: Serving, can_serve: bool | None
 ) -> None:
-    assert look(a=own, b=other)[1].can_serve() is can_serve
+    assert views_of_both_planes(a=own, b=other)[1].can_serve() is can_serve
 
 
 def test_nothing_is_known_before_the_members_are_and_without_gossip_nothing_is_compared() -> None:
@@ -81,13 +81,13 @@ def test_nothing_is_known_before_the_members_are_and_without_gossip_nothing_is_c
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serving) -> None:
-    view, _ = look(a=fault, b=Serving.UNCONFIRMED, c=Serving.YES)
+    view, _ = views_of_both_planes(a=fault, b=Serving.UNCONFIRMED, c=Serving.YES)
     assert find_owner(view, "abc", 0, (1, 2), "a") == "c"
 
 
 @pytest.mark.parametrize("fault", [each for each in FAULTS if each is not Serving.INTERFACE_DOWN])
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
-    view, _ = look(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
+    view, _ = views_of_both_planes(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
     assert find_owner(view, "abc", 0, (3,), "b", prefer_first=True) == "b"
     assert find_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
 
@@ -96,5 +96,5 @@ def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
 def test_the_status_document_names_the_fault_of_its_node(serving: Serving) -> None:
     group = NodeGroup((frozenset("ab"),), ("net1",))
     grouped = GroupedVips(frozenset("ab"), (group,), (GroupedVip("192.0.2.9", (), 0, ""),))
-    faults = list_own_faults(look(a=serving, b=Serving.YES)[1], grouped)
+    faults = list_own_faults(views_of_both_planes(a=serving, b=Serving.YES)[1], grouped)
     assert [each.reason for each in faults] == ([serving.name.lower()] if serving in FAULTS else [])

@@ -16,10 +16,10 @@ from tests.speaker.search.process import (
     Place,
     Process,
     Processes,
+    ReceivedRecord,
     Seen,
     Stop,
     Timer,
-    Told,
 )
 
 REST = 5.0
@@ -60,7 +60,7 @@ class State(NamedTuple):
     hasty: int
     delays: int
     """These three say what is left of the `Bounds`."""
-    keeper: str | None
+    steady_owner: str | None
     """The node that has served all the time.  `promises` sets it."""
     is_moving: bool = False
     """True if the annotation names another node, which has not got the VIP yet."""
@@ -164,7 +164,11 @@ class Cluster:
 
     def _list_claims(self, state: State, process: Process, event: Input) -> Iterator[Notice]:
         """Yield the news that the node in a record is away, if its kernel confirms that."""
-        if isinstance(event, Told) and event.is_away and process.seen.get(event.record.node) is Seen.UNKNOWN:
+        if (
+            isinstance(event, ReceivedRecord)
+            and event.is_away
+            and process.seen.get(event.record.node) is Seen.UNKNOWN
+        ):
             seen = self._see(state, process, event.record.node, is_claimed=True)
             if seen in INTERFACES:
                 yield Notice(event.record.node, seen)
@@ -174,7 +178,7 @@ class Cluster:
         for other in state.running:
             if other.name != name and other.record is not None and (name, other.name) not in state.cut:
                 is_away = other.seen.get(other.record.node) in INTERFACES
-                yield name, Told(other.name, other.record, is_away, by_push_pull=True)
+                yield name, ReceivedRecord(other.name, other.record, is_away, by_push_pull=True)
 
     def _drop_lost(self, state: State) -> State:
         """Drop the messages that cannot arrive, and deliver those at once that change nothing."""

@@ -24,7 +24,7 @@ def explore(bounds: Bounds) -> int:
                     parents[after] = state
                     waiting.append(after)
         except Exception as problem:  # an exception of the product needs its story, too
-            story = "\n".join(_tell(cluster, _find_path(parents, state)))
+            story = "\n".join(_describe(cluster, _find_path(parents, state)))
             verdict = problem if isinstance(problem, BrokenPromise) else f"the next step raises {problem!r}"
             raise BrokenPromise(f"\n{story}\n= {verdict}") from problem
     return len(parents)
@@ -35,7 +35,7 @@ def _prepare(cluster: Cluster) -> State:
     bounds, state = cluster.bounds, _come_to_rest(cluster, cluster.boot())
     for name in cluster.names[bounds.nodes - bounds.dead :]:
         state = _come_to_rest(cluster, cluster.power_off(state, name)._replace(event_at=state.now))
-    assert state.keeper == "n0"
+    assert state.steady_owner == "n0"
     return state._replace(events=bounds.events, hasty=bounds.hasty, delays=bounds.delays)
 
 
@@ -52,7 +52,7 @@ def _find_path(parents: dict[State, State | None], last: State) -> list[State]:
     return path[::-1]
 
 
-def _tell(cluster: Cluster, path: list[State]) -> Iterator[str]:
+def _describe(cluster: Cluster, path: list[State]) -> Iterator[str]:
     """Yield the lines of a scenario file.  Its comments give the order of the inputs, and the time."""
     if cluster.bounds.nodes != 3:
         yield f"@ {cluster.bounds.nodes} nodes"

@@ -23,7 +23,7 @@ from speaker.dataplane.peers.metadata import ABILITIES
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.connectivity import Connectivity
-from tests.speaker.announcers import VIP, apply_state, desired
+from tests.speaker.ownership_helpers import VIP, apply_state, desired_state
 from tests.speaker.scenario_lines import describe
 
 TICKS = 1024
@@ -77,7 +77,7 @@ class Timer(Input, frozen=True):
     """handles a timer"""
 
 
-class Told(Input, frozen=True):
+class ReceivedRecord(Input, frozen=True):
     """gets {1} from {0}"""
 
     sender: str
@@ -122,7 +122,7 @@ class Process:
 
     name: str
     seen: dict[str, Seen]
-    answers_with: str | None = None
+    responds_with: str | None = None
     """The node with whose MAC address it answers."""
     placed: str = ""
     is_stopping: bool = False
@@ -156,7 +156,7 @@ class Processes:
     def _run(self, before: Process, event: Input, now: float) -> Reaction:
         ownership = pickle.loads(before.pickled)
         process = Process(
-            before.name, dict(before.seen), before.answers_with, before.placed, before.is_stopping
+            before.name, dict(before.seen), before.responds_with, before.placed, before.is_stopping
         )
         sent, effects = set(), self._feed(ownership, process, event, now)
         if isinstance(event, OwnershipQuery):
@@ -191,14 +191,14 @@ class Processes:
                 process.placed = node
                 candidates = (node, *(name for name in self._names if name != node))
                 return apply_state(
-                    ownership, desired(*candidates, interfaces=("eth0",), tiers=(len(candidates),)), now
+                    ownership, desired_state(*candidates, interfaces=("eth0",), tiers=(len(candidates),)), now
                 )
             case Stop():
                 process.is_stopping = True
                 return ownership.leave(now, node_stays=True)
             case Timer():
                 return ownership.tick(now)
-            case Told(sender, record, _, by_push_pull):
+            case ReceivedRecord(sender, record, _, by_push_pull):
                 return ownership.handle_records([(VIP, record)], now, None if by_push_pull else sender)
             case Reply(sender, answers):
                 return ownership.handle_reply([VIP], sender, now, responds=answers)
@@ -225,20 +225,20 @@ class Processes:
         me = process.name
         match effect:
             case do.StartResponding(_, _, away):
-                process.answers_with = away or me
+                process.responds_with = away or me
             case do.StopResponding():
-                process.answers_with = None
+                process.responds_with = None
             case do.AnnounceTakeover() | do.RepeatGratuitous():
                 yield from ((other, Frame(me)) for other in process.seen)
             case do.SendRecord(_, speaker):
                 record = ownership.record(VIP)
-                told = Told(me, record, record.node in ownership.peers.away)
+                told = ReceivedRecord(me, record, record.node in ownership.peers.away)
                 yield from ((other, told) for other in process.seen if speaker in (None, other))
             case do.QuerySuccessor(_, speaker) | do.QueryPredecessor(_, speaker):
                 yield speaker, OwnershipQuery(me, isinstance(effect, do.QueryPredecessor))
 
     def _keep(self, ownership: Ownership, process: Process) -> Process:
-        key = (_freeze(ownership), tuple(process.seen.values()), process.answers_with)
+        key = (_freeze(ownership), tuple(process.seen.values()), process.responds_with)
         if (known := self._known.setdefault(key, process)) is process:
             vip, deadline = ownership.vip(VIP), min(ownership.next_deadline(), ownership.frame_count_due_at)
             process.has_joined, process.record, process.owner = ownership.may_respond, vip.record, vip.owner

@@ -19,7 +19,7 @@ def check(cluster: Cluster, before: State, step: Step) -> State:
     """Return the state after a step, with its `keeper`.  Raise BrokenPromise if the step breaks one."""
     state = step.state
     if step.event:
-        return state if _still_serves(cluster, before, step) else state._replace(keeper=None)
+        return state if _still_serves(cluster, before, step) else state._replace(steady_owner=None)
     if state.now == before.now:
         return state
     for side in cluster.list_sides(state):
@@ -27,16 +27,16 @@ def check(cluster: Cluster, before: State, step: Step) -> State:
     if state.now < state.event_at + REST or state.cut:
         return state
     owner = next(iter(_find_owners(state, frozenset(cluster.names))), None)
-    if state.keeper not in (None, owner):
-        raise BrokenPromise(f"{state.keeper} has served all the time, but {owner} has the VIP")
+    if state.steady_owner not in (None, owner):
+        raise BrokenPromise(f"{state.steady_owner} has served all the time, but {owner} has the VIP")
     if state.is_moving and owner != state.placed:
         return state
-    return state._replace(keeper=owner, is_moving=False)
+    return state._replace(steady_owner=owner, is_moving=False)
 
 
 def _find_owners(state: State, side: frozenset[str]) -> set[str]:
     """Return the nodes with power that the hosts of one side find when they ask for the VIP."""
-    return ({each.answers_with for each in state.running if each.name in side} & side) - state.off
+    return ({each.responds_with for each in state.running if each.name in side} & side) - state.off
 
 
 def _check_side(state: State, side: frozenset[str]) -> None:
@@ -51,7 +51,7 @@ def _check_side(state: State, side: frozenset[str]) -> None:
         raise BrokenPromise(f"{' and '.join(sorted(owners))} have the VIP{where}")
     if passed < REST:
         return
-    if len(answering := [each.name for each in speakers if each.answers_with]) > 1:
+    if len(answering := [each.name for each in speakers if each.responds_with]) > 1:
         raise BrokenPromise(f"the speakers of {' and '.join(answering)} answer{where}")
     if doubting := [each for each in speakers if each.owner not in owners]:
         raise BrokenPromise(f"{doubting[0].name} takes {doubting[0].owner} for the owner{where}")
@@ -60,14 +60,16 @@ def _check_side(state: State, side: frozenset[str]) -> None:
 def _still_serves(cluster: Cluster, before: State, step: Step) -> bool:
     """Return False if an event is one of the reasons in "When does a VIP move?"."""
     state = step.state
-    if state.keeper is None or state.keeper in state.off or state.is_moving:
+    if state.steady_owner is None or state.steady_owner in state.off or state.is_moving:
         return False
     if before.cut and any(cluster.list_news(before)):
         return False  # the partition changes before each speaker has counted its side
     is_one_way = any((b, a) not in state.cut for a, b in state.cut)
-    if is_one_way and not any(each.name == state.keeper and each.answers_with for each in state.running):
+    if is_one_way and not any(
+        each.name == state.steady_owner and each.responds_with for each in state.running
+    ):
         return False  # the hosts hear a node that hears nothing, and the owner has no speaker to object
-    (side,) = (each for each in cluster.list_sides(state) if state.keeper in each)
+    (side,) = (each for each in cluster.list_sides(state) if state.steady_owner in each)
     if not any(each.name in side and each.has_joined and not each.is_stopping for each in state.running):
         return False  # no speaker remembers where the VIP is
     living = len(cluster.names) - len(state.off)

@@ -15,20 +15,22 @@ LONG = b"q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA="
 COMMENT = b"# secret of the database VIP, keep it private\n"
 
 
-class Versatile(Delegate):
+class AcceptsAllKeyForms(Delegate):
     def decrypts_all_forms(self, node: Node) -> bool:
         return True
 
 
-def present(content: bytes) -> Keyring:
+def current_keyring(content: bytes) -> Keyring:
     return Keyring([derive(content)])
 
 
-async def talk(joining: Keyring, joined: Keyring) -> None:
+async def join_and_ping(joining: Keyring, joined: Keyring) -> None:
     """Let one member join another one over TCP, and let each ping the other over UDP."""
     async with AsyncExitStack() as stack:
         a, b = [
-            await stack.enter_async_context(open_member(config(name, keyring=ring), delegate=Versatile()))
+            await stack.enter_async_context(
+                open_member(config(name, keyring=ring), delegate=AcceptsAllKeyForms())
+            )
             for name, ring in (("a", joining), ("b", joined))
         ]
         assert await a.join([b.address]) == 1
@@ -40,13 +42,13 @@ async def talk(joining: Keyring, joined: Keyring) -> None:
     "saved", [b"horse\n", b"\xef\xbb\xbfhorse \r\n\r\n", COMMENT + b"horse", "horse\r\n".encode("utf-16")]
 )
 async def test_one_secret_is_one_key(saved: bytes) -> None:
-    await talk(present(b"horse"), present(saved))
+    await join_and_ping(current_keyring(b"horse"), current_keyring(saved))
 
 
 @pytest.mark.parametrize("start", [COMMENT, LONG, b"#", b"\xff" * 32])
 async def test_the_whole_secret_counts(start: bytes) -> None:
     with pytest.raises(JoinError, match="no installed keys"):
-        await talk(present(start + b"one"), present(start + b"two"))
+        await join_and_ping(current_keyring(start + b"one"), current_keyring(start + b"two"))
 
 
 @pytest.mark.parametrize(
@@ -55,8 +57,8 @@ async def test_the_whole_secret_counts(start: bytes) -> None:
 )
 async def test_earlier_versions_stay_in_the_cluster(theirs: bytes, ours: bytes) -> None:
     for earlier in (Keyring([bytes(metallb_key(theirs))]), Keyring.metallb(theirs)):  # one form, and two
-        await talk(earlier, present(ours))
-        await talk(present(ours), earlier)
+        await join_and_ping(earlier, current_keyring(ours))
+        await join_and_ping(current_keyring(ours), earlier)
 
 
 def test_a_comment_before_the_secret_is_noticed() -> None:

@@ -69,7 +69,7 @@ def start(station: Station, script: str, *arguments: str) -> subprocess.Popen[st
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 
-def answer(process: subprocess.Popen[str], line: str | None = None) -> str:
+def read_line(process: subprocess.Popen[str], line: str | None = None) -> str:
     """Send a line to a process, unless it is None.  Return the next line of its output."""
     assert process.stdin is not None
     assert process.stdout is not None
@@ -100,15 +100,15 @@ def test_the_old_owner_serves_its_connections_while_packets_are_forwarded() -> N
 
         send_to(old)
         with start(old, SERVER, "old", *VIPS) as before, start(new, SERVER, "new", *VIPS) as after:
-            assert answer(before) == answer(after) == "ready"
+            assert read_line(before) == read_line(after) == "ready"
             with start(client, CLIENT, *VIPS) as calling:
-                assert answer(calling) == "['from old', 'from old']"
-                assert answer(after, f"{old.ipv4} {old.ipv6}") == "ready"
+                assert read_line(calling) == "['from old', 'from old']"
+                assert read_line(after, f"{old.ipv4} {old.ipv6}") == "ready"
                 send_to(new)
-                assert answer(calling, "") == "['from old', 'from old', 'from new', 'from new']"
+                assert read_line(calling, "") == "['from old', 'from old', 'from new', 'from new']"
                 assert expressions(new) <= COMMON, "some distributions have no others"
-                assert answer(after, "") == "ready"
-                assert answer(calling, "") == "['reset', 'reset', 'from new', 'from new']"
+                assert read_line(after, "") == "ready"
+                assert read_line(calling, "") == "['reset', 'reset', 'from new', 'from new']"
                 for process in (calling, before, after):
                     process.kill()
 

@@ -23,21 +23,23 @@ ME = node("a")
 EVERYWHERE = slice_of("web", endpoint("a"), endpoint("b"))
 
 
-def octets(name: str, spec: dict[str, Any]) -> bytes:
+def encode_object(name: str, spec: dict[str, Any]) -> bytes:
     return msgspec.json.encode({"metadata": {"name": name, "namespace": "lb"}, "spec": spec})
 
 
 def peer(name: str = "tor", **spec: Any) -> BgpPeerObject:
     """Create a BGPPeer with an address of its own."""
     address = {"myASN": 64500, "peerASN": 64501, "peerAddress": f"192.0.2.{1 + sum(name.encode()) % 250}"}
-    return BgpPeerObject.decode(octets(name, {**address, **spec}))
+    return BgpPeerObject.decode(encode_object(name, {**address, **spec}))
 
 
 def ad(name: str = "ad", **spec: Any) -> BgpAdvertisementObject:
-    return BgpAdvertisementObject.decode(octets(name, spec))
+    return BgpAdvertisementObject.decode(encode_object(name, spec))
 
 
-def bgp(*things: BgpPeerObject | BgpAdvertisementObject, on: Node = ME, **more: Any) -> BgpConfiguration:
+def bgp_config(
+    *things: BgpPeerObject | BgpAdvertisementObject, on: Node = ME, **more: Any
+) -> BgpConfiguration:
     peers = tuple(each for each in things if isinstance(each, BgpPeerObject))
     ads = tuple(each for each in things if isinstance(each, BgpAdvertisementObject))
     configured, faults = BgpConfiguration.read(
@@ -48,13 +50,15 @@ def bgp(*things: BgpPeerObject | BgpAdvertisementObject, on: Node = ME, **more: 
     return configured
 
 
-def look(
+def cluster_view(
     *services: Service,
-    at: Iterable[Any] = (EVERYWHERE,),
-    found: Iterable[Node] = (ME, node("b")),
+    slices: Iterable[Any] = (EVERYWHERE,),
+    nodes: Iterable[Node] = (ME, node("b")),
 ) -> ClusterView:
-    return view(services or [service("web", WEB4)], at, found, configuration())
+    return view(services or [service("web", WEB4)], slices, nodes, configuration())
 
 
-def routes(configured: BgpConfiguration | None, seen: ClusterView, me: str = "a", **rules: Any) -> Routes:
+def plan_routes(
+    configured: BgpConfiguration | None, seen: ClusterView, me: str = "a", **rules: Any
+) -> Routes:
     return RoutePlanner(me, ServiceOptions(**rules)).plan(seen, configured)

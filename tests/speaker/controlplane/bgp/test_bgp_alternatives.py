@@ -16,7 +16,7 @@ from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.frr.k8sdocument import PREPEND, ignored_setting
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.ipc.availability import Availability
-from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, look, peer
+from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp_config, cluster_view, peer
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, on_node, service, slice_of
 
 NORMAL = Path()
@@ -27,7 +27,7 @@ A, B = endpoint("a"), endpoint("b")
 
 def make_view(pods=(A, B), *, local=False, cordon="a"):
     found = [cordoned(name) if name in cordon else node(name) for name in "abc"]
-    return look(service("web", WEB4, local=local), at=[slice_of("web", *pods)], found=found)
+    return cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *pods)], nodes=found)
 
 
 class Speaker:
@@ -35,20 +35,20 @@ class Speaker:
 
     def __init__(self, its_peer=None, its_ad=None):
         its_peer, its_ad = its_peer or peer(), its_ad or ad()
-        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp(its_peer, its_ad)
+        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp_config(its_peer, its_ad)
         self._planner = RoutePlanner("a", ServiceOptions())
         self.reads = 0
 
-    def plan(self, seen, working="bc", serving="bc", persistent="bc"):
+    def plan(self, view, working="bc", serving="bc", persistent="bc"):
         def find():
             self.reads += 1
             others = OtherNodes(set(working), set(serving), set(persistent))
-            return Alternatives.read(others, seen.nodes, self._objects, ServiceOptions())
+            return Alternatives.read(others, view.nodes, self._objects, ServiceOptions())
 
-        return self._planner.plan(seen, self._configured, find_alternatives=find)
+        return self._planner.plan(view, self._configured, find_alternatives=find)
 
-    def path(self, seen, **others):
-        (found,) = self.plan(seen, **others).by_peer["tor"].values()
+    def path(self, view, **others):
+        (found,) = self.plan(view, **others).by_peer["tor"].values()
         return found
 
 
@@ -70,8 +70,8 @@ class Speaker:
         pytest.param(make_view(local=True), {"persistent": "b"}, YIELDED, id="that one has no route"),
     ],
 )
-def test_a_node_yields_only_if_others_take_over_without_a_reset(seen, others, wanted):
-    assert Speaker().path(seen, **others) == wanted
+def test_a_node_yields_only_if_others_take_over_without_a_reset(view, others, wanted):
+    assert Speaker().path(view, **others) == wanted
 
 
 def test_a_node_that_alone_may_announce_does_not_yield():
@@ -103,9 +103,9 @@ def test_other_nodes_do_not_concern_a_node_that_stays():
 def test_a_shared_address_stays_while_one_service_needs_the_node():
     services = [service(name, WEB4, local=True) for name in ("web", "mail")]
     slices = [slice_of("web", A, B), slice_of("mail", A)]
-    speaker, seen = Speaker(), look(*services, at=slices, found=make_view().nodes.values())
-    assert speaker.path(seen) == NORMAL
-    assert speaker.path(replace(seen, services={"default/web": services[0]})) == YIELDED
+    speaker, view = Speaker(), cluster_view(*services, slices=slices, nodes=make_view().nodes.values())
+    assert speaker.path(view) == NORMAL
+    assert speaker.path(replace(view, services={"default/web": services[0]})) == YIELDED
 
 
 def test_an_old_frr_k8s_that_cannot_prepend_is_no_fault():

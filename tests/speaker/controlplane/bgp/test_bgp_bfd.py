@@ -29,42 +29,42 @@ def peer(name: str = "tor", **more: Any) -> BgpPeer:
     return BgpPeer(name=name, **found)
 
 
-def watch(neighbor: str = "") -> PeerBfd:
+def peer_bfd(neighbor: str = "") -> PeerBfd:
     return PeerBfd(lambda _: neighbor)
 
 
-def state(state_: str = "Up", downs: int = 0, why: str = "No Diagnostic", **more: Any) -> BfdStatuses:
+def bfd_statuses(state_: str = "Up", downs: int = 0, why: str = "No Diagnostic", **more: Any) -> BfdStatuses:
     where = {"address": "192.0.2.1", "device": "", "multihop": False, **more}
     return BfdStatuses(
         (BfdStatus(state=state_, diagnostic=why, since=0.0, ups=1, downs=downs, sent=7, received=8, **where),)
     )
 
 
-def failures(found: list[BfdChange]) -> list[str]:
-    return [news.peer for news in found if news.failed]
+def failures(changes: list[BfdChange]) -> list[str]:
+    return [change.peer for change in changes if change.failed]
 
 
 def test_a_profile_sets_the_session() -> None:
     far = peer(multihop=True, vrf="red", source=ip_address("192.0.2.9"))
-    assert watch().wanted([far, peer("none", bfd=None)]) == (
+    assert peer_bfd().wanted([far, peer("none", bfd=None)]) == (
         BfdPeer("192.0.2.1", "192.0.2.9", "red", True, 50, 60, 4, True, 254),
     )
 
 
 def test_two_peers_at_one_address_share_a_session() -> None:
     slow = BfdProfile(name="slow")
-    (order,) = watch().wanted([peer("b", bfd=slow), peer("a")])
-    assert order.receive == 50
-    both = watch()
-    both.changes([peer("a"), peer("b")], state())
-    assert failures(both.changes([peer("a"), peer("b")], state("Down", 1))) == ["a", "b"]
+    (session,) = peer_bfd().wanted([peer("b", bfd=slow), peer("a")])
+    assert session.receive == 50
+    both = peer_bfd()
+    both.changes([peer("a"), peer("b")], bfd_statuses())
+    assert failures(both.changes([peer("a"), peer("b")], bfd_statuses("Down", 1))) == ["a", "b"]
 
 
 def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known() -> None:
     unnumbered = peer(address=None, interface="eth1")
-    assert watch().wanted([unnumbered]) == ()
-    (order,) = watch("fe80::7%eth1").wanted([unnumbered])
-    assert (order.address, order.device, order.multihop) == ("fe80::7", "eth1", False)
+    assert peer_bfd().wanted([unnumbered]) == ()
+    (session,) = peer_bfd("fe80::7%eth1").wanted([unnumbered])
+    assert (session.address, session.device, session.multihop) == ("fe80::7", "eth1", False)
 
 
 def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -74,30 +74,36 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
         peer("near", peer_asn=64500),
         peer("x", peer_asn="internal", address=ip_address("198.51.100.1")),
     )
-    looking = watch()
-    assert [order.multihop for order in looking.wanted([near, far])] == [False, True]
+    bfd_of_peers = peer_bfd()
+    assert [session.multihop for session in bfd_of_peers.wanted([near, far])] == [False, True]
     networks["192.0.2.1"] = False  # a link that goes down does not change the answer
-    assert [order.multihop for order in looking.wanted([near, far])] == [False, True]
+    assert [session.multihop for session in bfd_of_peers.wanted([near, far])] == [False, True]
 
 
 def test_a_failure_is_reported_once() -> None:
-    looking = watch()
-    assert failures(looking.changes([peer()], state("Down", 5))) == []  # the earlier state is unknown
-    assert failures(looking.changes([peer()], state("Up", 5))) == []
-    assert failures(looking.changes([peer()], state("Up", 6))) == ["tor"]  # down and up between two snapshots
-    assert failures(looking.changes([peer()], state("Up", 6))) == []
-    assert failures(looking.changes([peer()], state("Up", 0))) == []  # another session, from the beginning
-    assert failures(looking.changes([peer()], state("Down", 1))) == ["tor"]
+    bfd_of_peers = peer_bfd()
+    assert (
+        failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 5))) == []
+    )  # the earlier state is unknown
+    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 5))) == []
+    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 6))) == [
+        "tor"
+    ]  # down and up between two snapshots
+    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 6))) == []
+    assert (
+        failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 0))) == []
+    )  # another session, from the beginning
+    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 1))) == ["tor"]
 
 
 def test_a_router_that_ends_bfd_on_purpose_has_not_failed() -> None:
-    looking = watch()
-    looking.changes([peer()], state())
-    assert failures(looking.changes([peer()], state("Down", 1, REMOTE_ADMIN_DOWN))) == []
+    bfd_of_peers = peer_bfd()
+    bfd_of_peers.changes([peer()], bfd_statuses())
+    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 1, REMOTE_ADMIN_DOWN))) == []
 
 
 def test_changes_belong_to_their_peers() -> None:
-    looking = watch()
+    bfd_of_peers = peer_bfd()
     others = [peer("elsewhere", address=ip_address("192.0.2.2")), peer("without", bfd=None)]
-    (news,) = looking.changes([peer(), *others], state())
-    assert (news.peer, news.state, news.counters["control_packet_input"]) == ("tor", "Up", 8)
+    (change,) = bfd_of_peers.changes([peer(), *others], bfd_statuses())
+    assert (change.peer, change.state, change.counters["control_packet_input"]) == ("tor", "Up", 8)

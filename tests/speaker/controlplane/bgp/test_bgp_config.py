@@ -15,7 +15,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.pool import read_pools
 from crier.kube.model.secret import Secret
 from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault
-from tests.speaker.controlplane.bgp.builders import ad, octets, peer
+from tests.speaker.controlplane.bgp.builders import ad, encode_object, peer
 from tests.speaker.controlplane.builders import configuration, node, pool_object, with_labels
 from tests.tools.strict import strict
 
@@ -37,7 +37,7 @@ def objects(
 
 
 def profile(name: str = "fast", **spec: Any) -> BfdProfileObject:
-    return BfdProfileObject.decode(octets(name, spec))
+    return BfdProfileObject.decode(encode_object(name, spec))
 
 
 def secret(kind: str = BASIC_AUTH, password: bytes = b"s3cret") -> dict[str, Secret]:
@@ -97,7 +97,7 @@ def test_the_last_valid_version_stays_and_the_error_names_object_and_field(confi
 
 def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
     """Otherwise a mistake would cause an outage at the next restart of the control plane."""
-    late = CommunityObject.decode(octets("c", {"communities": [{"name": "n", "value": "?"}]}))
+    late = CommunityObject.decode(encode_object("c", {"communities": [{"name": "n", "value": "?"}]}))
     config = update(
         ActiveBgpConfig(),
         peer("x", holdTime="1s"),
@@ -194,7 +194,7 @@ def test_a_peer_whose_secret_goes_keeps_its_session(config: ActiveBgpConfig) -> 
 
 
 def test_an_advertisement_whose_community_goes_stays_as_it_was(config: ActiveBgpConfig) -> None:
-    far = CommunityObject.decode(octets("c", {"communities": [{"name": "far", "value": "1:2"}]}))
+    far = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "1:2"}]}))
     update(config, peer("x"), ad(communities=["far"]), far)
     update(config, peer("x"), ad(communities=["far"]))
     assert config.active is not None

@@ -31,7 +31,7 @@ def peer_spec(**more: Any) -> dict[str, Any]:
 
 
 async def state(cluster: Cluster) -> dict[str, Any]:
-    found = await cluster.found(resources.CONFIGURATION_STATES, "speaker-iris1", SPACE)
+    found = await cluster.get_object(resources.CONFIGURATION_STATES, "speaker-iris1", SPACE)
     return dict((found or {}).get("status", {}))
 
 
@@ -109,7 +109,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     cluster.faults.set(FaultRule(verb="list", resource="bgppeers.metallb.io", status=503))
     async with running(cluster) as speaker:
         kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
-        await speaker.dataplane.tell(BfdStatuses((kept,)))
+        await speaker.dataplane.send(BfdStatuses((kept,)))
         await until(lambda: speaker.program.planner.plan.vips)
         assert speaker.dataplane.desired_states == []
         cluster.faults.clear()
@@ -140,7 +140,7 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
         found = await until(lambda: state(cluster), lambda found: found.get("result") == "Invalid")
         assert found["errorSummary"].startswith("configuration error: bad: spec.holdTime: invalid hold time")
         events = await until(
-            lambda: cluster.listed(resources.EVENTS, SPACE),
+            lambda: cluster.list_objects(resources.EVENTS, SPACE),
             lambda found: any(each["reason"] == "configurationError" for each in found),
         )
         (event,) = (each for each in events if each["reason"] == "configurationError")
@@ -182,7 +182,7 @@ async def test_routes_follow_the_answer_to_whether_this_node_can_serve(cluster: 
             MemberStatus("iris1", "", 0, "alive", True, **results),
             MemberStatus("iris2", "", 0, "alive", True),
         )
-        await speaker.dataplane.tell(Members(members, joined=True))
+        await speaker.dataplane.send(Members(members, joined=True))
         await cluster.rest()
         return bool(speaker.program.bgp.announced)
 

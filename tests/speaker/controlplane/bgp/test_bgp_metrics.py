@@ -20,20 +20,20 @@ def test_changes_of_announced_services() -> None:
     assert reporter.update(good, here) == [Assigned(WEB, ("10.20.30.1",))]
     assert reporter.update(good, here) == []
     moved = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})
-    assert [type(news) for news in reporter.update(moved, {WEB: service("web", "10.20.30.2")})] == [
+    assert [type(change) for change in reporter.update(moved, {WEB: service("web", "10.20.30.2")})] == [
         Withdrawn,
         Assigned,
     ]
     bad = Routes({}, {WEB: RouteDecision(WEB, NotRouted.NO_ENDPOINT)})
-    (news,) = reporter.update(bad, here)
-    assert isinstance(news, Withdrawn)
-    assert (news.reason, news.addresses) == ("noEndpoints", ("10.20.30.2",))
+    (change,) = reporter.update(bad, here)
+    assert isinstance(change, Withdrawn)
+    assert (change.reason, change.addresses) == ("noEndpoints", ("10.20.30.2",))
     assert reporter.update(Routes(), {}) == []
     assert reporter.update(Routes({}, {WEB: RouteDecision(WEB)}), here) == [], "it has no peer"
     reporter.update(good, here)
-    (news,) = reporter.update(Routes(), {})
-    assert isinstance(news, Withdrawn)
-    assert news.reason == "serviceDeleted"
+    (change,) = reporter.update(Routes(), {})
+    assert isinstance(change, Withdrawn)
+    assert change.reason == "serviceDeleted"
 
 
 def test_the_event_waits_for_a_session_that_carries_the_route() -> None:

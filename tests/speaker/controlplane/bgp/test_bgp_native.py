@@ -32,7 +32,7 @@ pytestmark = on_steady_clock
 
 WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")
-ONE: dict[Prefix, Path] = {WEB: Path()}
+WEB_ROUTE: dict[Prefix, Path] = {WEB: Path()}
 
 
 def peer(name: str = "tor", port: int = 179, **more: Any) -> BgpPeer:
@@ -76,7 +76,7 @@ class Router:
                 routes = (routes | set(message.announced)) - set(message.withdrawn)
         return routes
 
-    def goodbye(self, connection: int) -> tuple[int, int] | None:
+    def notification(self, connection: int) -> tuple[int, int] | None:
         for message in self.connections[connection]:
             if isinstance(message, Notification):
                 return int(message.code), message.subcode
@@ -85,28 +85,28 @@ class Router:
 
 @asynccontextmanager
 async def running() -> AsyncIterator[tuple[NativeBackend, Router]]:
-    routers, router = NativeBackend(rng=random.Random(1)), Router()
+    backend, router = NativeBackend(rng=random.Random(1)), Router()
     async with trio.open_nursery() as nursery:
         await nursery.start(router.run)
-        nursery.start_soon(routers.run)
-        yield routers, router
+        nursery.start_soon(backend.run)
+        yield backend, router
         nursery.cancel_scope.cancel()
 
 
-def said(routers: NativeBackend) -> dict[str, str]:
-    return {view.peer: view.state for view in routers.sessions()}
+def session_states(backend: NativeBackend) -> dict[str, str]:
+    return {view.peer: view.state for view in backend.sessions()}
 
 
 async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
-    async with running() as (routers, router):
+    async with running() as (backend, router):
         here = peer(port=router.port)
-        routers.apply([here], {"tor": ONE}, NODE)
+        backend.apply([here], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        routers.apply([peer(port=router.port)], {"tor": {WEB: ONE[WEB], DB: Path()}}, NODE)
+        backend.apply([peer(port=router.port)], {"tor": {WEB: WEB_ROUTE[WEB], DB: Path()}}, NODE)
         await until(lambda: router.prefixes() == {WEB, DB})
-        routers.apply([here], {"tor": {DB: Path((1,))}}, NODE)
+        backend.apply([here], {"tor": {DB: Path((1,))}}, NODE)
         await until(lambda: router.prefixes() == {DB})
-        (view,) = routers.sessions()
+        (view,) = backend.sessions()
         assert (view.state, view.wanted, view.sent, view.last_error) == ("Established", 1, 1, "")
         assert view.counters["opens_sent"] == 1
         assert len(router.connections) == 1
@@ -116,27 +116,27 @@ async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("bgp_lite.driver.peer.FLUSH_TIMEOUT", math.inf)
-    async with running() as (routers, router):
+    async with running() as (backend, router):
         here = peer(port=router.port)
-        routers.apply([here], {"tor": ONE}, NODE)
-        await routers.flush()
-        assert said(routers) != {"tor": "Established"}
+        backend.apply([here], {"tor": WEB_ROUTE}, NODE)
+        await backend.flush()
+        assert session_states(backend) != {"tor": "Established"}
         await until(lambda: router.prefixes() == {WEB})
-        routers.apply([here], {"tor": {DB: Path()}}, NODE)
-        await routers.flush()
-        assert set(routers.announced_routes()["tor"]) == {DB}
+        backend.apply([here], {"tor": {DB: Path()}}, NODE)
+        await backend.flush()
+        assert set(backend.announced_routes()["tor"]) == {DB}
 
 
 async def test_a_changed_peer_gets_a_new_session() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        routers.apply([peer(port=router.port, hold_time=30)], {"tor": ONE}, NODE)
+        backend.apply([peer(port=router.port, hold_time=30)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.goodbye(0) == (6, 6)
+        assert router.notification(0) == (6, 6)
         hold = [each.hold_time for routes in router.connections for each in routes if isinstance(each, Open)]
         assert hold == [90, 30]
-        (view,) = routers.sessions()
+        (view,) = backend.sessions()
         assert view.counters["opens_sent"] == 2  # of the process, not of the session
 
 
@@ -159,56 +159,56 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
     ids=lambda change: next(iter(change)),
 )
 async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change: dict[str, Any]) -> None:
-    async with running() as (routers, router):
+    async with running() as (backend, router):
         before = peer(port=router.port)
-        routers.apply([before], {"tor": ONE}, NODE)
+        backend.apply([before], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        since = routers.sessions()[0].since
+        since = backend.sessions()[0].since
         after = replace(before, **change)
-        routers.apply([after], {after.name: {DB: Path()}}, NODE)
+        backend.apply([after], {after.name: {DB: Path()}}, NODE)
         await until(lambda: router.prefixes() == {DB})
         assert len(router.connections) == 1
-        assert routers.sessions()[0].since == since
+        assert backend.sessions()[0].since == since
 
 
 async def test_with_graceful_restart_a_changed_peer_keeps_its_routes() -> None:
-    async with running() as (routers, router):
+    async with running() as (backend, router):
         before = peer(port=router.port, graceful_restart=True)
-        routers.apply([before], {"tor": ONE}, NODE)
+        backend.apply([before], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        routers.apply([replace(before, hold_time=30)], {"tor": ONE}, NODE)
+        backend.apply([replace(before, hold_time=30)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.goodbye(0) is None
+        assert router.notification(0) is None
 
 
 async def test_a_removed_peer_gets_a_notification() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        routers.apply([], {}, NODE)
-        assert said(routers) == {}
-        await until(lambda: router.goodbye(0) == (6, 3))
+        backend.apply([], {}, NODE)
+        assert session_states(backend) == {}
+        await until(lambda: router.notification(0) == (6, 3))
 
 
 async def test_close_drains_then_withdraws_then_sends_cease() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        await routers.close()
-        await until(lambda: router.goodbye(0) == (6, 2))
+        await backend.close()
+        await until(lambda: router.notification(0) == (6, 2))
         updates = [each for each in router.connections[0] if isinstance(each, Update) and not each.end_of_rib]
         leaving, gone = updates[-2:]
         value = GRACEFUL_SHUTDOWN.to_bytes(4, "big")
         assert leaving.announced == (WEB,)
         assert any(value in attribute.value for attribute in leaving.attributes)
         assert (gone.announced, gone.withdrawn) == ((), (WEB,))
-        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)  # too late
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)  # too late
         assert len(router.connections) == 1
 
 
 async def test_cancellation_closes_without_a_notification() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
         (hello,) = [each for each in router.connections[0] if isinstance(each, Open)]
         promised = hello.capabilities.graceful_restart
@@ -218,44 +218,44 @@ async def test_cancellation_closes_without_a_notification() -> None:
             120,
             {Family.IPV4},
         )
-    assert router.goodbye(0) is None
+    assert router.notification(0) is None
 
 
 async def test_with_graceful_restart_close_sends_no_notification() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
         before = len(router.connections[0])
-        await routers.close()
+        await backend.close()
     assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
 
 
 @pytest.mark.parametrize("node", [replace(NODE, leaving=True), replace(NODE, without_speaker=True)])
 async def test_a_node_that_leaves_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, node)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, node)
         await until(lambda: router.prefixes() == {WEB})
-        await routers.close()
-        await until(lambda: router.goodbye(0) == (6, 2))
+        await backend.close()
+        await until(lambda: router.notification(0) == (6, 2))
 
 
 async def test_bfd_ends_the_session_and_it_tries_again() -> None:
-    async with running() as (routers, router):
-        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+    async with running() as (backend, router):
+        backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        routers.handle_bfd(BfdChange("tor", "Down", True, {}))
+        backend.handle_bfd(BfdChange("tor", "Down", True, {}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.goodbye(0) == (6, 10)
-        routers.handle_bfd(BfdChange("removed", "Down", True, {}))  # a peer that no longer exists
+        assert router.notification(0) == (6, 10)
+        backend.handle_bfd(BfdChange("removed", "Down", True, {}))  # a peer that no longer exists
 
 
 async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None:
-    async with running() as (routers, router):
+    async with running() as (backend, router):
         nowhere = peer("nowhere", address=None, interface="nosuch0")
-        routers.apply([peer(port=router.port), nowhere], {"tor": ONE, "nowhere": ONE}, NODE)
-        await until(lambda: said(routers)["tor"] == "Established")
-        await until(lambda: routers.sessions()[0].last_error)
-        first = routers.sessions()[0]
+        backend.apply([peer(port=router.port), nowhere], {"tor": WEB_ROUTE, "nowhere": WEB_ROUTE}, NODE)
+        await until(lambda: session_states(backend)["tor"] == "Established")
+        await until(lambda: backend.sessions()[0].last_error)
+        first = backend.sessions()[0]
         assert (first.peer, first.state, first.address) == ("nowhere", "Idle", "nosuch0")
         assert first.last_error == "cannot prepare the session: there is no interface 'nosuch0'"
 

@@ -39,15 +39,14 @@ from tests.speaker.controlplane.bgp.builders import (
     WEB4,
     WEB6,
     ad,
-    bgp,
-    look,
-    octets,
+    bgp_config,
+    cluster_view,
+    encode_object,
     peer,
-    routes,
+    plan_routes,
 )
 from tests.speaker.controlplane.builders import (
     configuration,
-    counted,
     endpoint,
     node,
     nodes,
@@ -55,36 +54,37 @@ from tests.speaker.controlplane.builders import (
     service,
     slice_of,
     view,
+    with_changes,
     with_labels,
 )
 from tests.tools.strict import ConfigError
 
 
-def shown(found: Routes, peer_name: str = "tor") -> dict[str, Path]:
-    return {str(prefix): path for prefix, path in found.by_peer[peer_name].items()}
+def paths_of(routes: Routes, peer_name: str = "tor") -> dict[str, Path]:
+    return {str(prefix): path for prefix, path in routes.by_peer[peer_name].items()}
 
 
-def objection(found: Routes, key: str = "default/web") -> Obstacle | NotRouted | None:
-    return found.decisions[key].objection
+def objection(routes: Routes, key: str = "default/web") -> Obstacle | NotRouted | None:
+    return routes.decisions[key].objection
 
 
 # -- routes
 
 
 def test_a_service_is_a_host_route_at_every_peer() -> None:
-    found = routes(bgp(peer(), peer("other"), ad()), look())
-    assert shown(found) == shown(found, "other") == {f"{WEB4}/32": Path()}
-    assert found.decisions["default/web"].peers == ("other", "tor")
+    routes = plan_routes(bgp_config(peer(), peer("other"), ad()), cluster_view())
+    assert paths_of(routes) == paths_of(routes, "other") == {f"{WEB4}/32": Path()}
+    assert routes.decisions["default/web"].peers == ("other", "tor")
 
 
 def test_an_address_that_a_node_has_gets_no_route() -> None:
     """A host route to it would lead the node's own traffic to other nodes."""
     planner, used = RoutePlanner("a", ServiceOptions()), NodeAddress("b", "eth0")
-    configured = bgp(peer(), ad())
-    assert shown(planner.plan(look(), configured))
-    found = planner.plan(replace(look(), node_addresses={IPv4Address(WEB4): used}), configured)
-    assert not shown(found)
-    assert objection(found) == UsedByNode(IPv4Address(WEB4), used)
+    configured = bgp_config(peer(), ad())
+    assert paths_of(planner.plan(cluster_view(), configured))
+    routes = planner.plan(replace(cluster_view(), node_addresses={IPv4Address(WEB4): used}), configured)
+    assert not paths_of(routes)
+    assert objection(routes) == UsedByNode(IPv4Address(WEB4), used)
 
 
 def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementObject) -> Substitutes:
@@ -92,14 +92,18 @@ def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementOb
 
 
 def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces() -> None:
-    planner, configured, seen = RoutePlanner("a", ServiceOptions()), bgp(peer(), ad()), look()
+    planner, configured, snapshot = (
+        RoutePlanner("a", ServiceOptions()),
+        bgp_config(peer(), ad()),
+        cluster_view(),
+    )
     other = substitutes(
         node("b"), peer("far", nodeSelectors=on_node("b")), ad("far", nodeSelectors=on_node("b"))
     )
-    assert shown(planner.plan(seen, configured))
-    found = planner.plan(seen, configured, other)
-    assert (shown(found), objection(found)) == ({}, NotRouted.CANNOT_SERVE)
-    assert shown(planner.plan(seen, configured))
+    assert paths_of(planner.plan(snapshot, configured))
+    routes = planner.plan(snapshot, configured, other)
+    assert (paths_of(routes), objection(routes)) == ({}, NotRouted.CANNOT_SERVE)
+    assert paths_of(planner.plan(snapshot, configured))
 
 
 @pytest.mark.parametrize(
@@ -114,32 +118,36 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
     ids=["not selected", "other pool", "no peer", "drained", "no endpoint"],
 )
 def test_a_node_that_cannot_serve_keeps_the_last_route(other: Substitutes, is_local: bool) -> None:
-    seen = look(service("web", WEB4, local=is_local), at=[slice_of("web", endpoint("a"))])
-    assert shown(RoutePlanner("a", ServiceOptions()).plan(seen, bgp(peer(), ad()), other))
+    snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
+    assert paths_of(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp_config(peer(), ad()), other))
 
 
 def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
     planner, pools = RoutePlanner("a", ServiceOptions()), configuration()
     before = view([service("web", WEB4)], [], [node("a")], pools)
-    found = planner.plan(before, bgp())
+    routes = planner.plan(before, bgp_config())
     after = replace(before, nodes={"a": node("a", rack="2")})
-    assert planner.plan(after, bgp()) is found
-    assert shown(planner.plan(look(), bgp(peer(), ad()))), "the first peer and advertisement take effect"
+    assert planner.plan(after, bgp_config()) is routes
+    assert paths_of(planner.plan(cluster_view(), bgp_config(peer(), ad()))), (
+        "the first peer and advertisement take effect"
+    )
 
 
 def test_aggregation_preference_and_communities() -> None:
-    alias = CommunityObject.decode(octets("c", {"communities": [{"name": "far", "value": "64500:7"}]}))
-    said = ad(aggregationLength=26, localPref=300, communities=["far", "1:2", "large:1:2:3"])
-    found = routes(bgp(peer(), said, communities=[alias]), look(service("web", "10.20.30.70")))
-    assert shown(found) == {"10.20.30.64/26": Path((65538, 64500 << 16 | 7), ((1, 2, 3),), 300)}
+    alias = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "64500:7"}]}))
+    advertisement = ad(aggregationLength=26, localPref=300, communities=["far", "1:2", "large:1:2:3"])
+    routes = plan_routes(
+        bgp_config(peer(), advertisement, communities=[alias]), cluster_view(service("web", "10.20.30.70"))
+    )
+    assert paths_of(routes) == {"10.20.30.64/26": Path((65538, 64500 << 16 | 7), ((1, 2, 3),), 300)}
 
 
 def test_as_path_prepend_is_for_external_peers() -> None:
     """An internal peer would take its own AS number in the path for a loop, and drop the route."""
     inside = peer("inside", peerASN=64500)
-    found = routes(bgp(peer(), inside, ad(asPathPrepend=3)), look())
-    assert shown(found) == {f"{WEB4}/32": Path(prepend=3)}
-    assert shown(found, "inside") == {f"{WEB4}/32": Path()}
+    routes = plan_routes(bgp_config(peer(), inside, ad(asPathPrepend=3)), cluster_view())
+    assert paths_of(routes) == {f"{WEB4}/32": Path(prepend=3)}
+    assert paths_of(routes, "inside") == {f"{WEB4}/32": Path()}
 
 
 def test_a_shared_prefix_has_the_shorter_path() -> None:
@@ -148,65 +156,74 @@ def test_a_shared_prefix_has_the_shorter_path() -> None:
     one = replace(service("web", WEB4), labels={"site": "b"})
     two = replace(service("shop", WEB4), labels={"site": "a"})
     both = [EVERYWHERE, slice_of("shop", endpoint("a"))]
-    assert shown(routes(bgp(peer(), backup, plain), look(one))) == {f"{WEB4}/32": Path(prepend=3)}
-    assert shown(routes(bgp(peer(), backup, plain), look(one, two, at=both))) == {f"{WEB4}/32": Path()}
+    assert paths_of(plan_routes(bgp_config(peer(), backup, plain), cluster_view(one))) == {
+        f"{WEB4}/32": Path(prepend=3)
+    }
+    assert paths_of(plan_routes(bgp_config(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
+        f"{WEB4}/32": Path()
+    }
 
 
 def test_the_family_of_the_address_or_both() -> None:
-    dual = look(service("web", WEB4, WEB6))
-    assert set(shown(routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
-    assert set(shown(routes(bgp(peer(peerAddress="2001:db8::1"), ad()), dual))) == {f"{WEB6}/128"}
-    both = bgp(peer(dualStackAddressFamily=True), ad(aggregationLengthV6=64))
-    assert set(shown(routes(both, dual))) == {f"{WEB4}/32", "fc00:f853:ccd:e799::/64"}
+    dual = cluster_view(service("web", WEB4, WEB6))
+    assert set(paths_of(plan_routes(bgp_config(peer(), ad()), dual))) == {f"{WEB4}/32"}
+    assert set(paths_of(plan_routes(bgp_config(peer(peerAddress="2001:db8::1"), ad()), dual))) == {
+        f"{WEB6}/128"
+    }
+    both = bgp_config(peer(dualStackAddressFamily=True), ad(aggregationLengthV6=64))
+    assert set(paths_of(plan_routes(both, dual))) == {f"{WEB4}/32", "fc00:f853:ccd:e799::/64"}
 
 
 def test_several_advertisements_of_one_prefix_are_one_route() -> None:
-    found = routes(bgp(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), look())
-    assert shown(found) == {f"{WEB4}/32": Path((65537, 65538))}
+    routes = plan_routes(
+        bgp_config(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), cluster_view()
+    )
+    assert paths_of(routes) == {f"{WEB4}/32": Path((65537, 65538))}
 
 
 def test_two_lengths_are_two_routes() -> None:
-    found = routes(
-        bgp(peer(), ad("x", localPref=2), ad("y", aggregationLength=24, aggregationLengthV6=64)), look()
+    routes = plan_routes(
+        bgp_config(peer(), ad("x", localPref=2), ad("y", aggregationLength=24, aggregationLengthV6=64)),
+        cluster_view(),
     )
-    assert shown(found) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
+    assert paths_of(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
 
 
 def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
-    configured = bgp(peer(), ad(aggregationLength=24))
+    configured = bgp_config(peer(), ad(aggregationLength=24))
     one, two = service("web", WEB4), service("shop", "10.20.30.2")
     shop = slice_of("shop", endpoint("b"))
     aggregate = {"10.20.30.0/24": Path()}
-    assert shown(routes(configured, look(one, two, at=[EVERYWHERE, shop]))) == aggregate
-    assert shown(routes(configured, look(two, at=[EVERYWHERE, shop]))) == aggregate
-    assert shown(routes(configured, look(one, two, at=[]))) == {}
+    assert paths_of(plan_routes(configured, cluster_view(one, two, slices=[EVERYWHERE, shop]))) == aggregate
+    assert paths_of(plan_routes(configured, cluster_view(two, slices=[EVERYWHERE, shop]))) == aggregate
+    assert paths_of(plan_routes(configured, cluster_view(one, two, slices=[]))) == {}
 
 
 # -- peers (TestPeersForService, TestNodeSelectors, TestBGPAdsForService)
 
 
 def test_an_advertisement_names_its_peers() -> None:
-    found = routes(bgp(peer("x"), peer("y"), ad(peers=["y", "nobody"])), look())
-    assert (shown(found, "x"), set(shown(found, "y"))) == ({}, {f"{WEB4}/32"})
-    assert found.decisions["default/web"].peers == ("y",)
+    routes = plan_routes(bgp_config(peer("x"), peer("y"), ad(peers=["y", "nobody"])), cluster_view())
+    assert (paths_of(routes, "x"), set(paths_of(routes, "y"))) == ({}, {f"{WEB4}/32"})
+    assert routes.decisions["default/web"].peers == ("y",)
 
 
 def test_peers_of_other_nodes_get_no_routes() -> None:
     things = (peer("x", nodeSelectors=on_node("a")), peer("y", nodeSelectors=on_node("b")), ad())
-    assert set(routes(bgp(*things), look()).by_peer) == {"x"}
-    assert set(routes(bgp(*things, on=node("b")), look(), "b").by_peer) == {"y"}
+    assert set(plan_routes(bgp_config(*things), cluster_view()).by_peer) == {"x"}
+    assert set(plan_routes(bgp_config(*things, on=node("b")), cluster_view(), "b").by_peer) == {"y"}
 
 
 def test_a_peer_that_waits_has_no_session_and_the_others_do() -> None:
-    configured = bgp(peer("x", passwordSecret={"name": "later"}), peer("y"), ad())
-    assert set(routes(configured, look()).by_peer) == {"y"}
+    configured = bgp_config(peer("x", passwordSecret={"name": "later"}), peer("y"), ad())
+    assert set(plan_routes(configured, cluster_view()).by_peer) == {"y"}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPPeer", "x")
     assert fault.text.endswith("there is no Secret 'later'")
 
 
 def test_a_missing_bfd_profile_stops_no_session() -> None:
-    configured = bgp(peer("x", bfdProfile="later"), ad())
+    configured = bgp_config(peer("x", bfdProfile="later"), ad())
     (found,) = configured.peers_of(ME)
     assert found.bfd == BfdProfile(name="later"), "the router can refuse sessions without BFD"
     (fault,) = configured.waiting
@@ -215,17 +232,17 @@ def test_a_missing_bfd_profile_stops_no_session() -> None:
 
 def test_an_advertisement_waits_for_its_communities_alone() -> None:
     late = ad("x", communities=["later"])
-    assert objection(routes(bgp(peer(), late), look())) is NotRouted.WAITING
-    configured = bgp(peer(), late, ad("y", communities=["1:2"]))
-    assert shown(routes(configured, look())) == {f"{WEB4}/32": Path((65538,))}
+    assert objection(plan_routes(bgp_config(peer(), late), cluster_view())) is NotRouted.WAITING
+    configured = bgp_config(peer(), late, ad("y", communities=["1:2"]))
+    assert paths_of(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((65538,))}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPAdvertisement", "x")
     assert fault.text.endswith("x: there is no community 'later'")
 
 
 def test_without_peers_there_are_no_routes() -> None:
-    found = routes(bgp(ad()), look())
-    assert (found.by_peer, found.decisions["default/web"].peers, objection(found)) == ({}, (), None)
+    routes = plan_routes(bgp_config(ad()), cluster_view())
+    assert (routes.by_peer, routes.decisions["default/web"].peers, objection(routes)) == ({}, (), None)
 
 
 # -- why not (TestBGPSpeakerEPSlices, TestShouldAnnounceExcludeLB, TestCheckBGPAdvConflicts, ...)
@@ -241,14 +258,14 @@ def test_without_peers_there_are_no_routes() -> None:
     ],
 )
 def test_services_that_cannot_be_announced(asked: Service, wanted: NotAnnounceable) -> None:
-    found = routes(bgp(peer(), ad()), look(asked))
-    assert (objection(found), shown(found)) == (wanted, {})
+    routes = plan_routes(bgp_config(peer(), ad()), cluster_view(asked))
+    assert (objection(routes), paths_of(routes)) == (wanted, {})
 
 
 def test_services_of_another_class_have_no_decision() -> None:
-    seen = look(service("web", WEB4, lb_class="theirs"))
-    assert routes(bgp(peer(), ad()), seen).decisions == {}
-    assert set(shown(routes(bgp(peer(), ad()), seen, lb_class="theirs"))) == {f"{WEB4}/32"}
+    snapshot = cluster_view(service("web", WEB4, lb_class="theirs"))
+    assert plan_routes(bgp_config(peer(), ad()), snapshot).decisions == {}
+    assert set(paths_of(plan_routes(bgp_config(peer(), ad()), snapshot, lb_class="theirs"))) == {f"{WEB4}/32"}
 
 
 @pytest.mark.parametrize(
@@ -265,9 +282,9 @@ def test_services_of_another_class_have_no_decision() -> None:
 def test_advertisements_that_do_or_do_not_select(
     ads: list[BgpAdvertisementObject], wanted: NotRouted | None
 ) -> None:
-    found = routes(bgp(peer(), *ads), look(service("web", WEB4, labels={"app": "web"})))
-    assert objection(found) is wanted
-    assert bool(shown(found)) is (wanted is None)
+    routes = plan_routes(bgp_config(peer(), *ads), cluster_view(service("web", WEB4, labels={"app": "web"})))
+    assert objection(routes) is wanted
+    assert bool(paths_of(routes)) is (wanted is None)
 
 
 @pytest.mark.parametrize(
@@ -280,9 +297,9 @@ def test_advertisements_that_do_or_do_not_select(
     ],
 )
 def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: NotRouted | None) -> None:
-    found = routes(bgp(peer(), ad(), on=me), look(found=[me]), **rules)
-    assert objection(found) is wanted
-    assert bool(shown(found)) is (wanted is None)
+    routes = plan_routes(bgp_config(peer(), ad(), on=me), cluster_view(nodes=[me]), **rules)
+    assert objection(routes) is wanted
+    assert bool(paths_of(routes)) is (wanted is None)
 
 
 @pytest.mark.parametrize(
@@ -305,21 +322,21 @@ def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: N
     ],
 )
 def test_endpoints_decide(local: bool, endpoints: list[Endpoint], wanted: NotRouted | None) -> None:
-    seen = look(service("web", WEB4, local=local), at=[slice_of("web", *endpoints)])
-    found = routes(bgp(peer(), ad()), seen)
-    assert objection(found) is wanted
-    assert bool(shown(found)) is (wanted is None)
+    snapshot = cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *endpoints)])
+    routes = plan_routes(bgp_config(peer(), ad()), snapshot)
+    assert objection(routes) is wanted
+    assert bool(paths_of(routes)) is (wanted is None)
 
 
 def test_no_configuration_no_routes() -> None:
-    assert objection(routes(None, look())) is NotAnnounceable.NO_CONFIGURATION
+    assert objection(plan_routes(None, cluster_view())) is NotAnnounceable.NO_CONFIGURATION
 
 
 def test_more_communities_than_a_route_carries() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
-    found = routes(bgp(peer(), *ads), look())
-    assert set(shown(found)[f"{WEB4}/32"].communities) >= set(range(60))
-    assert found.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
+    routes = plan_routes(bgp_config(peer(), *ads), cluster_view())
+    assert set(paths_of(routes)[f"{WEB4}/32"].communities) >= set(range(60))
+    assert routes.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
 
 
 @pytest.mark.parametrize(
@@ -336,22 +353,30 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
         msgspec.json.encode({"metadata": metadata, "spec": {"peers": ["tor"]}})
     )
     new = ad("a-new", serviceSelectors=with_labels(app="web"), **spec)
-    found = routes(bgp(peer(), peer("y"), old, new), look(service("web", WEB4, labels={"app": "web"})))
-    assert shown(found) == {f"{WEB4}/32": Path()}
-    assert found.decisions["default/web"].overruled == errors
-    assert bool(shown(found, "y")) is bool(errors), "it applies to the peer that the old one does not name"
+    routes = plan_routes(
+        bgp_config(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
+    )
+    assert paths_of(routes) == {f"{WEB4}/32": Path()}
+    assert routes.decisions["default/web"].overruled == errors
+    assert bool(paths_of(routes, "y")) is bool(errors), (
+        "it applies to the peer that the old one does not name"
+    )
 
 
 def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -> None:
     wide = ad(aggregationLength=24, aggregationLengthV6=64)
-    configured = bgp(peer(dualStackAddressFamily=True), wide)
+    configured = bgp_config(peer(dualStackAddressFamily=True), wide)
     at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
-    seen = look(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), at=at)
-    assert set(shown(routes(configured, seen, "b"))) == {"10.20.30.0/24"}
+    snapshot = cluster_view(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), slices=at)
+    assert set(paths_of(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}
     hosts = {f"{WEB4}/32", f"{WEB6}/128"}
-    assert set(shown(routes(configured, seen))) == {"10.20.30.0/24", "fc00:f853:ccd:e799::/64", *hosts}
-    own = bgp(peer(), wide, ad("hosts", localPref=7))
-    assert shown(routes(own, seen))[f"{WEB4}/32"] == Path(local_pref=7)
+    assert set(paths_of(plan_routes(configured, snapshot))) == {
+        "10.20.30.0/24",
+        "fc00:f853:ccd:e799::/64",
+        *hosts,
+    }
+    own = bgp_config(peer(), wide, ad("hosts", localPref=7))
+    assert paths_of(plan_routes(own, snapshot))[f"{WEB4}/32"] == Path(local_pref=7)
 
 
 # -- the configuration
@@ -359,19 +384,19 @@ def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -
 
 def test_errors_for_another_node_do_not_affect_this_one() -> None:
     wrong = peer("theirs", myASN=0, nodeSelectors=on_node("b"))
-    assert [each.name for each in bgp(peer(), wrong).peers] == ["tor"]
+    assert [each.name for each in bgp_config(peer(), wrong).peers] == ["tor"]
     with pytest.raises(ConfigError, match=r"theirs: spec\.myASN: missing local ASN"):
-        bgp(peer(), wrong, on=node("b"))
+        bgp_config(peer(), wrong, on=node("b"))
 
 
 def test_every_kind_is_checked_at_once() -> None:
     with pytest.raises(ConfigError) as caught:
-        bgp(
+        bgp_config(
             peer(holdTime="1s"),
             ad(aggregationLength=40),
-            profiles=(BfdProfileObject.decode(octets("b", {"minimumTtl": 0})),),
+            profiles=(BfdProfileObject.decode(encode_object("b", {"minimumTtl": 0})),),
             communities=(
-                CommunityObject.decode(octets("c", {"communities": [{"name": "n", "value": "?"}]})),
+                CommunityObject.decode(encode_object("c", {"communities": [{"name": "n", "value": "?"}]})),
             ),
         )
     assert [problem.partition(":")[0] for problem in caught.value.problems] == ["c", "b", "tor", "ad"]
@@ -379,13 +404,13 @@ def test_every_kind_is_checked_at_once() -> None:
 
 def test_echo_mode_is_for_ipv4() -> None:
     """A new IPv6 pool must not end the session."""
-    echo = (BfdProfileObject.decode(octets("echo", {"echoMode": True})),)
-    found = bgp(peer(bfdProfile="echo"), ad(), profiles=echo)
+    echo = (BfdProfileObject.decode(encode_object("echo", {"echoMode": True})),)
+    found = bgp_config(peer(bfdProfile="echo"), ad(), profiles=echo)
     assert [fault.text for fault in found.waiting] == [
         "tor: spec.bfdProfile: pool 'default' has IPv6 addresses, 'echo' echoMode"
     ]
     assert [each.name for each in found.peers_of(ME)] == ["tor"]
-    assert not bgp(peer(bfdProfile="echo"), ad(peers=["other"]), profiles=echo).waiting
+    assert not bgp_config(peer(bfdProfile="echo"), ad(peers=["other"]), profiles=echo).waiting
 
 
 # -- properties
@@ -401,13 +426,15 @@ def test_all_addresses_are_announced_in_any_order_of_the_view(
 ) -> None:
     services = [service(f"s{n}", f"10.20.30.{number}") for n, number in enumerate(numbers)]
     slices = [slice_of(f"s{n}", endpoint("b")) for n in range(len(numbers))]
-    configured = bgp(peer(), ad(aggregationLength=length))
-    found = routes(configured, look(service("none"), *services, at=slices))
+    configured = bgp_config(peer(), ad(aggregationLength=length))
+    routes = plan_routes(configured, cluster_view(service("none"), *services, slices=slices))
     expected = {prefix_of(each, length) for each in map(_address, numbers)}
-    assert set(found.by_peer["tor"]) == expected
+    assert set(routes.by_peer["tor"]) == expected
     mixed.shuffle(services)
-    again = routes(configured, look(service("none"), *services, at=slices, found=nodes("b", "a")))
-    assert again == found
+    again = plan_routes(
+        configured, cluster_view(service("none"), *services, slices=slices, nodes=nodes("b", "a"))
+    )
+    assert again == routes
 
 
 def _address(number: int) -> IPv4Address:
@@ -433,14 +460,14 @@ def test_a_prefix_is_the_network_around_the_address() -> None:
 )
 def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> None:
     configured = {
-        "plain": bgp(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
-        "wide": bgp(peer(), ad(aggregationLength=24, communities=["1:1"])),
-        "both": bgp(
+        "plain": bgp_config(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
+        "wide": bgp_config(peer(), ad(aggregationLength=24, communities=["1:1"])),
+        "both": bgp_config(
             peer(), peer("y"), ad("x", communities=["1:2"]), ad("z", peers=["y"], aggregationLength=25)
         ),
     }
     pools = configuration()
-    controlplane, counting = RoutePlanner("a", ServiceOptions()), RoutePlanner("a", ServiceOptions())
+    planner, incremental = RoutePlanner("a", ServiceOptions()), RoutePlanner("a", ServiceOptions())
     before: ClusterView | None = None
     tables = Routes()
     sent: dict[tuple[str, Prefix], Path] = {}
@@ -451,13 +478,13 @@ def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> N
         slices[name] = slice_of(name, *([endpoint(there)] if there else []))
         if name == "mail" and local:
             del services[name]
-        seen = view(services.values(), slices.values(), [node("a", drain=drain), node("b")], pools)
-        found = controlplane.plan(seen, configured[which])
-        assert found == RoutePlanner("a", ServiceOptions()).plan(seen, configured[which])
-        assert controlplane.plan(seen, configured[which]) is found
-        before = counted(seen, before)
-        tables, last = counting.plan(before, configured[which]), tables
-        assert tables == found
+        snapshot = view(services.values(), slices.values(), [node("a", drain=drain), node("b")], pools)
+        routes = planner.plan(snapshot, configured[which])
+        assert routes == RoutePlanner("a", ServiceOptions()).plan(snapshot, configured[which])
+        assert planner.plan(snapshot, configured[which]) is routes
+        before = with_changes(snapshot, before)
+        tables, last = incremental.plan(before, configured[which]), tables
+        assert tables == routes
         sent = {each: path for each, path in sent.items() if each[0] in tables.by_peer}
         for name, table in tables.by_peer.items():
             for prefix, path in differences(last.by_peer.get(name, {}), table).items():
@@ -470,7 +497,7 @@ def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> N
 
 # -- drain
 
-GONE = Path((GRACEFUL_SHUTDOWN,), local_pref=0)
+DRAINED = Path((GRACEFUL_SHUTDOWN,), local_pref=0)
 
 
 def drained_routes(
@@ -478,26 +505,29 @@ def drained_routes(
     *ads: object,
     rules: ServiceOptions = ServiceOptions(),  # noqa: B008
 ) -> tuple[dict[str, Path], Obstacle | NotRouted | None]:
-    configured = bgp(peer(), *(ads or (ad(),)), on=me)  # type: ignore[arg-type]
+    configured = bgp_config(peer(), *(ads or (ad(),)), on=me)  # type: ignore[arg-type]
     slices = [EVERYWHERE, slice_of("shop", endpoint("b"))]
     services = [service("web", WEB4), service("shop", "10.20.30.2")]
-    seen = view(services, slices, [me, node("b")], configuration())
-    found = RoutePlanner(me.name, rules).plan(seen, configured)
-    return shown(found), found.decisions["default/web"].objection
+    snapshot = view(services, slices, [me, node("b")], configuration())
+    routes = RoutePlanner(me.name, rules).plan(snapshot, configured)
+    return paths_of(routes), routes.decisions["default/web"].objection
 
 
 def test_the_routes_of_drained_addresses_are_the_last_resort() -> None:
-    assert drained_routes(node("a", drain=WEB4)) == ({f"{WEB4}/32": GONE, "10.20.30.2/32": Path()}, None)
+    assert drained_routes(node("a", drain=WEB4)) == ({f"{WEB4}/32": DRAINED, "10.20.30.2/32": Path()}, None)
     everything, _ = drained_routes(node("a", drain="*"), ad(localPref=200, communities=["1:2"]))
     assert set(everything.values()) == {Path((65538, GRACEFUL_SHUTDOWN), local_pref=0)}
 
 
 def test_an_aggregate_leaves_with_the_first_of_its_services() -> None:
     assert drained_routes(node("a", drain="10.20.30.2"), ad(aggregationLength=24)) == (
-        {"10.20.30.0/24": GONE},
+        {"10.20.30.0/24": DRAINED},
         None,
     )
-    assert drained_routes(node("a", drain=WEB4), ad(aggregationLength=24)) == ({"10.20.30.0/24": GONE}, None)
+    assert drained_routes(node("a", drain=WEB4), ad(aggregationLength=24)) == (
+        {"10.20.30.0/24": DRAINED},
+        None,
+    )
 
 
 def test_drained_routes_are_withdrawn_with_the_exclude_label() -> None:

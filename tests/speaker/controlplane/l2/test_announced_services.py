@@ -38,19 +38,19 @@ class Node:
         members = [MemberStatus(name, "192.0.2.1", 7946, "alive", True) for name in (ME, OTHER)]
         self.dataplane.record(Members(tuple(members), True))
 
-    def show(self, generation: int, *states: VipStatus) -> None:
+    def report_vips(self, generation: int, *states: VipStatus) -> None:
         self.dataplane.record(VipStatuses(generation, states))
 
-    def update(self, found: L2Plan, generation: int) -> list[Change]:
-        return self.announced.update(found, generation, self.dataplane)
+    def update(self, l2_plan: L2Plan, generation: int) -> list[Change]:
+        return self.announced.update(l2_plan, generation, self.dataplane)
 
 
-def state(address: str, *, missing: bool = False) -> VipStatus:
+def owned_here(address: str, *, missing: bool = False) -> VipStatus:
     """Return the status of a VIP that this node owns."""
     return VipStatus(address, ME, True, (), missing, 0, 0, 0, announces=("default/web",))
 
 
-def other(address: str, *, answering: bool = False) -> VipStatus:
+def owned_elsewhere(address: str, *, answering: bool = False) -> VipStatus:
     """Return the status of a VIP that another node owns."""
     return VipStatus(address, OTHER, answering, (), False, 0, 0, 0)
 
@@ -69,10 +69,10 @@ def planned(*ips: str, ready: bool = True, interfaces: list[str] | None = None) 
 def test_the_owner_announces_once_it_answers() -> None:
     node = Node()
     assert node.update(planned("10.20.30.2"), 7) == []
-    for states in ((), (other("10.20.30.2"),)):
-        node.show(7, *states)
+    for states in ((), (owned_elsewhere("10.20.30.2"),)):
+        node.report_vips(7, *states)
         assert node.update(planned("10.20.30.2"), 7) == []
-    node.show(7, state("10.20.30.2"))
+    node.report_vips(7, owned_here("10.20.30.2"))
     assert node.update(planned("10.20.30.2"), 7) == [Assigned("default/web", ("10.20.30.2",))]
     assert node.announced.is_current
     assert node.announced.services == {"default/web": Announced(("10.20.30.2",), ())}
@@ -81,16 +81,16 @@ def test_the_owner_announces_once_it_answers() -> None:
 
 def test_the_reason_of_a_take_over_reaches_the_event() -> None:
     node = Node()
-    node.show(7, msgspec.structs.replace(state("10.20.30.1"), why=f"no answer from {OTHER}"))
+    node.report_vips(7, msgspec.structs.replace(owned_here("10.20.30.1"), why=f"no answer from {OTHER}"))
     (assigned,) = node.update(planned("10.20.30.1"), 7)
     assert assigned == Assigned("default/web", ("10.20.30.1",), f"no answer from {OTHER}")
 
 
 def test_a_node_that_still_answers_during_a_handover_no_longer_announces() -> None:
     node = Node()
-    node.show(7, state("10.20.30.1"))
+    node.report_vips(7, owned_here("10.20.30.1"))
     assert node.update(planned("10.20.30.1"), 7) == [Assigned("default/web", ("10.20.30.1",))]
-    node.show(7, other("10.20.30.1", answering=True))
+    node.report_vips(7, owned_elsewhere("10.20.30.1", answering=True))
     assert node.update(planned("10.20.30.1"), 7) == [
         Withdrawn("default/web", ("10.20.30.1",), "notOwner", "another node owns its addresses")
     ]
@@ -99,9 +99,9 @@ def test_a_node_that_still_answers_during_a_handover_no_longer_announces() -> No
 
 def test_a_snapshot_older_than_the_plan_changes_nothing() -> None:
     node = Node()
-    node.show(6, state("10.20.30.2"))
+    node.report_vips(6, owned_here("10.20.30.2"))
     assert node.update(planned("10.20.30.2"), 7) == []
-    node.show(7, state("10.20.30.2"))
+    node.report_vips(7, owned_here("10.20.30.2"))
     assert node.update(planned("10.20.30.2"), 7) != []
     assert node.update(planned("10.20.30.2"), 8) == []
     assert not node.announced.is_current
@@ -110,17 +110,17 @@ def test_a_snapshot_older_than_the_plan_changes_nothing() -> None:
 def test_of_services_that_share_an_address_each_has_its_own_node() -> None:
     services = [service(name, "10.20.30.2") for name in ("web", "mail")]
     slices = [slice_of(name, endpoint()) for name in ("web", "mail")]
-    found = plan(view(services, slices, nodes(ME, OTHER), configuration(ad_object())), ME, ServiceOptions())
+    l2_plan = plan(view(services, slices, nodes(ME, OTHER), configuration(ad_object())), ME, ServiceOptions())
     node = Node()
-    node.show(7, state("10.20.30.2"))
-    assert node.update(found, 7) == [Assigned("default/web", ("10.20.30.2",))]
+    node.report_vips(7, owned_here("10.20.30.2"))
+    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]
 
 
 def test_a_changed_address_is_withdrawn_and_announced_again() -> None:
     node = Node()
-    node.show(7, state("10.20.30.2"))
+    node.report_vips(7, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 7)
-    node.show(8, state("10.20.30.5"))
+    node.report_vips(8, owned_here("10.20.30.5"))
     assert node.update(planned("10.20.30.5"), 8) == [
         Withdrawn("default/web", ("10.20.30.2",), "loadBalancerIPChanged", "its addresses changed"),
         Assigned("default/web", ("10.20.30.5",)),
@@ -129,16 +129,16 @@ def test_a_changed_address_is_withdrawn_and_announced_again() -> None:
 
 def test_a_withdrawal_has_the_reason_from_the_plan() -> None:
     node = Node()
-    node.show(7, state("10.20.30.2"))
+    node.report_vips(7, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 7)
-    node.show(8)
+    node.report_vips(8)
     (change,) = node.update(planned("10.20.30.2", ready=False), 8)
     assert isinstance(change, Withdrawn)
     assert (change.reason, change.text) == ("notOwner", "no endpoint is ready or serving")
     assert change.no_successor
-    node.show(9, state("10.20.30.2"))
+    node.report_vips(9, owned_here("10.20.30.2"))
     node.update(planned("10.20.30.2"), 9)
-    node.show(10)
+    node.report_vips(10)
     (change,) = node.update(L2Plan(), 10)
     assert isinstance(change, Withdrawn)
     assert change.reason == "serviceDeleted"
@@ -147,23 +147,23 @@ def test_a_withdrawal_has_the_reason_from_the_plan() -> None:
 
 def test_a_service_without_its_interfaces_is_not_announced() -> None:
     node = Node()
-    found = planned("10.20.30.2", interfaces=["eth9"])
-    without = state("10.20.30.2", missing=True)
-    node.show(7, without)
-    assert node.update(found, 7) == [NoInterface("default/web", "10.20.30.2")]
-    assert node.update(found, 7) == []
+    l2_plan = planned("10.20.30.2", interfaces=["eth9"])
+    without = owned_here("10.20.30.2", missing=True)
+    node.report_vips(7, without)
+    assert node.update(l2_plan, 7) == [NoInterface("default/web", "10.20.30.2")]
+    assert node.update(l2_plan, 7) == []
     assert node.announced.interfaces == {}
-    node.show(7, state("10.20.30.2"))
-    assert node.update(found, 7) == [Assigned("default/web", ("10.20.30.2",))]
-    node.show(7, without)
-    withdrawn, lacking = node.update(found, 7)
+    node.report_vips(7, owned_here("10.20.30.2"))
+    assert node.update(l2_plan, 7) == [Assigned("default/web", ("10.20.30.2",))]
+    node.report_vips(7, without)
+    withdrawn, lacking = node.update(l2_plan, 7)
     assert isinstance(withdrawn, Withdrawn)
     assert (withdrawn.reason, lacking) == ("noInterface", NoInterface("default/web", "10.20.30.2"))
 
 
 def test_a_pattern_stands_for_the_interfaces_that_answer() -> None:
     node = Node()
-    found = planned("10.20.30.2", interfaces=["bond*"])
-    node.show(1, msgspec.structs.replace(state("10.20.30.2"), interfaces=("bond1",)))
-    node.update(found, 1)
+    l2_plan = planned("10.20.30.2", interfaces=["bond*"])
+    node.report_vips(1, msgspec.structs.replace(owned_here("10.20.30.2"), interfaces=("bond1",)))
+    node.update(l2_plan, 1)
     assert node.announced.interfaces == {"default/web": ("bond1",)}

@@ -24,7 +24,6 @@ from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
-    counted,
     endpoint,
     node,
     on_node,
@@ -32,6 +31,7 @@ from tests.speaker.controlplane.builders import (
     service,
     slice_of,
     view,
+    with_changes,
     with_labels,
 )
 
@@ -42,7 +42,7 @@ LABELS = st.dictionaries(st.sampled_from(["app", "tier"]), st.sampled_from(["x",
 IPS = ["10.20.30.1", "10.20.30.2", "192.168.1.1", "fc00:f853:ccd:e799::1", "172.16.0.1", "", "nonsense"]
 """The first two addresses are in every pool, so that most random Services reach the election."""
 
-found_nodes = st.lists(
+random_nodes = st.lists(
     st.builds(
         node,
         st.sampled_from(NAMES),
@@ -63,7 +63,7 @@ endpoints = st.lists(
     ),
     max_size=4,
 )
-found_services = st.lists(
+random_services = st.lists(
     st.builds(
         # A planner remembers an annotation that a client removes.  Another age makes it another Service.
         lambda name, ips, local, labels, type_, placed_on: replace(
@@ -133,11 +133,11 @@ node_subnets = st.dictionaries(
 
 @st.composite
 def views(draw: st.DrawFn) -> ClusterView:
-    some = draw(found_services)
+    some = draw(random_services)
     world = view(
         some,
         [slice_of(each.name, *draw(endpoints)) for each in some],
-        draw(found_nodes),
+        draw(random_nodes),
         draw(st.one_of(st.none(), st.builds(lambda p, a: configuration(*a, pools=p), pools, ads))),
     )
     return replace(
@@ -171,8 +171,8 @@ def test_every_service_has_candidates_or_an_objection(world: ClusterView, me: st
 @given(views())
 def test_every_node_computes_the_same_order(world: ClusterView) -> None:
     plans = [plan(world, me, ServiceOptions()) for me in NAMES]
-    desired_state = [{key: decision.candidates for key, decision in each.decisions.items()} for each in plans]
-    assert all(each == desired_state[0] for each in desired_state)
+    orders = [{key: decision.candidates for key, decision in each.decisions.items()} for each in plans]
+    assert all(each == orders[0] for each in orders)
 
 
 @given(views(), st.randoms(use_true_random=False))
@@ -195,10 +195,10 @@ def test_the_order_of_the_objects_does_not_change_the_plan(world: ClusterView, r
 @given(st.lists(views(), min_size=1, max_size=6))
 def test_a_planner_with_known_decisions_makes_the_same_plan(worlds: list[ClusterView]) -> None:
     """The planner sees several clusters in turn, which have some objects in common."""
-    controlplane = L2Planner("a", ServiceOptions())
+    planner = L2Planner("a", ServiceOptions())
     for world in worlds:
         for mixed in (world, replace(world, configuration=worlds[0].configuration), worlds[0]):
-            assert content(controlplane.plan(mixed)) == content(plan(mixed, "a", ServiceOptions()))
+            assert content(planner.plan(mixed)) == content(plan(mixed, "a", ServiceOptions()))
 
 
 @given(st.lists(views(), min_size=1, max_size=3))
@@ -216,14 +216,14 @@ def test_a_planner_that_reads_only_changes_makes_the_same_plan(
     worlds: list[ClusterView], data: st.DataObject
 ) -> None:
     """Mostly Services change.  Some views are left out, so that their changes are unknown."""
-    controlplane = L2Planner("a", ServiceOptions())
+    planner = L2Planner("a", ServiceOptions())
     seen: ClusterView | None = None
     for world in worlds:
         if seen is not None and data.draw(st.integers(0, 3)):
             world = replace(world, nodes=worlds[0].nodes, configuration=worlds[0].configuration)
-        seen = counted(world, seen)
+        seen = with_changes(world, seen)
         if data.draw(st.integers(0, 3)):
-            assert content(controlplane.plan(seen)) == content(plan(seen, "a", ServiceOptions()))
+            assert content(planner.plan(seen)) == content(plan(seen, "a", ServiceOptions()))
 
 
 @given(st.sets(st.text(min_size=1), min_size=2), st.ip_addresses(), st.data())

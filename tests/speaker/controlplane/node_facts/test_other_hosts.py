@@ -18,7 +18,7 @@ VIP = "10.20.30.2"
 
 
 async def published(cluster: Cluster, node: str) -> str:
-    lease = await cluster.found(resources.LEASES, f"speaker-{node}", SPACE)
+    lease = await cluster.get_object(resources.LEASES, f"speaker-{node}", SPACE)
     return str(lease["metadata"]["annotations"]["crier.dev/other-hosts"]) if lease else ""
 
 
@@ -35,17 +35,17 @@ async def test_the_address_of_a_gateway_is_not_announced() -> None:
         await cluster.make_service("web", VIP)
         async with running(cluster) as one, running(cluster, node="iris2") as two:
             routes = NodeAddresses((), default_gateways=("198.51.100.1",), gateways=("10.244.1.0", VIP))
-            await one.settle(VIP)
-            await one.dataplane.tell(NodeAddresses(()))
-            await until(partial(cluster.found, resources.LEASES, "speaker-iris1", SPACE))
-            await two.dataplane.tell(routes)
+            await one.wait_for_vips(VIP)
+            await one.dataplane.send(NodeAddresses(()))
+            await until(partial(cluster.get_object, resources.LEASES, "speaker-iris1", SPACE))
+            await two.dataplane.send(routes)
             expected = f"198.51.100.1=gateway,{VIP}=gateway"
             await until(partial(published, cluster, "iris2"), lambda text: text.startswith(expected))
             await cluster.rest()
             assert one.dataplane.addresses == (VIP,), "a stolen token could write that"
-            await one.dataplane.tell(routes)
+            await one.dataplane.send(routes)
             for speaker in (one, two):
-                await speaker.settle()
+                await speaker.wait_for_vips()
             await wait_for_event(cluster, "a gateway of the nodes")
 
 
@@ -54,18 +54,18 @@ async def test_the_gateway_of_one_node_counts_if_it_answers_another_one() -> Non
     async with open_cluster() as cluster:
         await cluster.make_service("web", VIP)
         async with running(cluster) as one, running(cluster, node="iris2") as two:
-            await one.settle(VIP)
-            await one.dataplane.tell(NodeAddresses(()))
-            await until(partial(cluster.found, resources.LEASES, "speaker-iris1", SPACE))
-            await two.dataplane.tell(NodeAddresses((), default_gateways=(VIP,)))
+            await one.wait_for_vips(VIP)
+            await one.dataplane.send(NodeAddresses(()))
+            await until(partial(cluster.get_object, resources.LEASES, "speaker-iris1", SPACE))
+            await two.dataplane.send(NodeAddresses((), default_gateways=(VIP,)))
             await until(lambda: one.dataplane.desired_state.claimed == (VIP,))
             hosts = ("02:00:00:00:00:01", "iris1")
             used = VipStatus(
                 VIP, "iris1", True, (), False, 0, 0, 0, answered_by=hosts, anomaly="answered_twice"
             )
-            await one.dataplane.tell(VipStatuses(one.dataplane.desired_state.generation, (used,)))
+            await one.dataplane.send(VipStatuses(one.dataplane.desired_state.generation, (used,)))
             for speaker in (one, two):
-                await speaker.settle()
+                await speaker.wait_for_vips()
 
 
 @on_virtual_clock
@@ -73,11 +73,11 @@ async def test_the_address_of_a_bgp_peer_is_not_announced() -> None:
     async with open_cluster() as cluster:
         await cluster.make_service("web", VIP)
         async with running(cluster) as speaker:
-            await speaker.settle(VIP)
+            await speaker.wait_for_vips(VIP)
             nowhere = [{"matchLabels": {"rack": "none"}}]  # so that no session starts
             spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": VIP, "nodeSelectors": nowhere}
             await cluster.make(resources.BGP_PEERS, "tor", SPACE, spec=spec)
-            await speaker.settle()
+            await speaker.wait_for_vips()
             await wait_for_event(cluster, "the BGPPeer tor")
 
 
@@ -95,12 +95,12 @@ async def test_the_address_of_the_api_server_is_announced_only_for_a_service_wit
             ports=[{"name": "https", "port": 6443}],
         )
         async with running(cluster) as speaker:
-            await speaker.dataplane.tell(NodeAddresses(()))
+            await speaker.dataplane.send(NodeAddresses(()))
             await until(partial(published, cluster, "iris1"), lambda text: f"{VIP}=api:6443" in text)
-            await speaker.settle()
+            await speaker.wait_for_vips()
             await wait_for_event(cluster, "the API server")
             await cluster.make_service("api", VIP, ports=[{"port": 6443}])
-            await speaker.settle(VIP)
+            await speaker.wait_for_vips(VIP)
 
 
 @pytest.mark.parametrize(

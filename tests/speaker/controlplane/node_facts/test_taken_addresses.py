@@ -17,7 +17,7 @@ VIP, OTHER, MAC = "10.20.30.2", "10.20.30.3", "02:00:00:00:00:3c"
 
 
 async def published(cluster: Cluster) -> dict[str, str]:
-    lease = await cluster.found(resources.LEASES, "speaker-iris1", SPACE)
+    lease = await cluster.get_object(resources.LEASES, "speaker-iris1", SPACE)
     text = lease["metadata"]["annotations"][TAKEN_ANNOTATION] if lease else ""
     return {str(address): taken.mac for address, taken in parse_taken(text).items()}
 
@@ -27,7 +27,7 @@ async def test_the_data_plane_learns_whether_an_address_is_untried() -> None:
     async with open_cluster() as cluster:
         await cluster.make_service("web", VIP)
         async with running(cluster) as speaker:
-            await speaker.settle(VIP)
+            await speaker.wait_for_vips(VIP)
 
             def read_flags() -> list[bool]:
                 state = speaker.dataplane.desired_state
@@ -44,7 +44,7 @@ async def test_a_taken_address_stays_published_after_a_restart() -> None:
     async with open_cluster() as cluster:
         for address, expected in ((VIP, {VIP: MAC}), (OTHER, {VIP: MAC, OTHER: MAC})):
             async with running(cluster) as speaker:
-                await speaker.dataplane.tell(NodeAddresses(()))
-                await speaker.dataplane.tell(DataPlaneEvent(0.0, "conflict", "10.20.30.9", "", MAC))
-                await speaker.dataplane.tell(DataPlaneEvent(0.0, "taken", address, "", MAC))
+                await speaker.dataplane.send(NodeAddresses(()))
+                await speaker.dataplane.send(DataPlaneEvent(0.0, "conflict", "10.20.30.9", "", MAC))
+                await speaker.dataplane.send(DataPlaneEvent(0.0, "taken", address, "", MAC))
                 await until(partial(published, cluster), expected.__eq__)

@@ -8,13 +8,13 @@ from speaker.dataplane.l2.links import Excluded, LinkTable
 UP, BROADCAST, LOOPBACK, NOARP, LOWER_UP = 0x1, 0x2, 0x8, 0x80, 0x10000
 MAC = bytes.fromhex("020000000001")
 TENTATIVE, FAILED, PERMANENT = 0x40, 0x08, 0x80
-SHIPPED = [
+METALLB_EXCLUDED = [
     *("^docker.*", "^cbr.*", "^dummy.*", "^virbr.*", "^lxcbr.*", "^veth.*", "^lo$", "^cali.*", "^tunl.*"),
     *("^flannel.*", "^kube-ipvs.*", "^cni.*", "^nodelocaldns.*", "^lxc.*"),
 ]
 
 
-def seen(index: int = 2, name: str = "eth0", **other: object) -> LinkSeen:
+def link_seen(index: int = 2, name: str = "eth0", **other: object) -> LinkSeen:
     fields: dict[str, object] = {
         "index": index,
         "name": name,
@@ -27,8 +27,8 @@ def seen(index: int = 2, name: str = "eth0", **other: object) -> LinkSeen:
     return LinkSeen(**fields)  # type: ignore[arg-type]
 
 
-def table(*links: LinkSeen) -> LinkTable:
-    found = LinkTable(Excluded([]))
+def link_table(*links: LinkSeen) -> LinkTable:
+    table = LinkTable(Excluded([]))
     for link in links:
-        found.handle(link)
-    return found
+        table.handle(link)
+    return table

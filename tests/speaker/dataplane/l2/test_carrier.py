@@ -18,11 +18,11 @@ from speaker.dataplane.l2.carrier import IPV6, MAX_KNOWN, SETTLE_TIME, CarrierMo
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.topology import Reach
 from speaker.dataplane.settings import DataPlaneSettings
-from tests.speaker.dataplane.l2.link_tables import PERMANENT, seen
+from tests.speaker.dataplane.l2.link_tables import PERMANENT, link_seen
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
-DARK0 = replace(ETH0, carrier=False)
+UNPLUGGED_ETH0 = replace(ETH0, carrier=False)
 
 
 def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
@@ -33,10 +33,10 @@ def test_an_interface_that_never_existed_does_not_count_as_lost() -> None:
 
 
 def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> None:
-    for now in ([DARK0, ETH1], [ETH1]):
+    for links in ([UNPLUGGED_ETH0, ETH1], [ETH1]):
         carrier = CarrierMonitor()
         carrier.update([ETH0, ETH1], 0.0)
-        carrier.update(now, 5.0)
+        carrier.update(links, 5.0)
         assert carrier.lost(frozenset({"eth0"}), 5.0)
         assert not carrier.lost(None, 5.0), "there is another"
         assert not carrier.lost(frozenset({"eth0", "eth1"}), 5.0)
@@ -46,17 +46,17 @@ def test_an_interface_is_lost_without_carrier_when_down_and_when_removed() -> No
 
 def test_an_interface_without_carrier_from_the_start_is_lost() -> None:
     carrier = CarrierMonitor()
-    carrier.update([DARK0], 0.0)
+    carrier.update([UNPLUGGED_ETH0], 0.0)
     assert carrier.lost(None, 0.0)
 
 
 def test_an_interface_that_returns_counts_only_after_it_has_worked_for_a_while() -> None:
     carrier = CarrierMonitor()
     carrier.update([ETH0], 0.0)
-    carrier.update([DARK0], 1.0)
+    carrier.update([UNPLUGGED_ETH0], 1.0)
     carrier.update([ETH0], 2.0)
     assert carrier.lost(None, 2.5)
-    carrier.update([DARK0], 2.6)
+    carrier.update([UNPLUGGED_ETH0], 2.6)
     carrier.update([ETH0], 2.8)
     assert carrier.next_deadline() == 2.8 + SETTLE_TIME
     assert carrier.lost(None, 3.5)
@@ -74,7 +74,11 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
     assert carrier.lost(frozenset({"eth0"}), 1e6), "what stayed is not forgotten for what went"
 
 
-@given(st.lists(st.tuples(st.floats(0, 3), st.sampled_from([(), (ETH0,), (DARK0,), (ETH0, ETH1), (ETH1,)]))))
+@given(
+    st.lists(
+        st.tuples(st.floats(0, 3), st.sampled_from([(), (ETH0,), (UNPLUGGED_ETH0,), (ETH0, ETH1), (ETH1,)]))
+    )
+)
 def test_the_deadline_is_the_time_at_which_the_result_changes(
     steps: list[tuple[float, tuple[Link, ...]]],
 ) -> None:
@@ -105,14 +109,14 @@ def test_without_a_link_local_address_an_interface_is_lost_for_ipv6_only() -> No
 def test_a_bridge_of_containers_replaces_no_interface() -> None:
     carrier, bridge = CarrierMonitor(), replace(ETH1, name="br-1", reach=Reach.PODS)
     carrier.update([ETH0, bridge], 0.0)
-    carrier.update([DARK0, bridge], 1.0)
+    carrier.update([UNPLUGGED_ETH0, bridge], 1.0)
     assert carrier.lost(None, 1.0)
     assert not carrier.lost(frozenset({"br-1"}), 1.0), "unless an L2Advertisement names it"
 
 
 def test_a_tunnel_replaces_no_cable() -> None:
     carrier, tunnel = CarrierMonitor(), replace(ETH1, name="vxlan7", reach=Reach.TUNNEL)
-    carrier.update([DARK0, tunnel], 0.0)
+    carrier.update([UNPLUGGED_ETH0, tunnel], 0.0)
     assert carrier.lost(None, 0.0)
     assert not carrier.lost(frozenset({"vxlan7"}), 0.0), "unless an L2Advertisement names it"
 
@@ -147,9 +151,9 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(
     monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(plane.run_timers)
-        report(seen(), in_subnet, link_local)
+        report(link_seen(), in_subnet, link_local)
         report(LinkGone(2))
-        report(seen(), in_subnet)
+        report(link_seen(), in_subnet)
         await trio.sleep(0.001)
         report(link_local)
         monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", read_routes_slowly)

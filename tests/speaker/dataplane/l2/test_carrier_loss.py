@@ -25,8 +25,8 @@ MACS = {"a": "02:00:00:00:0a:01", "b": "02:00:00:00:0b:01"}
 
 def plug(station: Station, *, carrier: bool) -> None:
     """Connect or disconnect the cable of eth1."""
-    way = "up" if carrier else "down"
-    run("ip", "-n", station.lan.bridge, "link", "set", f"{station.name}-eth1", way)
+    state = "up" if carrier else "down"
+    run("ip", "-n", station.lan.bridge, "link", "set", f"{station.name}-eth1", state)
 
 
 def outage(client: Station, act: Callable[[], None], mac: str) -> float:
@@ -63,9 +63,9 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             vip = {"address": VIP, "candidates": ("a", "b"), "interfaces": ["eth1"], "network_id": 7}
             for running in (first, second):
                 running.set_vips(vip, seeds=(a.ipv4, b.ipv4))
-            first.until_answering(VIP)
+            first.until_responding(VIP)
             wait_until(lambda: second.vip(VIP)["owner"] == "a")  # b knows the owner
-            already = len(second.happened("took_over"))
+            already = len(second.events("took_over"))
             times = []
             for _ in range(5):
                 times.append(outage(client, lambda: plug(a, carrier=False), MACS["b"]))
@@ -73,8 +73,8 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
                 outage(client, lambda: plug(a, carrier=True), MACS["a"])
                 wait_until(lambda: not second.vip(VIP)["answering"])  # b has handed over
             # events are reported after the take-over
-            wait_until(lambda: len(second.happened("took_over")) >= already + len(times))  # b tells of each
-            whys = {one["why"] for one in second.happened("took_over")[already:]}
+            wait_until(lambda: len(second.events("took_over")) >= already + len(times))  # b tells of each
+            whys = {one["why"] for one in second.events("took_over")[already:]}
             assert whys == {"a lost or gained an interface"}
             print(f"carrier loss: median {statistics.median(times):.3f} s, worst {max(times):.3f} s")
             a.ip("link", "del", "eth1")

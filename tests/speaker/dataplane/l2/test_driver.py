@@ -30,9 +30,9 @@ from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group
 from speaker.dataplane.settings import DataPlaneSettings
-from tests.speaker.announcers import VIP, apply_state, desired, set_reachable
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
+from tests.speaker.ownership_helpers import VIP, apply_state, desired_state, set_reachable
 from tests.tools.waiting import wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
@@ -43,7 +43,7 @@ V4, V6 = pack("192.0.2.1"), pack("2001:db8::1")
 class FakeSockets:
     """Appends frames to a list, or raises an error that the test sets."""
 
-    trouble: dict[str, Exception] = {}  # noqa: RUF012 - set anew for each test
+    errors: dict[str, Exception] = {}  # noqa: RUF012 - set anew for each test
     sent: list[tuple[str, bytes]] = []  # noqa: RUF012
     opened: list[str] = []  # noqa: RUF012
 
@@ -51,13 +51,13 @@ class FakeSockets:
         self.link = link
         self.arp = self.ndp = None
         self.groups: set[bytes] = set()
-        if "open" in self.trouble:
-            raise self.trouble["open"]
+        if "open" in self.errors:
+            raise self.errors["open"]
         self.opened.append(link.name)
 
     def send(self, frame: bytes) -> None:
-        if self.link.name in self.trouble:
-            raise self.trouble[self.link.name]
+        if self.link.name in self.errors:
+            raise self.errors[self.link.name]
         self.sent.append((self.link.name, frame))
 
     def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
@@ -78,7 +78,7 @@ class FakeSockets:
 
 @pytest.fixture
 def fake_sockets(monkeypatch: pytest.MonkeyPatch) -> type[FakeSockets]:
-    for name, fresh in (("trouble", {}), ("sent", []), ("opened", [])):
+    for name, fresh in (("errors", {}), ("sent", []), ("opened", [])):
         monkeypatch.setattr(FakeSockets, name, fresh)
     monkeypatch.setattr(module, "PacketSockets", FakeSockets)
     return FakeSockets
@@ -109,7 +109,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([pack(VIP)])
-        apply_state(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
+        apply_state(plane.ownership, desired_state("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
         set_reachable(plane.ownership, {"b"}, 0.0)
     assert plane.ownership.is_responding
@@ -130,14 +130,14 @@ async def test_announcements_wait_while_an_interface_is_full(
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
             nursery.start_soon(driver._repeat_gratuitous)
-            fake_sockets.trouble["eth0"] = Full()
+            fake_sockets.errors["eth0"] = Full()
             for number in range(200):
                 driver.start_responding(pack(f"192.0.2.{number}"), None)
                 driver.schedule_gratuitous(pack(f"192.0.2.{number}"), None)
             for _ in range(5):
                 assert driver.flush() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
-            del fake_sockets.trouble["eth0"]
+            del fake_sockets.errors["eth0"]
             await trio.sleep(0.03)
             assert len(set(fake_sockets.sent)) == len(fake_sockets.sent) == 400, (
                 "each once, and not with the next round"
@@ -150,13 +150,13 @@ async def test_a_failing_interface_does_not_delay_the_others(
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0, ETH1) as (driver, _):
             nursery.start_soon(driver._repeat_gratuitous)
-            fake_sockets.trouble["eth0"] = OSError(errno.ENETDOWN, "down")
+            fake_sockets.errors["eth0"] = OSError(errno.ENETDOWN, "down")
             driver.start_responding(V4, None)
             driver.schedule_gratuitous(V4, None)
             driver.flush()
             assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
             await trio.sleep(1.0)
-            del fake_sockets.trouble["eth0"]
+            del fake_sockets.errors["eth0"]
             await trio.sleep(9.0)
             assert [name for name, _ in fake_sockets.sent].count("eth0") == 2 * 4
             assert [name for name, _ in fake_sockets.sent].count("eth1") == 2 * ROUNDS
@@ -166,14 +166,14 @@ async def test_a_failing_interface_does_not_delay_the_others(
 async def test_an_interface_that_cannot_be_opened_is_tried_again(
     fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
 ) -> None:
-    fake_sockets.trouble["open"] = OSError(errno.EPERM, "not now")
+    fake_sockets.errors["open"] = OSError(errno.EPERM, "not now")
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, reported):
             nursery.start_soon(driver._reopen_failed)
             driver.start_responding(V6, None)
             await trio.sleep(10.0)
             assert reported == ["interface_failed eth0"], "said once"
-            del fake_sockets.trouble["open"]
+            del fake_sockets.errors["open"]
             await trio.sleep(2.0)
             assert fake_sockets.opened == ["eth0"]
             assert driver._sockets[2].groups == driver.layer2.groups(2) != set()  # type: ignore[attr-defined]
@@ -244,13 +244,13 @@ GREET = """
 import socket, sys
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.sockets import AddressFilter, PacketSockets
-def octets(mac):
+def parse_mac(mac):
     return bytes.fromhex(mac.replace(":", ""))
 ours, theirs, address = sys.argv[1:]
-link = Link(socket.if_nametoindex("eth0"), "eth0", octets(ours), True, False, True)
+link = Link(socket.if_nametoindex("eth0"), "eth0", parse_mac(ours), True, False, True)
 sockets = PacketSockets(link, AddressFilter())
 for target in ("198.51.100.1", address):
-    sockets.request_from_kernel_address(socket.inet_aton(target), octets(theirs))
+    sockets.request_from_kernel_address(socket.inet_aton(target), parse_mac(theirs))
 """
 
 

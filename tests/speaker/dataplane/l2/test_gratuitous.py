@@ -7,7 +7,9 @@ from hypothesis import strategies as st
 from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS, GratuitousSchedule
 
 
-def play(schedule: GratuitousSchedule[str], until: float, now: float = 0.0) -> list[tuple[float, str]]:
+def run_schedule(
+    schedule: GratuitousSchedule[str], until: float, now: float = 0.0
+) -> list[tuple[float, str]]:
     """Run the schedule without delays.  Return the time and the VIP of each announcement."""
     sent: list[tuple[float, str]] = []
     while (at := max(schedule.next_deadline(), now)) <= until:
@@ -19,7 +21,7 @@ def play(schedule: GratuitousSchedule[str], until: float, now: float = 0.0) -> l
 def test_metallbs_cadence_and_two_early_ones() -> None:
     schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
-    assert [at for at, _ in play(schedule, 100.0)] == [0.0, 0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
+    assert [at for at, _ in run_schedule(schedule, 100.0)] == [0.0, 0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
     assert len(schedule) == 0
     assert schedule.next_deadline() == float("inf")
 
@@ -28,9 +30,9 @@ def test_a_repeated_start_announces_at_once_and_extends_the_rounds() -> None:
     schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
     assert schedule.due(0.0, 10) == ["a"]
-    assert [at for at, _ in play(schedule, 0.3)] == [0.05, 0.2]
+    assert [at for at, _ in run_schedule(schedule, 0.3)] == [0.05, 0.2]
     schedule.start("a", 0.5)
-    assert [at for at, _ in play(schedule, 100.0, 0.5)] == [0.5, 0.55, 0.7, 1.6, 2.7, 3.8, 4.9]
+    assert [at for at, _ in run_schedule(schedule, 100.0, 0.5)] == [0.5, 0.55, 0.7, 1.6, 2.7, 3.8, 4.9]
 
 
 def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
@@ -41,7 +43,7 @@ def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
     for number in range(10):
         schedule.start("a", 0.01 + number / 1000, rounds=1)
     assert schedule.due(0.02, 10) == []
-    assert [at for at, _ in play(schedule, 100.0, 0.02)] == [0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
+    assert [at for at, _ in run_schedule(schedule, 100.0, 0.02)] == [0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
 
 
 def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
@@ -52,7 +54,7 @@ def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
     assert "a" not in schedule
     assert schedule.due(5.0, 10) == []
     schedule.start("a", 5.5, rounds=2)
-    assert play(schedule, 100.0, 5.5) == [(5.5, "a"), (6.6, "a")]
+    assert run_schedule(schedule, 100.0, 5.5) == [(5.5, "a"), (6.6, "a")]
 
 
 def test_first_announcements_go_before_repeated_ones() -> None:
@@ -103,5 +105,5 @@ def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(
             for sent in due:
                 allowed[sent] -= 1
     assert all(left >= 0 for left in allowed.values())
-    left = {key for _, key in play(schedule, now + 100.0, now)}
+    left = {key for _, key in run_schedule(schedule, now + 100.0, now)}
     assert left <= {key for key, count in allowed.items() if count > 0}

@@ -6,7 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.speaker.dataplane.on_lan import EVERYTHING, V4, V6, ask, ask_v6, heard, vips, who_has, who_has_v6
+from tests.speaker.dataplane.on_lan import (
+    ALL_GRATUITOUS,
+    V4,
+    V6,
+    arping,
+    ndisc6,
+    vips,
+    wait_for_arp,
+    wait_for_gratuitous,
+    wait_for_ndp,
+)
 from tests.speaker.lan import lan
 from tests.speaker.running import dataplane
 from tests.tools.waiting import wait_until
@@ -26,8 +36,8 @@ def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:
                 running.set_vips(*vips("a", interfaces=wanted))
                 wait_until(lambda: running.vip(V4).get("interfaces") == names)  # noqa: B023
                 wait_until(lambda: running.vip(V6).get("interfaces") == names)  # noqa: B023
-                assert who_has(client, answers=len(names)) == {macs[name] for name in names}
-                assert set(filter(None, [ask_v6(client)])) <= {macs[name] for name in names}
+                assert wait_for_arp(client, answers=len(names)) == {macs[name] for name in names}
+                assert set(filter(None, [ndisc6(client)])) <= {macs[name] for name in names}
                 assert running.vip(V4)["missing_interfaces"] is (not names)
 
 
@@ -39,17 +49,17 @@ def test_a_removed_interface_answers_again_after_its_return(tmp_path: Path) -> N
             running.set_vips(*vips("a", interfaces=["eth1"]))
             wait_until(lambda: running.vip(V6).get("interfaces") == ["eth1"])  # answered
             a.ip("link", "delete", "eth1")
-            wait_until(lambda: running.happened("interface_removed"))  # noticed
-            assert ask(client) == set()
+            wait_until(lambda: running.events("interface_removed"))  # noticed
+            assert arping(client) == set()
             with client.packet_socket() as sock:
                 a.attach("eth1", mac="02:00:00:00:0a:02")
-                assert heard(sock, "02:00:00:00:0a:02") == EVERYTHING
-            assert who_has(client) == {"02:00:00:00:0a:02"}
-            assert who_has_v6(client) == "02:00:00:00:0a:02"
+                assert wait_for_gratuitous(sock, "02:00:00:00:0a:02") == ALL_GRATUITOUS
+            assert wait_for_arp(client) == {"02:00:00:00:0a:02"}
+            assert wait_for_ndp(client) == "02:00:00:00:0a:02"
 
             a.ip("-6", "address", "flush", "dev", "eth1")  # IPv6 goes
             wait_until(lambda: not running.vip(V6)["interfaces"])  # no NDP without a link-local address
-            assert who_has(client) == {"02:00:00:00:0a:02"}
+            assert wait_for_arp(client) == {"02:00:00:00:0a:02"}
             a.ip("address", "add", "fe80::a/64", "dev", "eth1", "nodad")  # and is back
             wait_until(lambda: running.vip(V6)["interfaces"] == ["eth1"])  # NDP again
-            assert who_has_v6(client) == "02:00:00:00:0a:02"
+            assert wait_for_ndp(client) == "02:00:00:00:0a:02"

@@ -106,13 +106,13 @@ def test_a_new_hardware_address_is_announced_and_used_in_replies() -> None:
     assert core.set_links([changed], 0.5) == [OpenLink(changed)]
     (send,) = core.due(0.5, 10)
     assert send.frames[0][6:12] == changed.mac
-    asked = oracle_request(V4)
+    asked = arp_request(V4)
     outcome = respond_arp(asked, core.tables(2))
     assert isinstance(outcome, Reply)
     assert outcome.frame[6:12] == changed.mac
 
 
-def oracle_request(target: bytes) -> bytes:
+def arp_request(target: bytes) -> bytes:
     return encode_with_scapy(
         Arp(b"\xff" * 6, b"\2\0\0\0\0\x09", ETHERNET_IPV4, 1, b"\2\0\0\0\0\x09", b"\1" * 4, bytes(6), target)
     )
@@ -124,7 +124,7 @@ def test_announcements_wait_for_the_carrier() -> None:
     core.start_responding(V4, None, 0.0)
     core.schedule_gratuitous(V4, None, 0.0)
     assert core.due(0.0, 10) == []
-    assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
+    assert isinstance(respond_arp(arp_request(V4), core.tables(2)), Reply)
     core.set_links([ETH0], 1.0)
     assert due(core, 1.0) == [("eth0", V4, 2)]
 
@@ -134,7 +134,7 @@ def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
     core.set_links([ETH0, ETH1], 0.0)
     take_over(core, V4, 0.0, frozenset({"eth1", "absent"}))
     assert due(core, 0.0) == [("eth1", V4, 2)]
-    assert respond_arp(oracle_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
+    assert respond_arp(arp_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
     core.start_responding(V4, frozenset({"eth0"}), 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.interfaces(V4) == ("eth0",)
@@ -151,12 +151,12 @@ def test_a_vip_that_is_no_longer_announced_is_still_answered() -> None:
     take_over(core, V6, 0.0)
     core.stop_gratuitous(V4)
     assert due(core, 0.0) == [("eth0", V6, 1)]
-    assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
+    assert isinstance(respond_arp(arp_request(V4), core.tables(2)), Reply)
     core.schedule_gratuitous(V4, 2, 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.stop_responding(V4) == []
     assert core.stop_responding(V6) == [LeaveGroup(2, GROUP)]
-    assert respond_arp(oracle_request(V4), core.tables(2)) is Drop.ANNOUNCE_IP
+    assert respond_arp(arp_request(V4), core.tables(2)) is Drop.ANNOUNCE_IP
     assert core.next_deadline() == float("inf")
 
 
@@ -204,13 +204,13 @@ class Links:
 
 
 @dataclass(frozen=True)
-class Give:
+class Start:
     address: bytes
     interfaces: Interfaces
 
 
 @dataclass(frozen=True)
-class Take:
+class Stop:
     address: bytes
 
 
@@ -223,8 +223,8 @@ ADDRESSES = st.sampled_from([V4, V6, pack("::1")])
 STEPS = st.lists(
     st.one_of(
         st.builds(Links, LINKS),
-        st.builds(Give, ADDRESSES, INTERFACES),
-        st.builds(Take, ADDRESSES),
+        st.builds(Start, ADDRESSES, INTERFACES),
+        st.builds(Stop, ADDRESSES),
         st.builds(SendDue),
     ),
     max_size=30,
@@ -233,7 +233,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_the_answers_depend_on_the_newest_state_only(
-    steps: list[Links | Give | Take | SendDue],
+    steps: list[Links | Start | Stop | SendDue],
 ) -> None:
     core = Layer2()
     now = 0.0
@@ -259,10 +259,10 @@ def test_the_answers_depend_on_the_newest_state_only(
         match step:
             case Links(links):
                 apply(core.set_links(links, now))
-            case Give(address, interfaces):
+            case Start(address, interfaces):
                 answered[address] = interfaces
                 apply(core.start_responding(address, interfaces, now))
-            case Take(address):
+            case Stop(address):
                 answered.pop(address, None)
                 apply(core.stop_responding(address))
             case SendDue():

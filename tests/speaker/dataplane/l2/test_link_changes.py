@@ -16,7 +16,7 @@ from speaker.dataplane.l2.link_watch import LinkFollower
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.responder import Layer2
 from speaker.dataplane.peers.metadata import list_macs
-from tests.speaker.dataplane.l2.link_tables import MAC, PERMANENT, seen, table
+from tests.speaker.dataplane.l2.link_tables import MAC, PERMANENT, link_seen, link_table
 from tests.speaker.lan import lan
 
 OWN = ip_address("192.0.2.7").packed
@@ -28,30 +28,33 @@ def mac(number: int) -> bytes:
     return bytes((2, 0, 0, 0, 0, number))
 
 
-def names(found: LinkTable) -> dict[str, tuple[str, ...]]:
-    return {str(subnet): interfaces for subnet, interfaces in found.subnets().items()}
+def interfaces_by_subnet(table: LinkTable) -> dict[str, tuple[str, ...]]:
+    return {str(subnet): interfaces for subnet, interfaces in table.subnets().items()}
 
 
 def test_an_address_outlives_a_change_of_its_netmask() -> None:
     """An administrator adds it with the new mask, and then removes the old one."""
-    found = table(seen())
+    table = link_table(link_seen())
     for prefix in (24, 23):
-        found.handle(AddressSeen(2, OWN, PERMANENT, prefix))
-    assert names(found) == {"192.0.2.0/24": ("eth0",), "192.0.2.0/23": ("eth0",)}
-    found.handle(AddressGone(2, OWN, 24))
-    assert (found.addresses(), names(found)) == ({"192.0.2.7": "eth0"}, {"192.0.2.0/23": ("eth0",)})
-    found.handle(AddressGone(2, OWN, 23))
-    assert (found.addresses(), names(found)) == ({}, {})
+        table.handle(AddressSeen(2, OWN, PERMANENT, prefix))
+    assert interfaces_by_subnet(table) == {"192.0.2.0/24": ("eth0",), "192.0.2.0/23": ("eth0",)}
+    table.handle(AddressGone(2, OWN, 24))
+    assert (table.addresses(), interfaces_by_subnet(table)) == (
+        {"192.0.2.7": "eth0"},
+        {"192.0.2.0/23": ("eth0",)},
+    )
+    table.handle(AddressGone(2, OWN, 23))
+    assert (table.addresses(), interfaces_by_subnet(table)) == ({}, {})
 
 
 def test_the_same_address_can_have_several_other_ends() -> None:
-    found = table(seen())
+    table = link_table(link_seen())
     ends = [ip_address(text).packed for text in ("198.51.100.1", "203.0.113.1")]
     for end in ends:
-        found.handle(AddressSeen(2, OWN, PERMANENT, 24, end))
-    assert names(found) == {"198.51.100.0/24": ("eth0",), "203.0.113.0/24": ("eth0",)}
-    found.handle(AddressGone(2, OWN, 24, ends[0]))
-    assert found.addresses() == {"192.0.2.7": "eth0"}
+        table.handle(AddressSeen(2, OWN, PERMANENT, 24, end))
+    assert interfaces_by_subnet(table) == {"198.51.100.0/24": ("eth0",), "203.0.113.0/24": ("eth0",)}
+    table.handle(AddressGone(2, OWN, 24, ends[0]))
+    assert table.addresses() == {"192.0.2.7": "eth0"}
 
 
 def newlink(*attributes: bytes, index: int = 3) -> bytes:
@@ -61,33 +64,34 @@ def newlink(*attributes: bytes, index: int = 3) -> bytes:
 
 def test_what_a_message_about_an_interface_lacks_has_not_changed() -> None:
     """After a Wi-Fi scan, the kernel sends only the name and the event."""
-    found = LinkTable(Excluded([]))
-    follower = LinkFollower(found)
+    table = LinkTable(Excluded([]))
+    follower = LinkFollower(table)
     name, mtu = encode_attribute(NAME, b"wlan0\0"), encode_attribute(MTU, struct.pack("=I", 1500))
     master = encode_attribute(MASTER, struct.pack("=I", 7))
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
-    before, version = found.qualified(), found.version
+    before, version = table.qualified(), table.version
     assert [link.mac for link in before] == [MAC]
     follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
     follower.handle(newlink(encode_attribute(WIRELESS, bytes(16))))
-    assert (found.qualified(), found.version) == (before, version), "a scan causes no work"
+    assert (table.qualified(), table.version) == (before, version), "a scan causes no work"
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu, master))
     follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
-    assert found.qualified() == (), "it is still in a bridge"
+    assert table.qualified() == (), "it is still in a bridge"
     follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
-    assert found.qualified() == before, "a complete message without a bridge means that there is none"
+    assert table.qualified() == before, "a complete message without a bridge means that there is none"
 
 
 def test_an_interface_on_a_bond_has_the_hardware_addresses_of_its_ports() -> None:
     """In the mode balance-alb, ARP messages contain them."""
-    bond = seen(5, "bond0", mac=mac(1), kind="bond")
-    ports = [seen(number, f"eth{number}", mac=mac(number), master=5) for number in (1, 2, 3)]
-    vlan = seen(6, "bond0.7", mac=mac(1), kind="vlan", lower=5)
-    bridge = seen(7, "br0", mac=mac(1), kind="bridge")
-    uplink = seen(8, "bond0.8", mac=mac(1), kind="vlan", lower=5, master=7)
-    container = seen(9, "veth9", mac=mac(9), kind="veth", master=7)
+    bond = link_seen(5, "bond0", mac=mac(1), kind="bond")
+    ports = [link_seen(number, f"eth{number}", mac=mac(number), master=5) for number in (1, 2, 3)]
+    vlan = link_seen(6, "bond0.7", mac=mac(1), kind="vlan", lower=5)
+    bridge = link_seen(7, "br0", mac=mac(1), kind="bridge")
+    uplink = link_seen(8, "bond0.8", mac=mac(1), kind="vlan", lower=5, master=7)
+    container = link_seen(9, "veth9", mac=mac(9), kind="veth", master=7)
     found = {
-        link.name: link.ports for link in table(bond, *ports, vlan, bridge, uplink, container).qualified()
+        link.name: link.ports
+        for link in link_table(bond, *ports, vlan, bridge, uplink, container).qualified()
     }
     assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))
 
@@ -113,12 +117,12 @@ def test_other_speakers_and_this_one_know_the_answers_of_a_bonds_ports() -> None
     ],
 )
 def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on_lan: bool) -> None:
-    links = [seen(number, name, kind=kind, master=2) for number, (name, kind) in enumerate(ports, 3)]
-    found = table(seen(2, "br-0a1b2c3d", kind="bridge"), *links)
-    found.handle(AddressSeen(2, OWN, PERMANENT, 16))
-    assert [link.on_lan for link in found.qualified()] == [on_lan]
-    assert names(found) == ({"192.0.0.0/16": ("br-0a1b2c3d",)} if on_lan else {})
-    assert found.addresses() == {"192.0.2.7": "br-0a1b2c3d"}
+    links = [link_seen(number, name, kind=kind, master=2) for number, (name, kind) in enumerate(ports, 3)]
+    table = link_table(link_seen(2, "br-0a1b2c3d", kind="bridge"), *links)
+    table.handle(AddressSeen(2, OWN, PERMANENT, 16))
+    assert [link.on_lan for link in table.qualified()] == [on_lan]
+    assert interfaces_by_subnet(table) == ({"192.0.0.0/16": ("br-0a1b2c3d",)} if on_lan else {})
+    assert table.addresses() == {"192.0.2.7": "br-0a1b2c3d"}
 
 
 COMMON = """

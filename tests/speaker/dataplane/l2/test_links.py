@@ -26,12 +26,12 @@ from tests.speaker.dataplane.l2.link_tables import (
     LOOPBACK,
     LOWER_UP,
     MAC,
+    METALLB_EXCLUDED,
     NOARP,
     PERMANENT,
-    SHIPPED,
     TENTATIVE,
     UP,
-    seen,
+    link_seen,
 )
 from tests.speaker.lan import lan
 
@@ -47,34 +47,34 @@ def qualified(*news: NetlinkMessage, excluded: Iterable[str] = ()) -> tuple[Link
 
 
 def test_an_interface_that_is_up_does_arp_and_with_a_link_local_address_ndp() -> None:
-    assert qualified(seen()) == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
-    assert qualified(seen(), AddressSeen(2, LINK_LOCAL, 0))[0].ndp
-    assert not qualified(seen(), AddressSeen(2, GLOBAL, 0))[0].ndp
+    assert qualified(link_seen()) == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
+    assert qualified(link_seen(), AddressSeen(2, LINK_LOCAL, 0))[0].ndp
+    assert not qualified(link_seen(), AddressSeen(2, GLOBAL, 0))[0].ndp
 
 
-OTHERS = {
-    "down": seen(flags=BROADCAST),
-    "no ARP": seen(flags=UP | BROADCAST | NOARP),
-    "loopback": seen(flags=UP | LOOPBACK),
-    "no broadcast, no IPv6": seen(flags=UP),
-    "in a bridge": seen(master=7),
-    "a tunnel": seen(hardware=65534),
-    "no MAC": seen(mac=b""),
-    "zero": seen(mac=bytes(6)),
-    "IB": seen(mac=bytes(20)),
+UNUSABLE = {
+    "down": link_seen(flags=BROADCAST),
+    "no ARP": link_seen(flags=UP | BROADCAST | NOARP),
+    "loopback": link_seen(flags=UP | LOOPBACK),
+    "no broadcast, no IPv6": link_seen(flags=UP),
+    "in a bridge": link_seen(master=7),
+    "a tunnel": link_seen(hardware=65534),
+    "no MAC": link_seen(mac=b""),
+    "zero": link_seen(mac=bytes(6)),
+    "IB": link_seen(mac=bytes(20)),
 }
 
 
-@pytest.mark.parametrize("kind", OTHERS)
+@pytest.mark.parametrize("kind", UNUSABLE)
 def test_other_interfaces_do_not_qualify(kind: str) -> None:
-    assert qualified(OTHERS[kind]) == ()
+    assert qualified(UNUSABLE[kind]) == ()
 
 
 @pytest.mark.parametrize("name", ["docker0", "veth12", "cali8f", "lo", "lxc0", "cni0", "kube-ipvs0"])
 def test_metallbs_list_excludes_interfaces(name: str) -> None:
-    assert qualified(seen(name=name), excluded=SHIPPED) == ()
-    assert qualified(seen(name="eth0"), seen(3, "loop"), excluded=SHIPPED) == qualified(
-        seen(), seen(3, "loop")
+    assert qualified(link_seen(name=name), excluded=METALLB_EXCLUDED) == ()
+    assert qualified(link_seen(name="eth0"), link_seen(3, "loop"), excluded=METALLB_EXCLUDED) == qualified(
+        link_seen(), link_seen(3, "loop")
     )
 
 
@@ -87,25 +87,25 @@ def test_patterns_match_anywhere_and_an_invalid_one_is_named() -> None:
 
 @pytest.mark.parametrize("flags", [TENTATIVE, FAILED])
 def test_an_address_under_detection_is_not_used(flags: int) -> None:
-    news: list[NetlinkMessage] = [seen(), AddressSeen(2, LINK_LOCAL, flags)]
+    news: list[NetlinkMessage] = [link_seen(), AddressSeen(2, LINK_LOCAL, flags)]
     assert not qualified(*news)[0].ndp
     assert qualified(*news, AddressSeen(2, LINK_LOCAL, 0))[0].ndp
-    assert not qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), AddressGone(2, LINK_LOCAL))[0].ndp
+    assert not qualified(link_seen(), AddressSeen(2, LINK_LOCAL, 0), AddressGone(2, LINK_LOCAL))[0].ndp
 
 
 def test_a_rename_can_exclude_an_interface_and_a_removal_forgets_its_addresses() -> None:
-    assert qualified(seen(), seen(name="veth0"), excluded=SHIPPED) == ()
-    assert qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2)) == ()
-    again = qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2), seen())
+    assert qualified(link_seen(), link_seen(name="veth0"), excluded=METALLB_EXCLUDED) == ()
+    assert qualified(link_seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2)) == ()
+    again = qualified(link_seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2), link_seen())
     assert not again[0].ndp, "the old interface's addresses went with it"
 
 
 def test_a_new_dump_removes_interfaces_that_it_does_not_mention() -> None:
     table = LinkTable(Excluded([]))
-    for news in (seen(2), seen(3, "eth1"), AddressSeen(2, LINK_LOCAL, 0)):
-        table.handle(news)
+    for message in (link_seen(2), link_seen(3, "eth1"), AddressSeen(2, LINK_LOCAL, 0)):
+        table.handle(message)
     table.begin_dump()
-    table.handle(seen(2))
+    table.handle(link_seen(2))
     table.end_dump()
     assert table.qualified() == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
 
@@ -114,10 +114,10 @@ def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones(
     """kube-proxy puts VIPs on `kube-ipvs0`, a dummy interface; others use `lo` for direct server return."""
     table = LinkTable(Excluded(["^docker"]))
     links = (
-        seen(1, "lo", flags=UP | LOOPBACK),
-        seen(2),
-        seen(3, "kube-ipvs0", kind="dummy"),
-        seen(4, "docker0", kind="bridge", flags=0),
+        link_seen(1, "lo", flags=UP | LOOPBACK),
+        link_seen(2),
+        link_seen(3, "kube-ipvs0", kind="dummy"),
+        link_seen(4, "docker0", kind="bridge", flags=0),
     )
     for link in links:
         table.handle(link)
@@ -136,10 +136,10 @@ def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones(
 def test_the_vip_of_a_speaker_without_kubernetes_is_a_node_address() -> None:
     """Its address on `lo` has a limited lifetime, and the DaemonSet must not use it for a Service."""
     table = LinkTable(Excluded([]))
-    table.handle(seen(1, "lo", flags=UP | LOOPBACK))
+    table.handle(link_seen(1, "lo", flags=UP | LOOPBACK))
     table.handle(AddressSeen(1, GLOBAL, 0))
     table.handle(AddressSeen(1, bytes((127, 0, 0, 1)), PERMANENT))
-    table.handle(seen(1, "lo", flags=UP | LOOPBACK))
+    table.handle(link_seen(1, "lo", flags=UP | LOOPBACK))
     assert list(table.addresses().values()) == ["lo"]
     version = table.version
     table.handle(AddressSeen(1, GLOBAL, 0))
@@ -151,7 +151,7 @@ def test_the_vip_of_a_speaker_without_kubernetes_is_a_node_address() -> None:
 EVENTS = st.lists(
     st.one_of(
         st.builds(
-            lambda i, up: seen(i, f"eth{i}", flags=BROADCAST | up),
+            lambda i, up: link_seen(i, f"eth{i}", flags=BROADCAST | up),
             st.integers(1, 4),
             st.sampled_from([0, UP]),
         ),
@@ -167,25 +167,25 @@ EVENTS = st.lists(
 def test_a_dump_changes_nothing_if_all_events_were_seen(events: list[NetlinkMessage]) -> None:
     """A dump repeats the newest state of everything."""
     table = LinkTable(Excluded([]))
-    for news in events:
-        table.handle(news)
+    for message in events:
+        table.handle(message)
     before = table.qualified()
     links: dict[int, NetlinkMessage] = {}
     addresses: dict[int, NetlinkMessage] = {}
-    for news in events:
-        match news:
+    for message in events:
+        match message:
             case LinkSeen(index):
-                links[index] = news
+                links[index] = message
             case LinkGone(index):
                 links.pop(index, None)
                 addresses.pop(index, None)
             case AddressSeen(index):
-                addresses[index] = news
+                addresses[index] = message
             case AddressGone(index):
                 addresses.pop(index, None)
     table.begin_dump()
-    for news in (*links.values(), *addresses.values()):
-        table.handle(news)
+    for message in (*links.values(), *addresses.values()):
+        table.handle(message)
     table.end_dump()
     assert table.qualified() == before
 

@@ -32,32 +32,32 @@ from speaker.dataplane.l2.respond import (
     respond_ndp,
 )
 
-MINE, OTHER_OF_MINE = "02:00:00:00:00:01", "02:00:00:00:00:02"
-ASKER, RIVAL = "02:00:00:00:00:09", "02:00:00:00:00:0a"
-ALL = "ff:ff:ff:ff:ff:ff"
+OWN_MAC, OWN_MAC2 = "02:00:00:00:00:01", "02:00:00:00:00:02"
+CLIENT, OTHER_HOST = "02:00:00:00:00:09", "02:00:00:00:00:0a"
+BROADCAST = "ff:ff:ff:ff:ff:ff"
 VIP4, ELSEWHERE4, UNKNOWN4 = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 VIP6, ELSEWHERE6, UNKNOWN6 = "2001:db8::1:1", "2001:db8::1:2", "2001:db8::1:3"
 
 
-def octets(text: str) -> bytes:
+def packed(text: str) -> bytes:
     return bytes.fromhex(text.replace(":", "")) if text.count(":") == 5 else ip_address(text).packed
 
 
 def tables() -> ReplyTables:
-    mac = octets(MINE)
-    known = frozenset(octets(vip) for vip in (VIP4, ELSEWHERE4, VIP6, ELSEWHERE6))
+    mac = packed(OWN_MAC)
+    known = frozenset(packed(vip) for vip in (VIP4, ELSEWHERE4, VIP6, ELSEWHERE6))
     return ReplyTables(
         mac,
-        arp={octets(VIP4): arp.reply_middle(mac, octets(VIP4))},
-        ndp={octets(VIP6): ndp.template(mac, octets(VIP6), ndp.SOLICITED)},
+        arp={packed(VIP4): arp.reply_middle(mac, packed(VIP4))},
+        ndp={packed(VIP6): ndp.template(mac, packed(VIP6), ndp.SOLICITED)},
         responding=known,
         vips=known,
-        own_macs=frozenset({mac, octets(OTHER_OF_MINE)}),
+        own_macs=frozenset({mac, packed(OWN_MAC2)}),
     )
 
 
 def request(
-    target: str = VIP4, *, to: str = ALL, op: int = 1, sender: str = ASKER, ip: str = "192.0.2.9"
+    target: str = VIP4, *, to: str = BROADCAST, op: int = 1, sender: str = CLIENT, ip: str = "192.0.2.9"
 ) -> Packet:
     return Ether(dst=to, src=sender) / ARP(
         op=op, hwsrc=sender, psrc=ip, hwdst="00:00:00:00:00:00", pdst=target
@@ -71,50 +71,50 @@ def solicit(
     destination: str = "ff02::1:ff01:1",
     source: str = "fe80::9",
     option: bool = True,
-    sender: str = ASKER,
+    sender: str = CLIENT,
 ) -> Packet:
     packet = Ether(dst=to, src=sender) / IPv6(src=source, dst=destination, hlim=255) / ICMPv6ND_NS(tgt=target)
     return packet / ICMPv6NDOptSrcLLAddr(lladdr=sender) if option else packet
 
 
-def advertise(target: str = VIP6, *, sender: str = RIVAL, to: str = "33:33:00:00:00:01") -> Packet:
+def advertise(target: str = VIP6, *, sender: str = OTHER_HOST, to: str = "33:33:00:00:00:01") -> Packet:
     destination = "ff02::1" if to.startswith("33:33") else "fe80::1"
     packet = Ether(dst=to, src=sender) / IPv6(src="fe80::a", dst=destination, hlim=255)
     return packet / ICMPv6ND_NA(tgt=target, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=sender)
 
 
-@pytest.mark.parametrize("to", [ALL, MINE])
+@pytest.mark.parametrize("to", [BROADCAST, OWN_MAC])
 @pytest.mark.parametrize("ip", ["192.0.2.9", "0.0.0.0"], ids=["request", "probe"])
 def test_an_arp_request_gets_a_unicast_reply(to: str, ip: str) -> None:
     outcome = respond_arp(bytes(request(to=to, ip=ip)), tables())
     assert isinstance(outcome, Reply)
-    assert outcome.address == octets(VIP4)
+    assert outcome.address == packed(VIP4)
     reply = Ether(outcome.frame)
-    assert (reply.dst, reply.src) == (ASKER, MINE)
+    assert (reply.dst, reply.src) == (CLIENT, OWN_MAC)
     answer = reply[ARP]
-    assert (answer.op, answer.hwsrc, answer.psrc, answer.hwdst, answer.pdst) == (2, MINE, VIP4, ASKER, ip)
+    assert (answer.op, answer.hwsrc, answer.psrc, answer.hwdst, answer.pdst) == (2, OWN_MAC, VIP4, CLIENT, ip)
 
 
 def test_the_reply_goes_to_the_sender_in_the_arp_message() -> None:
-    packet = Ether(dst=ALL, src=RIVAL) / ARP(op=1, hwsrc=ASKER, psrc="192.0.2.9", pdst=VIP4)
+    packet = Ether(dst=BROADCAST, src=OTHER_HOST) / ARP(op=1, hwsrc=CLIENT, psrc="192.0.2.9", pdst=VIP4)
     outcome = respond_arp(bytes(packet), tables())
     assert isinstance(outcome, Reply)
-    assert Ether(outcome.frame).dst == ASKER
+    assert Ether(outcome.frame).dst == CLIENT
 
 
 @pytest.mark.parametrize(
     ("packet", "why"),
     [
         (request(op=2), Drop.ARP_REPLY),
-        (request(op=2, to=MINE, target=UNKNOWN4), Drop.ARP_REPLY),
+        (request(op=2, to=OWN_MAC, target=UNKNOWN4), Drop.ARP_REPLY),
         (request(op=3), Drop.ARP_REPLY),
-        (request(to=RIVAL), Drop.ETHERNET_DESTINATION),
+        (request(to=OTHER_HOST), Drop.ETHERNET_DESTINATION),
         (request(to="01:00:5e:00:00:01"), Drop.ETHERNET_DESTINATION),
-        (request(to=RIVAL, target=UNKNOWN4), Drop.ETHERNET_DESTINATION),
+        (request(to=OTHER_HOST, target=UNKNOWN4), Drop.ETHERNET_DESTINATION),
         (request(target=UNKNOWN4), Drop.ANNOUNCE_IP),
         (request(target=ELSEWHERE4), Drop.NOT_MATCH_INTERFACE),
-        (request(ip=VIP4, sender=OTHER_OF_MINE), Drop.OWN),
-        (Ether(dst=ALL, type=0x0806) / b"short", Drop.MALFORMED),
+        (request(ip=VIP4, sender=OWN_MAC2), Drop.OWN),
+        (Ether(dst=BROADCAST, type=0x0806) / b"short", Drop.MALFORMED),
     ],
 )
 def test_arp_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
@@ -125,44 +125,44 @@ def test_arp_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
     ("to", "destination", "option"),
     [
         ("33:33:ff:01:00:01", "ff02::1:ff01:1", True),
-        (MINE, VIP6, True),
-        (MINE, VIP6, False),
+        (OWN_MAC, VIP6, True),
+        (OWN_MAC, VIP6, False),
     ],
     ids=["multicast", "unicast", "unicast without option"],
 )
 def test_a_solicitation_is_answered(to: str, destination: str, option: bool) -> None:
     outcome = respond_ndp(bytes(solicit(to=to, destination=destination, option=option)), tables())
     assert isinstance(outcome, Reply)
-    assert outcome.address == octets(VIP6)
+    assert outcome.address == packed(VIP6)
     reply = Ether(outcome.frame)
-    assert (reply.dst, reply.src) == (ASKER, MINE)
+    assert (reply.dst, reply.src) == (CLIENT, OWN_MAC)
     assert (reply[IPv6].dst, reply[IPv6].hlim) == ("fe80::9", 255)
     advertisement = reply[ICMPv6ND_NA]
     assert (advertisement.tgt, advertisement.R, advertisement.S, advertisement.O) == (VIP6, 0, 1, 0)
-    assert advertisement[ICMPv6NDOptDstLLAddr].lladdr == MINE
+    assert advertisement[ICMPv6NDOptDstLLAddr].lladdr == OWN_MAC
 
 
 def test_options_can_have_any_order() -> None:
-    packet = solicit(option=False) / ICMPv6NDOptMTU() / ICMPv6NDOptSrcLLAddr(lladdr=RIVAL)
+    packet = solicit(option=False) / ICMPv6NDOptMTU() / ICMPv6NDOptSrcLLAddr(lladdr=OTHER_HOST)
     outcome = respond_ndp(bytes(packet), tables())
     assert isinstance(outcome, Reply)
-    assert Ether(outcome.frame).dst == RIVAL
+    assert Ether(outcome.frame).dst == OTHER_HOST
 
 
 @pytest.mark.parametrize(
     ("packet", "why"),
     [
         (solicit(UNKNOWN6, source="::", option=False, destination="ff02::1:ff01:3"), Drop.NO_SOURCE_LL),
-        (solicit(source="::", option=False, sender=OTHER_OF_MINE), Drop.OWN),
+        (solicit(source="::", option=False, sender=OWN_MAC2), Drop.OWN),
         (solicit(option=False), Drop.NO_SOURCE_LL),
-        (solicit(to=RIVAL, destination=VIP6), Drop.ETHERNET_DESTINATION),
+        (solicit(to=OTHER_HOST, destination=VIP6), Drop.ETHERNET_DESTINATION),
         (solicit(target=UNKNOWN6), Drop.ANNOUNCE_IP),
         (solicit(target=ELSEWHERE6), Drop.NOT_MATCH_INTERFACE),
-        (solicit(sender=OTHER_OF_MINE), Drop.OWN),
+        (solicit(sender=OWN_MAC2), Drop.OWN),
         (advertise(UNKNOWN6), Drop.MESSAGE_TYPE),
-        (advertise(to=RIVAL), Drop.MESSAGE_TYPE),
-        (advertise(sender=OTHER_OF_MINE), Drop.OWN),
-        (Ether(dst=MINE, type=0x86DD) / b"short", Drop.MALFORMED),
+        (advertise(to=OTHER_HOST), Drop.MESSAGE_TYPE),
+        (advertise(sender=OWN_MAC2), Drop.OWN),
+        (Ether(dst=OWN_MAC, type=0x86DD) / b"short", Drop.MALFORMED),
     ],
 )
 def test_neighbour_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
@@ -172,9 +172,9 @@ def test_neighbour_messages_that_get_no_reply(packet: Packet, why: Drop) -> None
 @pytest.mark.parametrize("target", [VIP4, ELSEWHERE4])
 @pytest.mark.parametrize("op", [1, 2])
 def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) -> None:
-    outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=RIVAL)), tables())
+    outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=OTHER_HOST)), tables())
     assert isinstance(outcome, UsedByOther)
-    assert (outcome.address, outcome.mac) == (octets(target), octets(RIVAL))
+    assert (outcome.address, outcome.mac) == (packed(target), packed(OTHER_HOST))
     # like any request, a gratuitous one is answered by who owns the address here: its sender learns of
     # the conflict
     assert (outcome.reply is not None) is (op == 1 and target == VIP4)
@@ -183,7 +183,7 @@ def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) ->
 @pytest.mark.parametrize("target", [VIP6, ELSEWHERE6])
 def test_an_unsolicited_advertisement_of_another_sender_is_reported(target: str) -> None:
     assert respond_ndp(bytes(advertise(target)), tables()) == UsedByOther(
-        octets(target), octets(RIVAL), Use.ANNOUNCED
+        packed(target), packed(OTHER_HOST), Use.ANNOUNCED
     )
 
 
@@ -192,47 +192,53 @@ def test_duplicate_address_detection_of_another_host_finds_the_vip_in_use() -> N
     outcome = respond_ndp(bytes(solicit(source="::", option=False)), tables())
     assert isinstance(outcome, Reply)
     reply = Ether(outcome.frame)
-    assert (reply.src, reply.dst, reply[IPv6].dst) == (MINE, "33:33:00:00:00:01", "ff02::1")
+    assert (reply.src, reply.dst, reply[IPv6].dst) == (OWN_MAC, "33:33:00:00:00:01", "ff02::1")
     advertisement = reply[ICMPv6ND_NA]
     assert (advertisement.tgt, advertisement.S, advertisement.O) == (VIP6, 0, 1)
 
 
 @pytest.mark.parametrize("claimed", [VIP4, ELSEWHERE4])
 def test_an_arp_reply_from_a_vip_to_this_node_is_reported(claimed: str) -> None:
-    packet = request("192.0.2.50", op=2, to=MINE, ip=claimed, sender=RIVAL)
-    assert respond_arp(bytes(packet), tables()) == UsedByOther(octets(claimed), octets(RIVAL), Use.ANSWERED)
-    own = request("192.0.2.50", op=2, to=MINE, ip=claimed, sender=OTHER_OF_MINE)
+    packet = request("192.0.2.50", op=2, to=OWN_MAC, ip=claimed, sender=OTHER_HOST)
+    assert respond_arp(bytes(packet), tables()) == UsedByOther(
+        packed(claimed), packed(OTHER_HOST), Use.ANSWERED
+    )
+    own = request("192.0.2.50", op=2, to=OWN_MAC, ip=claimed, sender=OWN_MAC2)
     assert respond_arp(bytes(own), tables()) is Drop.OWN
 
 
 @pytest.mark.parametrize("target", [VIP6, ELSEWHERE6])
 def test_an_advertisement_to_this_node_alone_is_an_answer(target: str) -> None:
-    heard = UsedByOther(octets(target), octets(RIVAL), Use.ANSWERED)
-    assert respond_ndp(bytes(advertise(target, to=MINE)), tables()) == heard
+    heard = UsedByOther(packed(target), packed(OTHER_HOST), Use.ANSWERED)
+    assert respond_ndp(bytes(advertise(target, to=OWN_MAC)), tables()) == heard
 
 
 def test_another_host_that_probes_for_the_same_address_is_reported() -> None:
     """RFC 5227 section 2.1.1 and RFC 4862 section 5.4.3."""
     probing = tables()
-    probing.probed = frozenset({octets(UNKNOWN4), octets(UNKNOWN6)})
-    arp_probe = request(UNKNOWN4, ip="0.0.0.0", sender=RIVAL)
-    assert respond_arp(bytes(arp_probe), probing) == UsedByOther(octets(UNKNOWN4), octets(RIVAL), Use.PROBED)
+    probing.probed = frozenset({packed(UNKNOWN4), packed(UNKNOWN6)})
+    arp_probe = request(UNKNOWN4, ip="0.0.0.0", sender=OTHER_HOST)
+    assert respond_arp(bytes(arp_probe), probing) == UsedByOther(
+        packed(UNKNOWN4), packed(OTHER_HOST), Use.PROBED
+    )
     ndp_probe = solicit(
         UNKNOWN6,
         source="::",
         option=False,
         destination="ff02::1:ff01:3",
         to="33:33:ff:01:00:03",
-        sender=RIVAL,
+        sender=OTHER_HOST,
     )
-    assert respond_ndp(bytes(ndp_probe), probing) == UsedByOther(octets(UNKNOWN6), octets(RIVAL), Use.PROBED)
-    own = request(UNKNOWN4, ip="0.0.0.0", sender=OTHER_OF_MINE)
+    assert respond_ndp(bytes(ndp_probe), probing) == UsedByOther(
+        packed(UNKNOWN6), packed(OTHER_HOST), Use.PROBED
+    )
+    own = request(UNKNOWN4, ip="0.0.0.0", sender=OWN_MAC2)
     assert respond_arp(bytes(own), probing) is Drop.OWN
     assert respond_arp(bytes(request(UNKNOWN4)), probing) is Drop.ANNOUNCE_IP, "a host that wants to reach it"
 
 
 HANDLERS: list[Callable[[bytes, ReplyTables], Response]] = [respond_arp, respond_ndp]
-SEEDS = [request(), request(op=2, ip=VIP4), solicit(), solicit(to=MINE, destination=VIP6), advertise()]
+SEEDS = [request(), request(op=2, ip=VIP4), solicit(), solicit(to=OWN_MAC, destination=VIP6), advertise()]
 
 
 @given(st.binary(max_size=1514))
@@ -251,4 +257,4 @@ def test_any_damaged_frame_gets_a_response(packet: Packet, seed: int) -> None:
         outcome = handle(bytes(frame[: rng.choice([len(frame), rng.randrange(len(frame))])]), tables())
         assert isinstance(outcome, Drop | Reply | UsedByOther)
         if isinstance(outcome, Reply):
-            assert outcome.address in (octets(VIP4), octets(VIP6))
+            assert outcome.address in (packed(VIP4), packed(VIP6))

@@ -15,10 +15,10 @@ from speaker.dataplane.l2.links import Excluded, Interfaces, LinkTable, Subnet
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.effects import StartResponding
 from speaker.ipc.messages import NodeAddresses
-from tests.speaker.announcers import VIP, acts, joined_speaker
-from tests.speaker.dataplane.l2.link_tables import BROADCAST, LOOPBACK, PERMANENT, SHIPPED, seen
-from tests.speaker.dataplane.on_lan import V4, V6, ask, ask_v6, vips
+from tests.speaker.dataplane.l2.link_tables import BROADCAST, LOOPBACK, METALLB_EXCLUDED, PERMANENT, link_seen
+from tests.speaker.dataplane.on_lan import V4, V6, arping, ndisc6, vips
 from tests.speaker.lan import Station, lan, run
+from tests.speaker.ownership_helpers import VIP, actions, joined_speaker
 from tests.speaker.running import dataplane
 from tests.tools.waiting import wait_until
 
@@ -127,16 +127,16 @@ def test_the_smallest_subnet_with_the_vip_counts(
 
 
 def test_only_interfaces_that_can_announce_have_subnets() -> None:
-    table = LinkTable(Excluded(SHIPPED))
+    table = LinkTable(Excluded(METALLB_EXCLUDED))
     links: tuple[LinkSeen, ...] = (
-        seen(1, "lo", flags=LOOPBACK),
-        seen(2, "eth0"),
-        seen(3, "eth0.7", flags=BROADCAST, kind="vlan"),  # down
-        seen(4, "eth1", master=5),
-        seen(5, "bond0", kind="bond"),
-        seen(6, "cni0", kind="bridge"),
-        seen(7, "kube-ipvs0", kind="dummy"),
-        seen(8, "bond1", kind="bond"),
+        link_seen(1, "lo", flags=LOOPBACK),
+        link_seen(2, "eth0"),
+        link_seen(3, "eth0.7", flags=BROADCAST, kind="vlan"),  # down
+        link_seen(4, "eth1", master=5),
+        link_seen(5, "bond0", kind="bond"),
+        link_seen(6, "cni0", kind="bridge"),
+        link_seen(7, "kube-ipvs0", kind="dummy"),
+        link_seen(8, "bond1", kind="bond"),
     )
     for link in links:
         table.handle(link)
@@ -155,16 +155,16 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
 def test_the_announcer_follows_a_change_of_the_subnets() -> None:
     ownership = joined_speaker("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
-    assert acts(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
+    assert actions(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
     assert ownership.update_subnets(both, 2.0) == []
     other = subnets("eth1", eth1="192.0.2.0/24", eth0="192.0.2.0/24")
-    assert acts(ownership.update_subnets(other, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
-    assert acts(ownership.update_subnets(Subnets(), 4.0)) == [StartResponding(VIP, None)]
+    assert actions(ownership.update_subnets(other, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert actions(ownership.update_subnets(Subnets(), 4.0)) == [StartResponding(VIP, None)]
 
 
-def plug(station: Station, interface: str, way: str) -> None:
+def plug(station: Station, interface: str, state: str) -> None:
     """Connect (`up`) or disconnect (`down`) the cable of an interface."""
-    run("ip", "-n", station.lan.bridge, "link", "set", f"{station.name}-{interface}", way)
+    run("ip", "-n", station.lan.bridge, "link", "set", f"{station.name}-{interface}", state)
 
 
 @pytest.mark.netns
@@ -182,7 +182,7 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tm
             def until_only(name: str) -> None:
                 for address in (V4, V6):
                     wait_until(lambda: running.vip(address).get("interfaces") == [name])  # noqa: B023
-                assert (ask(client), ask_v6(client)) == ({a.mac(name)}, a.mac(name))
+                assert (arping(client), ndisc6(client)) == ({a.mac(name)}, a.mac(name))
                 client.ip("neigh", "flush", "all")
                 assert "5 received" in client.run("ping", "-i", "0.1", "-c", "5", "-w", "15", V4)
 
@@ -192,7 +192,7 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tm
             until_only("eth1")
             plug(a, "eth1", "down")
             wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])
-            assert ask(client) == {a.mac("eth0")}
+            assert arping(client) == {a.mac("eth0")}
             plug(a, "eth1", "up")
             until_only("eth1")
             reported = running.reports(NodeAddresses)[-1]["subnets"]

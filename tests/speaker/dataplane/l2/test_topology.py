@@ -15,7 +15,7 @@ from speaker.dataplane.l2.links import Excluded, LinkTable, Subnet
 from speaker.dataplane.l2.topology import Reach
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import MAX_BRIDGE_PORTS
-from tests.speaker.dataplane.l2.link_tables import PERMANENT, seen, table
+from tests.speaker.dataplane.l2.link_tables import PERMANENT, link_seen, link_table
 from tests.speaker.lan import Station, lan
 
 SUBNET, SINGLE = "192.0.2.7/24", "10.244.1.0/32"
@@ -26,8 +26,8 @@ def address(text: str) -> AddressSeen:
     return AddressSeen(2, parsed.packed, PERMANENT, parsed.network.prefixlen)
 
 
-def find_reach(found: LinkTable) -> Reach:
-    return next(link.reach for link in found.qualified() if link.index == 2)
+def find_reach(table: LinkTable) -> Reach:
+    return next(link.reach for link in table.qualified() if link.index == 2)
 
 
 @pytest.mark.parametrize(
@@ -45,59 +45,63 @@ def find_reach(found: LinkTable) -> Reach:
     ],
 )
 def test_the_kind_and_the_subnet_decide(kind: str, without_subnet: Reach, with_subnet: Reach) -> None:
-    found = table(seen(kind=kind))
+    table = link_table(link_seen(kind=kind))
     for text in (SINGLE, "fd00::1/128", "fe80::1/64"):
-        found.handle(address(text))
-    assert find_reach(found) == without_subnet
-    found.handle(address(SUBNET))
-    assert find_reach(found) == with_subnet
+        table.handle(address(text))
+    assert find_reach(table) == without_subnet
+    table.handle(address(SUBNET))
+    assert find_reach(table) == with_subnet
 
 
-BRIDGE = seen(kind="bridge")
-PLUG = seen(kind="veth", lower=3), seen(3, "b", kind="veth", lower=2, master=4), seen(4, "c", kind="bridge")
-CIRCLE = (
+BRIDGE = link_seen(kind="bridge")
+VETH_INTO_BRIDGE = (
+    link_seen(kind="veth", lower=3),
+    link_seen(3, "b", kind="veth", lower=2, master=4),
+    link_seen(4, "c", kind="bridge"),
+)
+BRIDGE_WITH_A_LOOP = (
     BRIDGE,
-    seen(3, "b", kind="veth", lower=4, master=2),
-    seen(4, "c", kind="veth", lower=3, master=2),
+    link_seen(3, "b", kind="veth", lower=4, master=2),
+    link_seen(4, "c", kind="veth", lower=3, master=2),
 )
 
 
 @pytest.mark.parametrize(
     ("links", "without_subnet", "with_subnet"),
     [
-        ((seen(kind="veth", lower=3), seen(3, "b", kind="veth", lower=2)), Reach.PODS, Reach.PODS),
-        (PLUG, Reach.PODS, Reach.PODS),
-        ((*PLUG, seen(5, "d", master=4)), Reach.LAN, Reach.LAN),
-        ((BRIDGE, seen(3, "b", kind="netkit", master=2)), Reach.PODS, Reach.PODS),
-        ((BRIDGE, seen(3, "b", kind="vxlan", master=2)), Reach.PODS, Reach.TUNNEL),
-        ((seen(kind="vlan", lower=3), seen(3, "b", kind="vxlan")), Reach.PODS, Reach.TUNNEL),
-        ((seen(kind="vlan", lower=3), seen(3, "b", kind="veth")), Reach.PODS, Reach.LAN),
-        (CIRCLE, Reach.PODS, Reach.PODS),
+        ((link_seen(kind="veth", lower=3), link_seen(3, "b", kind="veth", lower=2)), Reach.PODS, Reach.PODS),
+        (VETH_INTO_BRIDGE, Reach.PODS, Reach.PODS),
+        ((*VETH_INTO_BRIDGE, link_seen(5, "d", master=4)), Reach.LAN, Reach.LAN),
+        ((BRIDGE, link_seen(3, "b", kind="netkit", master=2)), Reach.PODS, Reach.PODS),
+        ((BRIDGE, link_seen(3, "b", kind="vxlan", master=2)), Reach.PODS, Reach.TUNNEL),
+        ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="vxlan")), Reach.PODS, Reach.TUNNEL),
+        ((link_seen(kind="vlan", lower=3), link_seen(3, "b", kind="veth")), Reach.PODS, Reach.LAN),
+        (BRIDGE_WITH_A_LOOP, Reach.PODS, Reach.PODS),
     ],
 )
 def test_an_interface_leads_where_those_below_it_lead(
     links: tuple[LinkSeen, ...], without_subnet: Reach, with_subnet: Reach
 ) -> None:
-    found = table(*links)
-    assert find_reach(found) == without_subnet
-    found.handle(address(SUBNET))
-    assert find_reach(found) == with_subnet
-    assert bool(found.subnets()) == (with_subnet != Reach.PODS)
+    table = link_table(*links)
+    assert find_reach(table) == without_subnet
+    table.handle(address(SUBNET))
+    assert find_reach(table) == with_subnet
+    assert bool(table.subnets()) == (with_subnet != Reach.PODS)
 
 
 def test_a_veth_that_loses_its_address_still_leads_to_its_lan() -> None:
-    found, own = table(seen(kind="veth")), address(SUBNET)
-    found.handle(own)
-    found.handle(AddressGone(2, own.address, own.prefix))
-    assert find_reach(found) == Reach.LAN
-    found.handle(LinkGone(2))
-    found.handle(seen(kind="veth"))
-    assert find_reach(found) == Reach.PODS, "another interface with the same index"
+    table, own = link_table(link_seen(kind="veth")), address(SUBNET)
+    table.handle(own)
+    table.handle(AddressGone(2, own.address, own.prefix))
+    assert find_reach(table) == Reach.LAN
+    table.handle(LinkGone(2))
+    table.handle(link_seen(kind="veth"))
+    assert find_reach(table) == Reach.PODS, "another interface with the same index"
 
 
 @pytest.mark.parametrize(("prefix", "reach"), [(24, Reach.LAN), (32, Reach.PODS)])
 def test_a_route_without_a_gateway_can_give_the_subnet(prefix: int, reach: Reach) -> None:
-    (link,) = table(seen(kind="veth")).qualified({2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}})
+    (link,) = link_table(link_seen(kind="veth")).qualified({2: {Subnet.of(bytes((192, 0, 2, 9)), prefix)}})
     assert link.reach == reach
 
 
@@ -113,10 +117,13 @@ async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytes
         plane.l2.update_links()
         return {link.name: link.bridge_ports for link in plane.reports.links}
 
-    pods = [seen(index, f"veth{index}", kind="veth", master=2) for index in range(10, 110)]
-    others = seen(3, "eth1"), seen(4, "overlay", kind="vxlan")
-    uplink = seen(200, "eno1", master=2)
-    assert report(seen(2, "br0", kind="bridge"), pods[0], uplink, *others) == {"br0": (200, 10), "eth1": ()}
+    pods = [link_seen(index, f"veth{index}", kind="veth", master=2) for index in range(10, 110)]
+    others = link_seen(3, "eth1"), link_seen(4, "overlay", kind="vxlan")
+    uplink = link_seen(200, "eno1", master=2)
+    assert report(link_seen(2, "br0", kind="bridge"), pods[0], uplink, *others) == {
+        "br0": (200, 10),
+        "eth1": (),
+    }
     assert report(LinkGone(10))["br0"] == (200,)
     assert report(*pods)["br0"] == (200, *range(10, 9 + MAX_BRIDGE_PORTS))
     assert len(opened) == 3, "a new port opens no socket again, and announces no VIP"

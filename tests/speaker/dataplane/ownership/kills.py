@@ -8,12 +8,12 @@ import pytest
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "1"))
 seeds = pytest.mark.parametrize("seed", range(SEEDS))
-KNOWN = 0.26
+DETECTION_TIME = 0.26
 """Seconds until all nodes know of a crash, without lost packets (see "Watchers" in memberlist's README)."""
-PATIENCE = 0.24
+EXTRA_DETECTION_TIME = 0.24
 """Additional seconds if the speaker returned less than 0.5 s after a suspicion, twice."""
-STARTS = 0.4
+RESTART_TIME = 0.4
 """Shortest time in seconds from SIGKILL until the next process of the speaker opens gossip."""
-AWAY = (STARTS, STARTS, 0.6, 1.5, 4.0, 6.0, 9.0, 40.0)
+DOWNTIMES = (RESTART_TIME, RESTART_TIME, 0.6, 1.5, 4.0, 6.0, 9.0, 40.0)
 """Seconds for which a killed speaker is away: while it is suspected, about when it is declared dead, and
 after the other nodes have removed it."""

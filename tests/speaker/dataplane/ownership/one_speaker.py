@@ -20,14 +20,14 @@ from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
-from tests.speaker.announcers import VIP, acts, reported, set_reachable
+from tests.speaker.ownership_helpers import VIP, actions, events, set_reachable
 
 METALLB = Ability(0)
 STARTS, STOPS = StartResponding(VIP, None), StopResponding(VIP)
 STANDS_IN = StartResponding(VIP, None, "a")
 
 
-def entry(order: str, **fields: Any) -> Vip:
+def vip_entry(order: str, **fields: Any) -> Vip:
     """Return the VIP with these candidates, which are equally good unless `tiers` says otherwise."""
     return replace(Vip(VIP, ("ns/svc",), tuple(order), tiers=(len(order),)), **fields)
 
@@ -38,34 +38,34 @@ class Node:
     def __init__(self, me: str, others: Ability = ABILITIES, *, joined: bool = True, **options: Any) -> None:
         self.ownership, self.now = Ownership(me, has_gossip=True, **options), 0.0
         self.speakers = {name: ABILITIES if name == me else others for name in "abcd"}
-        self.sees("abcd")
+        self.set_reachable("abcd")
         self.ownership.apply_changes({}, 0.0)
         if joined:
             self.ownership.handle_first_contact(0.0)
         self.now = 10.0
 
-    def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
+    def set_reachable(self, names: str, away: str = "", **more: Any) -> list[Effect]:
         kept = {name: {"eth0"} for name in away}
         return set_reachable(self.ownership, set(names), self.now, away=kept, speakers=self.speakers, **more)
 
-    def wants(self, order: str, **fields: Any) -> list[Effect]:
-        return self.ownership.apply_changes({VIP: (entry(order, **fields),)}, self.now)
+    def set_candidates(self, order: str, **fields: Any) -> list[Effect]:
+        return self.ownership.apply_changes({VIP: (vip_entry(order, **fields),)}, self.now)
 
-    def learns(self, node: str, speaker: str, sender: str | None = None) -> list[Effect]:
+    def receive_record(self, node: str, speaker: str, sender: str | None = None) -> list[Effect]:
         return self.ownership.handle_records(
             [(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender
         )
 
-    def asked(self, speaker: str, *, wants_to_start: bool = False) -> tuple[bool, list[Effect]]:
+    def receive_query(self, speaker: str, *, wants_to_start: bool = False) -> tuple[bool, list[Effect]]:
         answered, effects = self.ownership.handle_query(
             [VIP], speaker, self.now, wants_to_start=wants_to_start
         )
         return bool(answered), effects
 
-    def replied(self, speaker: str, *, responds: bool) -> list[Effect]:
+    def receive_reply(self, speaker: str, *, responds: bool) -> list[Effect]:
         return self.ownership.handle_reply([VIP], speaker, self.now, responds=responds)
 
-    def heard(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
+    def receive_arp(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
         return self.ownership.handle_frame(VIP, sender, self.now, probing=probing)
 
     def wait(self, seconds: float) -> list[Effect]:
@@ -88,38 +88,38 @@ class Node:
         return self.ownership.record(VIP)
 
     @property
-    def holders(self) -> tuple[str, str]:
+    def owner_and_responder(self) -> tuple[str, str]:
         return self.record.node, self.record.speaker
 
 
-def settled(me: str, order: str = "abcd", others: Ability = ABILITIES, **options: Any) -> Node:
+def settled_speaker(me: str, order: str = "abcd", others: Ability = ABILITIES, **options: Any) -> Node:
     """Return a speaker that has known for some time that node a has the VIP."""
     node = Node(me, others, **options)
-    node.learns("a", "a")
-    node.wants(order)
+    node.receive_record("a", "a")
+    node.set_candidates(order)
     node.wait(2)
     return node
 
 
 def stand_in(order: str = "abcd") -> Node:
     """Return speaker b, which answers for node a."""
-    node = settled("b", order)
-    effects = node.sees("bd", away="a")
-    assert (acts(effects), reported(effects)) == ([STANDS_IN], [("stands_in", "")])
+    node = settled_speaker("b", order)
+    effects = node.set_reachable("bd", away="a")
+    assert (actions(effects), events(effects)) == ([STANDS_IN], [("stands_in", "")])
     node.wait(2)
     return node
 
 
 def handing_over(others: Ability = ABILITIES) -> Node:
     """Return speaker a, which has just asked b to take the VIP."""
-    node = settled("a", others=others)
-    assert acts(node.wants("bacd")) == asks("b")
+    node = settled_speaker("a", others=others)
+    assert actions(node.set_candidates("bacd")) == handover_to("b")
     return node
 
 
-def asks(successor: str) -> list[Effect]:
+def handover_to(successor: str) -> list[Effect]:
     return [StopGratuitous(VIP), QuerySuccessor(VIP, successor)]
 
 
-def reasons(effects: list[Effect]) -> str:
+def event_reasons(effects: list[Effect]) -> str:
     return "; ".join(effect.why for effect in effects if isinstance(effect, ReportEvent))

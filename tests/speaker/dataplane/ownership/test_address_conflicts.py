@@ -11,17 +11,17 @@ from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import (
+from tests.speaker.ownership_helpers import (
     MAC,
     OTHER_HOST,
     SENDERS,
     SPEAKER_B,
-    UNKNOWN,
+    UNKNOWN_SENDER,
     VIP,
-    acts,
+    actions,
+    events,
     joined_speaker,
     receive_record_from,
-    reported,
     set_reachable,
 )
 
@@ -35,7 +35,7 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
     for step in range(36_000):  # a conflicting announcement every 0.1 s for an hour
         now = 100.0 + step / 10
         ownership.handle_frame(VIP, sender, now)
-        if acts(ownership.tick(now)):
+        if actions(ownership.tick(now)):
             defences.append(now)
     assert defences[0] == pytest.approx(100.0 + DEFEND_DELAY, abs=0.11)
     gaps = [later - earlier for earlier, later in itertools.pairwise(defences)]
@@ -57,22 +57,22 @@ def test_another_host_is_reported_and_the_policy_decides_about_the_defence(
     ownership = joined_speaker("a", policy=policy)
     assert ownership.handle_frame(VIP, OTHER_HOST, 10.0) == []
     effects = ownership.tick(10.0 + DEFEND_DELAY)
-    assert acts(effects) == reaction
-    assert reported(effects) == [("conflict", MAC)]
+    assert actions(effects) == reaction
+    assert events(effects) == [("conflict", MAC)]
     vip = ownership.vip(VIP)
     assert vip is not None
     assert (vip.claimed_by, vip.claimed_at) == (MAC, 10.0)
 
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
-@pytest.mark.parametrize(("sender", "event"), [(SPEAKER_B, "contradicted"), (UNKNOWN, "conflict")])
+@pytest.mark.parametrize(("sender", "event"), [(SPEAKER_B, "contradicted"), (UNKNOWN_SENDER, "conflict")])
 def test_a_sender_that_may_be_a_speaker_is_always_answered(
     policy: ConflictPolicy, sender: Sender, event: str
 ) -> None:
     ownership = joined_speaker("a", policy=policy)
     ownership.handle_frame(VIP, sender, 10.0)
     effects = ownership.tick(10.0 + DEFEND_DELAY)
-    assert (acts(effects), reported(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
+    assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
     vip = ownership.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == ""
@@ -92,7 +92,7 @@ def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() 
     set_reachable(ownership, {"b"}, 10.001)
     receive_record_from(ownership, "b", 10.002)
     for now in (10.2, 10.4, 11.0):
-        assert acts(ownership.tick(now)) == []
+        assert actions(ownership.tick(now)) == []
     assert ownership.next_deadline() == float("inf")
 
 
@@ -107,7 +107,9 @@ def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) ->
     ownership.tick(1.0)
     ownership.tick(2.0)
     assert (
-        acts(set_reachable(ownership, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {}))
+        actions(
+            set_reachable(ownership, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})
+        )
         == []
     )
     assert ownership.next_deadline() == 5.0 + RETURN_DELAY

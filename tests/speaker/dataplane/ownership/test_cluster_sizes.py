@@ -17,7 +17,6 @@ from speaker.dataplane.ownership.all_vips import Ownership
 from speaker.dataplane.ownership.effects import Effect, StartResponding
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import VIP, apply_state, set_reachable
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -29,6 +28,7 @@ from tests.speaker.controlplane.builders import (
     view,
 )
 from tests.speaker.dataplane.ownership.kills import seeds
+from tests.speaker.ownership_helpers import VIP, apply_state, set_reachable
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 SIZES = pytest.mark.parametrize("size", [3, 5, 10])
@@ -49,39 +49,39 @@ def plans(names: list[str], count: int) -> dict[str, tuple[Vip, ...]]:
 class Cluster:
     def __init__(self, names: list[str], count: int) -> None:
         self.vips = plans(names, count)
-        self.announcers = {name: Ownership(name, has_gossip=True) for name in names}
-        for name, ownership in self.announcers.items():
+        self.ownerships = {name: Ownership(name, has_gossip=True) for name in names}
+        for name, ownership in self.ownerships.items():
             ownership.handle_gossip_start(0.0)
             ownership.handle_first_contact(0.0)
             apply_state(ownership, DesiredState(1, self.vips[name]), 0.0)
-        self.members(0.0)
+        self.update_members(0.0)
 
-    def members(self, now: float) -> dict[str, list[Effect]]:
+    def update_members(self, now: float) -> dict[str, list[Effect]]:
         """Report all nodes as members to every announcer, and do everything that is due."""
         effects: dict[str, list[Effect]] = {}
-        for name, ownership in self.announcers.items():
-            effects[name] = set_reachable(ownership, set(self.announcers), now)
+        for name, ownership in self.ownerships.items():
+            effects[name] = set_reachable(ownership, set(self.ownerships), now)
         for at in (now, now + HANDOVER_TIMEOUT):
-            for name, ownership in self.announcers.items():
+            for name, ownership in self.ownerships.items():
                 while ownership.next_deadline() <= at:
                     effects[name] += ownership.tick(at)
         return effects
 
     def owners(self) -> dict[str, str]:
         found: dict[str, str] = {}
-        for name, ownership in self.announcers.items():
+        for name, ownership in self.ownerships.items():
             for address in ownership.addresses():
                 if ownership.owns(address):
                     assert found.setdefault(address, name) == name, "exactly one"
         return found
 
-    def opinions(self) -> set[tuple[tuple[str, str | None], ...]]:
+    def views_of_owners(self) -> set[tuple[tuple[str, str | None], ...]]:
         """Return the different results for the owners of all VIPs.  If all nodes agree, there is only one."""
         return {
             tuple(
                 sorted((vip, state.owner) for vip in each.addresses() if (state := each.vip(vip)) is not None)
             )
-            for each in self.announcers.values()
+            for each in self.ownerships.values()
         }
 
 
@@ -91,22 +91,22 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
     assert len(set(cluster.vips.values())) == 1, "every control plane has the same"
     before = cluster.owners()
     assert len(before) == 255
-    assert cluster.opinions() == {tuple(sorted(before.items()))}
+    assert cluster.views_of_owners() == {tuple(sorted(before.items()))}
     share = Counter(before.values())
     assert set(share) == set(names)
     assert min(share.values()) > 255 / 5 / 2, "and each has its share"
 
     for number, gone in enumerate(names, 1):
-        ownership = cluster.announcers.pop(gone)
-        effects = cluster.members(10.0 * number)
+        ownership = cluster.ownerships.pop(gone)
+        effects = cluster.update_members(10.0 * number)
         after = cluster.owners()
-        assert cluster.opinions() == {tuple(sorted(after.items()))}
+        assert cluster.views_of_owners() == {tuple(sorted(after.items()))}
         moved = {address for address in before if after[address] != before[address]}
         assert moved == {address for address, owner in before.items() if owner == gone}
         gained = {e.address for done in effects.values() for e in done if isinstance(e, StartResponding)}
         assert gained == moved, "nothing else was even touched"
-        cluster.announcers[gone] = ownership
-        cluster.members(10.0 * number + 5.0)
+        cluster.ownerships[gone] = ownership
+        cluster.update_members(10.0 * number + 5.0)
         assert cluster.owners() == before, "and back to where they were"
 
 
@@ -117,14 +117,14 @@ def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:
     """Return a cluster with one VIP, its owner and the next candidate."""
     lan = SpeakerSimulation(seed=seed, size=size, vips=1)
     lan.run(6.0)
-    owner, heir, *_ = lan.state.vips[0].candidates
-    assert lan.answering(VIP) == [owner]
-    return lan, owner, heir
+    owner, successor, *_ = lan.state.vips[0].candidates
+    assert lan.responders(VIP) == [owner]
+    return lan, owner, successor
 
 
-def check(lan: SpeakerSimulation, owner: str) -> None:
+def check_only_responder(lan: SpeakerSimulation, owner: str) -> None:
     """Check that only this node answers, and that no other one has heard a later announcement."""
-    assert lan.answering(VIP) == [owner]
+    assert lan.responders(VIP) == [owner]
     assert {lan.last_heard[VIP][name] for name in lan.running if name != owner} == {owner}
 
 
@@ -132,25 +132,25 @@ def check(lan: SpeakerSimulation, owner: str) -> None:
 @seeds
 @pytest.mark.parametrize("scenario", ["stop", "kill", "cut", "halves", "asymmetric", "return", "freeze"])
 def test_each_scenario_ends_with_one_owner(scenario: str, size: int, seed: int) -> None:
-    lan, owner, heir = cluster_of(size, seed)
+    lan, owner, successor = cluster_of(size, seed)
     others = set(lan.running) - {owner}
     match scenario:
         case "stop" | "kill":
             (lan.stop if scenario == "stop" else lan.crash)(owner)
             lan.run(8.0)
-            check(lan, heir)
+            check_only_responder(lan, successor)
             return
         case "cut" | "halves":
-            side = {owner} if scenario == "cut" else {owner, *sorted(others - {heir})[: size // 2 - 1]}
+            side = {owner} if scenario == "cut" else {owner, *sorted(others - {successor})[: size // 2 - 1]}
             lan.partition(side, others - side)
             lan.run(10.0)
-            assert set(lan.answering(VIP)) == {owner, heir}, "both sides serve their side"
+            assert set(lan.responders(VIP)) == {owner, successor}, "both sides serve their side"
             lan.heal()
         case "asymmetric":  # one node believes that the owner is dead, but all frames still arrive
             mistaken = random.Random(seed).choice(sorted(others))
-            lan.believe(mistaken, others)
+            lan.set_believed_members(mistaken, others)
             lan.run(random.Random(seed).uniform(0.5, 4.0))
-            lan.believe(mistaken, {owner, *others})
+            lan.set_believed_members(mistaken, {owner, *others})
         case "return":
             lan.crash(owner)
             lan.run(8.0)
@@ -158,9 +158,9 @@ def test_each_scenario_ends_with_one_owner(scenario: str, size: int, seed: int) 
         case "freeze":
             lan.freeze(owner, 8.0)
             lan.run(7.9)
-            assert heir in lan.answering(VIP)
+            assert successor in lan.responders(VIP)
     lan.run(14.0)
-    check(lan, owner)
+    check_only_responder(lan, owner)
 
 
 @SIZES
@@ -171,10 +171,12 @@ def test_one_owner_remains_after_members_have_flapped(size: int, seed: int) -> N
     rng = random.Random(seed)
     for _ in range(30):
         name = rng.choice(lan.running)
-        lan.believe(name, {other for other in lan.running if other == name or rng.random() < 0.8})
+        lan.set_believed_members(
+            name, {other for other in lan.running if other == name or rng.random() < 0.8}
+        )
         lan.run(rng.uniform(0.05, 0.5))
-        assert lan.answering(VIP), "the VIP is always answered"
+        assert lan.responders(VIP), "the VIP is always answered"
     for name in lan.running:
-        lan.believe(name, set(lan.running))
+        lan.set_believed_members(name, set(lan.running))
     lan.run(14.0)
-    check(lan, owner)
+    check_only_responder(lan, owner)

@@ -12,7 +12,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.ipc.messages import NodeAddresses
-from tests.speaker.dataplane.on_lan import ALL, V4, V6, arrived, vips, who_has, who_has_v6
+from tests.speaker.dataplane.on_lan import BROADCAST, V4, V6, arrived, vips, wait_for_arp, wait_for_ndp
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane
 from tests.tools.waiting import wait_until
@@ -29,7 +29,7 @@ def owner(
         dataplane(a, tmp_path / "a", gossip=gossip, environ={"CRIER_CONFLICT_POLICY": policy}) as running,
     ):
         running.set_vips(*vips("a"))
-        running.until_answering(V4, V6)
+        running.until_responding(V4, V6)
         yield client, a, running
 
 
@@ -37,7 +37,7 @@ def announce_from(client: Station, mac: str) -> None:
     """Announce the VIPs with this MAC address."""
     advertisement = ICMPv6ND_NA(tgt=V6, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=mac)
     with client.packet_socket() as sock:
-        sock.send(bytes(Ether(dst=ALL, src=mac) / ARP(op=1, hwsrc=mac, psrc=V4, pdst=V4)))
+        sock.send(bytes(Ether(dst=BROADCAST, src=mac) / ARP(op=1, hwsrc=mac, psrc=V4, pdst=V4)))
         sock.send(
             bytes(
                 Ether(dst="33:33:00:00:00:01", src=client.mac())
@@ -56,16 +56,16 @@ def test_forged_announcements_of_a_dead_node_do_not_silence_the_owner(tmp_path: 
     ):
         for running in (first, second):
             running.set_vips(*vips("a", "b"), seeds=(a.ipv4, b.ipv4))
-        first.until_answering(V4, V6)
+        first.until_responding(V4, V6)
         wait_until(lambda: second.vip(V4)["owner"] == "a")  # b knows a
         first.process.kill()
-        second.until_answering(V4, V6)
+        second.until_responding(V4, V6)
         for _ in range(5):
             announce_from(client, a.mac())
-            assert who_has(client) == {b.mac()}
-            assert who_has_v6(client) == b.mac()
-        wait_until(lambda: len(second.happened("contradicted")) >= 2)  # reported for both VIPs
-        assert not second.happened("handed_over") + second.happened("withdrew"), "it never stopped"
+            assert wait_for_arp(client) == {b.mac()}
+            assert wait_for_ndp(client) == b.mac()
+        wait_until(lambda: len(second.events("contradicted")) >= 2)  # reported for both VIPs
+        assert not second.events("handed_over") + second.events("withdrew"), "it never stopped"
 
 
 def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path: Path) -> None:
@@ -73,13 +73,13 @@ def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path:
         a.ip("address", "add", f"{V6}/128", "dev", "lo")
         a.ip("address", "add", f"{V4}/32", "dev", "eth0")
         wait_until(lambda: not running.vip(V4)["answering"])  # the data plane stops
-        assert who_has(client) == {a.mac()}, "the kernel answers"
+        assert wait_for_arp(client) == {a.mac()}, "the kernel answers"
         reported = running.reports(NodeAddresses)[-1]["addresses"]
         assert {(each["address"], each["interface"]) for each in reported} == {
             *((address, "eth0") for address in (a.ipv4, a.ipv6, V4))
         }
         a.ip("address", "del", f"{V4}/32", "dev", "eth0")
-        running.until_answering(V4)
+        running.until_responding(V4)
         assert running.vip(V6)["answering"], "an address of the loopback interface does not count"
 
 
@@ -88,10 +88,10 @@ def test_another_host_is_reported_with_its_hardware_address(tmp_path: Path, poli
     """Without gossip, it could be another speaker."""
     with owner(tmp_path, policy, gossip=True) as (client, a, running):
         announce_from(client, client.mac())
-        conflict = wait_until(lambda: running.happened("conflict"))[0]
+        conflict = wait_until(lambda: running.events("conflict"))[0]
         assert (conflict["subject"], conflict["mac"]) == (V4, client.mac())
         wait_until(lambda: running.vip(V4).get("claimed_by") == client.mac())  # in the snapshot
-        assert who_has(client) == {a.mac()}
+        assert wait_for_arp(client) == {a.mac()}
         assert running.vip(V4)["answering"]
 
 
@@ -120,12 +120,12 @@ def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: P
         for address in (f"{V4}/24", f"{V6}/64"):
             client.ip("address", "add", address, "dev", "eth0", "nodad")
         running.set_vips({"address": "10.77.0.99", "candidates": ("a",)})
-        running.until_answering("10.77.0.99")
+        running.until_responding("10.77.0.99")
         free = {"address": "10.77.0.98", "candidates": ("a",)}
         with client.packet_socket() as sock:
             running.set_vips({"address": "10.77.0.99", "candidates": ("a",)}, free, *vips("a"))
-            running.until_answering("10.77.0.98")
-            wait_until(lambda: len(running.happened("conflict")) >= 2)  # events for both families
+            running.until_responding("10.77.0.98")
+            wait_until(lambda: len(running.events("conflict")) >= 2)  # events for both families
             mac, about = a.mac(), list[tuple[str, int]]()
 
             def announced() -> bool:
@@ -137,7 +137,7 @@ def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: P
                 return len(about) >= 4
 
             wait_until(announced)  # the announcement on the wire
-        assert {event["subject"]: event["mac"] for event in running.happened("conflict")} == {
+        assert {event["subject"]: event["mac"] for event in running.events("conflict")} == {
             V4: client.mac(),
             V6: client.mac(),
         }
@@ -159,10 +159,10 @@ def test_other_nodes_report_a_vip_that_is_answered_twice_and_its_end(tmp_path: P
         for address in (V4, V6):
             wait_until(lambda: other.vip(address).get("answered_by") == ["a"])  # noqa: B023
         client.ip("address", "add", f"{V4}/24", "dev", "eth0")
-        found = wait_until(lambda: other.happened("answered_twice"))[0]
+        found = wait_until(lambda: other.events("answered_twice"))[0]
         assert (found["subject"], found["mac"]) == (V4, client.mac())
         wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")  # in the snapshot
         wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})  # by both
-        wait_until(lambda: owner.happened("conflict"))  # the owner asks, too
+        wait_until(lambda: owner.events("conflict"))  # the owner asks, too
         client.ip("address", "del", f"{V4}/24", "dev", "eth0")
-        wait_until(lambda: other.happened("answered_well"))  # that it ended
+        wait_until(lambda: other.events("answered_well"))  # that it ended

@@ -19,30 +19,30 @@ from speaker.dataplane.ownership.state import Probing
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import (
+from tests.speaker.ownership_helpers import (
     MAC,
     OTHER_HOST,
     SPEAKER_B,
-    UNKNOWN,
+    UNKNOWN_SENDER,
     VIP,
-    acts,
+    actions,
     apply_state,
-    desired,
-    phase,
+    desired_state,
+    events,
+    phase_of,
     receive_record_from,
-    reported,
     set_reachable,
 )
 
-TIME = 0.6
-ANSWERS = [StartResponding(VIP, None)]
+PROBE_TIME = 0.6
+STARTS = [StartResponding(VIP, None)]
 
 
-def member(
+def speaker_without_vips(
     me: str = "a", others: Iterable[str] = ("b",), policy: ConflictPolicy = ConflictPolicy.DEFEND
 ) -> Ownership:
     """Return an announcer whose first desired state had no VIPs."""
-    ownership = Ownership(me, has_gossip=True, policy=policy, probe_time=TIME)
+    ownership = Ownership(me, has_gossip=True, policy=policy, probe_time=PROBE_TIME)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, set(others), 0.0)
     ownership.handle_first_contact(0.0)
@@ -52,18 +52,18 @@ def member(
 
 def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str] = ("b",)) -> Ownership:
     """Return an announcer that has started to probe for a VIP at time 1.0."""
-    ownership = member(others=others, policy=policy)
-    assert apply_state(ownership, desired("a", "b", generation=2), 1.0) == [SendProbe(VIP, None)]
+    ownership = speaker_without_vips(others=others, policy=policy)
+    assert apply_state(ownership, desired_state("a", "b", generation=2), 1.0) == [SendProbe(VIP, None)]
     assert not ownership.is_responding
     return ownership
 
 
 def until_idle(ownership: Ownership, end: float = 10.0) -> list[tuple[float, Effect]]:
     """Run `Ownership` until nothing is due before `end`.  Return its actions and their times."""
-    actions: list[tuple[float, Effect]] = []
+    timed: list[tuple[float, Effect]] = []
     while (at := ownership.next_deadline()) < end:
-        actions += [(round(at, 6), effect) for effect in acts(ownership.tick(at))]
-    return actions
+        timed += [(round(at, 6), effect) for effect in actions(ownership.tick(at))]
+    return timed
 
 
 def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
@@ -77,39 +77,39 @@ def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
 def test_a_probe_time_of_zero_disables_probes() -> None:
     ownership = Ownership("a", has_gossip=False)
     apply_state(ownership, DesiredState(1, ()), 0.0)
-    assert acts(apply_state(ownership, desired("a", generation=2), 1.0)) == ANSWERS
+    assert actions(apply_state(ownership, desired_state("a", generation=2), 1.0)) == STARTS
 
 
 def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_parts() -> None:
-    ownership = Ownership("a", has_gossip=False, probe_time=TIME)
+    ownership = Ownership("a", has_gossip=False, probe_time=PROBE_TIME)
     first = {f"192.0.2.{n}": (Vip(f"192.0.2.{n}", ("n/s",), ("a",)),) for n in range(4)}
     effects = [
         *ownership.apply_changes({address: first[address] for address in list(first)[:2]}, 0.0, more=True),
         *ownership.apply_changes({address: first[address] for address in list(first)[2:]}, 0.0),
     ]
-    assert acts(effects) == [StartResponding(address, None) for address in first]
+    assert actions(effects) == [StartResponding(address, None) for address in first]
 
 
 def test_a_take_over_never_waits_for_probes() -> None:
     """The VIP is new, but another node had to probe for it."""
     for change in (set[str](), {"b"}):
-        ownership = member()
-        assert apply_state(ownership, desired("b", "a", generation=2), 1.0) == []
+        ownership = speaker_without_vips()
+        assert apply_state(ownership, desired_state("b", "a", generation=2), 1.0) == []
         if change:
-            assert acts(apply_state(ownership, desired("a", "b", generation=3), 1.1)) == ANSWERS
+            assert actions(apply_state(ownership, desired_state("a", "b", generation=3), 1.1)) == STARTS
         else:
-            assert acts(set_reachable(ownership, change, 1.1)) == ANSWERS
+            assert actions(set_reachable(ownership, change, 1.1)) == STARTS
             set_reachable(ownership, {"b"}, 2.0)
-            assert acts(receive_record_from(ownership, "b", 2.1)) == [StopResponding(VIP)]
-            assert acts(set_reachable(ownership, change, 7.0)) == ANSWERS
+            assert actions(receive_record_from(ownership, "b", 2.1)) == [StopResponding(VIP)]
+            assert actions(set_reachable(ownership, change, 7.0)) == STARTS
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
-    ownership = Ownership("a", has_gossip=True, probe_time=TIME)
+    ownership = Ownership("a", has_gossip=True, probe_time=PROBE_TIME)
     apply_state(ownership, DesiredState(1, ()), 0.0)
     ownership.handle_gossip_start(0.0)
-    apply_state(ownership, desired("a", generation=2), 0.5)
-    assert acts(ownership.handle_first_contact(1.0)) == ANSWERS
+    apply_state(ownership, desired_state("a", generation=2), 0.5)
+    assert actions(ownership.handle_first_contact(1.0)) == STARTS
 
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
@@ -119,11 +119,11 @@ def test_an_address_of_another_host_is_reported_and_the_policy_decides(
 ) -> None:
     ownership = probing(policy)
     effects = ownership.handle_frame(VIP, OTHER_HOST, 1.1, probing=also_probing)
-    assert reported(effects)[0] == ("conflict", MAC)
+    assert events(effects)[0] == ("conflict", MAC)
     vip = ownership.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == MAC
-    assert acts(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else ANSWERS)
+    assert actions(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else STARTS)
     assert until_idle(ownership) == []
 
 
@@ -134,13 +134,13 @@ def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_me
     for now in (2.0, 5.0, 9.0):
         assert ownership.handle_frame(VIP, OTHER_HOST, now) == []
         assert ownership.next_deadline() == retry
-    assert until_idle(ownership, retry + TIME + 1.0)[-1] == (round(retry + TIME, 6), *ANSWERS)
+    assert until_idle(ownership, retry + PROBE_TIME + 1.0)[-1] == (round(retry + PROBE_TIME, 6), *STARTS)
     assert ownership.handle_frame(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
     assert RepeatGratuitous(VIP, 1) in ownership.tick(71.0)
 
 
 def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
-    for state in (DesiredState(3, ()), desired("b", generation=3)):
+    for state in (DesiredState(3, ()), desired_state("b", generation=3)):
         ownership = probing(ConflictPolicy.YIELD)
         ownership.handle_frame(VIP, OTHER_HOST, 1.1)
         assert apply_state(ownership, state, 2.0) == [StopResponding(VIP)]
@@ -150,21 +150,21 @@ def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
 
 def test_an_address_that_another_speaker_has_is_taken_over() -> None:
     ownership = probing()
-    assert acts(ownership.handle_frame(VIP, SPEAKER_B, 1.1)) == ANSWERS
+    assert actions(ownership.handle_frame(VIP, SPEAKER_B, 1.1)) == STARTS
     assert until_idle(ownership) == []
 
 
 def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_answer() -> None:
     ownership = probing()
-    assert acts(ownership.handle_frame(VIP, UNKNOWN, 1.1)) == ANSWERS
-    assert reported(ownership.tick(2.0)) == [("conflict", MAC)]
+    assert actions(ownership.handle_frame(VIP, UNKNOWN_SENDER, 1.1)) == STARTS
+    assert events(ownership.tick(2.0)) == [("conflict", MAC)]
 
 
-@pytest.mark.parametrize("sender", [SPEAKER_B, UNKNOWN])
+@pytest.mark.parametrize("sender", [SPEAKER_B, UNKNOWN_SENDER])
 def test_two_speakers_that_probe_at_the_same_time_are_no_conflict(sender: Sender) -> None:
     ownership = probing()
     assert ownership.handle_frame(VIP, sender, 1.1, probing=True) == []
-    assert phase(ownership) is Probing
+    assert phase_of(ownership) is Probing
 
 
 def test_a_probe_of_another_host_for_an_owned_vip_is_no_conflict() -> None:
@@ -178,11 +178,11 @@ def test_an_address_seen_before_is_not_probed_for_again() -> None:
     ownership = probing()
     until_idle(ownership)
     apply_state(ownership, DesiredState(3, ()), 6.0)
-    assert acts(apply_state(ownership, desired("a", generation=4), 7.0)) == ANSWERS
+    assert actions(apply_state(ownership, desired_state("a", generation=4), 7.0)) == STARTS
 
 
 def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> None:
-    for state in (DesiredState(3, ()), desired("b", generation=3)):
+    for state in (DesiredState(3, ()), desired_state("b", generation=3)):
         ownership = probing()
         assert apply_state(ownership, state, 1.1) == [StopResponding(VIP)]
         receive_record_from(ownership, "b", 1.1)
@@ -196,7 +196,7 @@ def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> N
 
 def test_other_interfaces_are_used_for_the_next_probe() -> None:
     ownership = probing()
-    assert apply_state(ownership, desired("a", "b", interfaces=("eth1",), generation=3), 1.1) == []
+    assert apply_state(ownership, desired_state("a", "b", interfaces=("eth1",), generation=3), 1.1) == []
     eth1 = frozenset({"eth1"})
     assert until_idle(ownership) == [
         (1.2, SendProbe(VIP, eth1)),
@@ -206,7 +206,7 @@ def test_other_interfaces_are_used_for_the_next_probe() -> None:
 
 
 def test_many_new_vips_are_probed_for_in_groups() -> None:
-    ownership = member(others=())
+    ownership = speaker_without_vips(others=())
     vips = tuple(Vip(f"10.0.{n >> 8}.{n & 255}", ("n/s",), ("a",)) for n in range(1000))
     probes: dict[float, int] = {}
     first: dict[str, float] = {}
@@ -225,5 +225,5 @@ def test_many_new_vips_are_probed_for_in_groups() -> None:
         effects = ownership.tick(now)
     assert len(first) == len(answered) == 1000
     assert max(probes.values()) <= 2 * 64
-    assert all(answered[address] >= first[address] + TIME - 1e-6 for address in first)
-    assert max(answered.values()) < 1.0 + TIME + 1000 / 64 * 0.03
+    assert all(answered[address] >= first[address] + PROBE_TIME - 1e-6 for address in first)
+    assert max(answered.values()) < 1.0 + PROBE_TIME + 1000 / 64 * 0.03

@@ -15,9 +15,16 @@ from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.lost_replies import SUSPICION_TIMEOUT, LostRepliesTest
 from speaker.dataplane.self_check.monitor import REPLY_TIMEOUT, Query, VipMonitor
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import MAC, VIP, apply_state, desired, joined_speaker, set_reachable
+from tests.speaker.ownership_helpers import (
+    MAC,
+    VIP,
+    apply_state,
+    desired_state,
+    joined_speaker,
+    set_reachable,
+)
 
-HAS, LACKS, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
+WITH_PROXY, NO_PROXY, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
 
 
 class Cluster:
@@ -25,19 +32,19 @@ class Cluster:
 
     def __init__(self, order: str, tiers: tuple[int, ...] = (3,), **running: Ability) -> None:
         self.now = 0.0
-        self.announcers: dict[str, Ownership] = {}
-        self.state = desired(*order, tiers=tiers)
-        self.update(**running)
+        self.ownerships: dict[str, Ownership] = {}
+        self.state = desired_state(*order, tiers=tiers)
+        self.run_speakers(**running)
 
-    def update(self, unheard: str = "", **running: Ability) -> str:
+    def run_speakers(self, unheard: str = "", **running: Ability) -> str:
         """Start and end speakers, and return the nodes that answer afterwards."""
-        before = self.announcers
-        self.announcers = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
-        records = [record for each in before.values() for record in each.records()]
+        before = self.ownerships
+        self.ownerships = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
+        records = [vip_record for each in before.values() for vip_record in each.records()]
         speakers = {name: ABILITIES | ability for name, ability in running.items()}
         pairs = {(name, 0) for name in unheard}
         effects = {}
-        for name, each in self.announcers.items():
+        for name, each in self.ownerships.items():
             effects[name] = set_reachable(each, set(running), self.now, None, None, speakers, pairs)
             effects[name] += apply_state(each, self.state, self.now) + each.handle_records(records, self.now)
             effects[name] += each.handle_first_contact(self.now)
@@ -45,67 +52,69 @@ class Cluster:
             self._perform(name, effects[name])
         return self._rest()
 
-    def order(self, order: str) -> str:
+    def set_candidates(self, order: str) -> str:
         """Name other candidates in the API, and return the nodes that answer afterwards."""
-        self.state = desired(*order, tiers=(len(order),))
-        for name, each in self.announcers.items():
+        self.state = desired_state(*order, tiers=(len(order),))
+        for name, each in self.ownerships.items():
             self._perform(name, apply_state(each, self.state, self.now))
         return self._rest()
 
     def _rest(self) -> str:
         for _ in range(50):
             self.now += 0.1
-            for name, each in self.announcers.items():
+            for name, each in self.ownerships.items():
                 self._perform(name, each.tick(self.now))
-        return "".join(name for name, each in self.announcers.items() if each.is_responding)
+        return "".join(name for name, each in self.ownerships.items() if each.is_responding)
 
     def _perform(self, sender: str, effects: list[Effect]) -> None:
         for effect in effects:
-            for name, each in self.announcers.items():
+            for name, each in self.ownerships.items():
                 if isinstance(effect, SendRecord) and name != sender and effect.speaker in (None, name):
-                    record = self.announcers[sender].record(VIP)
-                    self._perform(name, each.handle_records([(VIP, record)], self.now, sender))
+                    vip_record = self.ownerships[sender].record(VIP)
+                    self._perform(name, each.handle_records([(VIP, vip_record)], self.now, sender))
                 elif isinstance(effect, QuerySuccessor) and effect == QuerySuccessor(VIP, name):
                     self._perform(name, each.handle_query([VIP], sender, self.now, wants_to_start=False)[1])
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])
 def test_a_node_that_boots_gets_its_vip_when_its_kube_proxy_works(tiers: tuple[int, ...]) -> None:
-    cluster = Cluster("bac", tiers, a=HAS)
-    assert cluster.update(a=HAS, b=LACKS) == "a"
-    assert cluster.update(a=HAS, b=HAS) == "b"
+    cluster = Cluster("bac", tiers, a=WITH_PROXY)
+    assert cluster.run_speakers(a=WITH_PROXY, b=NO_PROXY) == "a"
+    assert cluster.run_speakers(a=WITH_PROXY, b=WITH_PROXY) == "b"
 
 
-@pytest.mark.parametrize(("a", "b"), [(LACKS, LACKS), (OLD, LACKS), (HAS, OLD)])
+@pytest.mark.parametrize(("a", "b"), [(NO_PROXY, NO_PROXY), (OLD, NO_PROXY), (WITH_PROXY, OLD)])
 def test_vips_move_without_kube_proxy_and_beside_older_speakers(a: Ability, b: Ability) -> None:
-    assert Cluster("bac", a=a).update(a=a, b=b) == "b"
+    assert Cluster("bac", a=a).run_speakers(a=a, b=b) == "b"
 
 
 def test_metallbs_election_does_not_ask_for_kube_proxy() -> None:
-    assert Cluster("bac", (), a=HAS).update(a=HAS, b=LACKS) == "b"
+    assert Cluster("bac", (), a=WITH_PROXY).run_speakers(a=WITH_PROXY, b=NO_PROXY) == "b"
 
 
 def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
-    cluster = Cluster("abc", a=HAS, b=LACKS, c=HAS)
-    assert cluster.order("bac") == "a"
-    assert cluster.order("bc") == "c"
-    assert cluster.order("b") == "b", "no other one is left"
+    cluster = Cluster("abc", a=WITH_PROXY, b=NO_PROXY, c=WITH_PROXY)
+    assert cluster.set_candidates("bac") == "a"
+    assert cluster.set_candidates("bc") == "c"
+    assert cluster.set_candidates("b") == "b", "no other one is left"
 
 
 def test_a_take_over_prefers_a_node_with_kube_proxy() -> None:
-    assert Cluster("abc", a=HAS, b=LACKS, c=HAS).update(b=LACKS, c=HAS) == "c"
+    assert (
+        Cluster("abc", a=WITH_PROXY, b=NO_PROXY, c=WITH_PROXY).run_speakers(b=NO_PROXY, c=WITH_PROXY) == "c"
+    )
 
 
 def test_an_owner_keeps_its_vip_while_kube_proxy_restarts_because_the_rules_stay() -> None:
-    assert Cluster("abc", a=HAS, b=HAS).update(a=LACKS, b=HAS) == "a"
+    assert Cluster("abc", a=WITH_PROXY, b=WITH_PROXY).run_speakers(a=NO_PROXY, b=WITH_PROXY) == "a"
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)])
 def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[int, ...]) -> None:
-    cluster = Cluster("abc", tiers, a=HAS, b=HAS, c=HAS)
-    assert cluster.update("a", a=HAS, b=HAS, c=HAS) == "b"
-    assert cluster.update("abc", a=HAS, b=HAS, c=HAS) == "b"
-    assert cluster.update("abc", a=HAS) == "a"
+    cluster = Cluster("abc", tiers, a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY)
+    assert cluster.run_speakers("a", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
+    assert cluster.run_speakers("abc", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
+    assert cluster.run_speakers("abc", a=WITH_PROXY) == "a"
 
 
 # ------------------------------------------------------------------------------------------- the evidence
@@ -113,7 +122,7 @@ def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[in
 OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
 
 
-def owner(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, VipMonitor]:
+def lost_replies_test(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, VipMonitor]:
     """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
     ownership, monitor = joined_speaker("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
     ownership.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
@@ -122,7 +131,7 @@ def owner(*addresses: str, in_subnet: bool = True) -> tuple[LostRepliesTest, Vip
     return LostRepliesTest(ownership, monitor), monitor
 
 
-def control(monitor: VipMonitor, now: float, answers_on: str) -> None:
+def send_control_request(monitor: VipMonitor, now: float, answers_on: str) -> None:
     """Let node a query its own VIP on eth0, and the own address of node b."""
     target = Target(bytes(4), bytes(6))
     assert monitor.needs_control(VIP)
@@ -133,49 +142,49 @@ def control(monitor: VipMonitor, now: float, answers_on: str) -> None:
 
 @pytest.mark.parametrize(("answers_on", "gives_up"), [("eth0", True), ("eth1", False)])
 def test_the_only_owner_gives_up_only_if_it_hears_a_node_on_that_lan(answers_on: str, gives_up: bool) -> None:
-    unheard, monitor = owner()
+    test, monitor = lost_replies_test()
     for witness in "bc":
-        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
-    assert not unheard.decide(SPEAKERS, set(), 1.0)
-    control(monitor, 1.0, answers_on)
-    assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is gives_up
+        test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
+    assert not test.decide(SPEAKERS, set(), 1.0)
+    send_control_request(monitor, 1.0, answers_on)
+    assert bool(test.decide(SPEAKERS, set(), 2.0)) is gives_up
 
 
 def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
-    unheard, monitor = owner()
-    assert unheard.handle_missing_reply_report(VIP, "b", SPEAKERS, 1.0) == ["c"]
-    control(monitor, 1.0, "eth0")
+    test, monitor = lost_replies_test()
+    assert test.handle_missing_reply_report(VIP, "b", SPEAKERS, 1.0) == ["c"]
+    send_control_request(monitor, 1.0, "eth0")
     for witness in ("b", "a", "stranger"):
-        assert unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 2.0) == []
-    assert not unheard.decide(SPEAKERS, set(), 2.0)
+        assert test.handle_missing_reply_report(VIP, witness, SPEAKERS, 2.0) == []
+    assert not test.decide(SPEAKERS, set(), 2.0)
     later = 1.0 + SUSPICION_TIMEOUT
-    assert unheard.handle_missing_reply_report(VIP, "c", SPEAKERS, later) == ["b"]
-    control(monitor, later, "eth0")
-    assert not unheard.decide(SPEAKERS, set(), later)
-    unheard.handle_missing_reply_report(VIP, "b", SPEAKERS, later)
-    assert not unheard.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
-    assert (unheard.decide(SPEAKERS, {("b", 8)}, later), unheard.network_ids) == (VIP, (7,))
+    assert test.handle_missing_reply_report(VIP, "c", SPEAKERS, later) == ["b"]
+    send_control_request(monitor, later, "eth0")
+    assert not test.decide(SPEAKERS, set(), later)
+    test.handle_missing_reply_report(VIP, "b", SPEAKERS, later)
+    assert not test.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
+    assert (test.decide(SPEAKERS, {("b", 8)}, later), test.network_ids) == (VIP, (7,))
 
 
 def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
-    unheard, _ = owner(in_subnet=False)
+    test, _ = lost_replies_test(in_subnet=False)
     for witness in "bc":
-        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
-    assert not unheard.decide(SPEAKERS, set(), 1.0)
+        test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
+    assert not test.decide(SPEAKERS, set(), 1.0)
 
 
 @pytest.mark.parametrize("b_is_heard", [True, False])
 def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> None:
-    unheard, monitor = owner(OTHER_VIP)
+    test, monitor = lost_replies_test(OTHER_VIP)
     for witness in "bc":
-        unheard.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
-    assert not unheard.decide(SPEAKERS, set(), 1.0)
+        test.handle_missing_reply_report(VIP, witness, SPEAKERS, 1.0)
+    assert not test.decide(SPEAKERS, set(), 1.0)
     assert OTHER_VIP in monitor.choose(set(), 1.0)
     monitor.sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
     if b_is_heard:
         monitor.handle_reply(OTHER_VIP, Sender(MAC, "b"))
     monitor.evaluate(1.0 + REPLY_TIMEOUT, lambda _: "b")
-    assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is b_is_heard
+    assert bool(test.decide(SPEAKERS, set(), 2.0)) is b_is_heard
 
 
 @pytest.mark.parametrize("control_works", [True, False])

@@ -27,17 +27,17 @@ from speaker.dataplane.ownership.handover import (
 from speaker.dataplane.ownership.legacy_replies import YIELD_TIMEOUT
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
-from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts
 from tests.speaker.dataplane.ownership.one_speaker import (
     METALLB,
     STARTS,
     STOPS,
     Node,
-    asks,
+    event_reasons,
     handing_over,
-    reasons,
-    settled,
+    handover_to,
+    settled_speaker,
 )
+from tests.speaker.ownership_helpers import MAC, OLDER_RELEASE, OTHER_HOST, SPEAKER_B, VIP, actions
 
 # --------------------------------------------------------------------------------------------- hand-overs
 
@@ -50,32 +50,35 @@ def test_the_time_between_two_questions_doubles() -> None:
 
 
 def test_only_the_reply_of_an_older_successor_ends_the_hand_over() -> None:
-    node = handing_over(OLDER)
-    node.heard(SPEAKER_B)
+    node = handing_over(OLDER_RELEASE)
+    node.receive_arp(SPEAKER_B)
     assert set(node.wait(10)) == {QuerySuccessor(VIP, "b")}
 
 
 def test_an_offer_ends_when_the_node_gets_the_address_itself() -> None:
-    node = settled("b")
-    node.wants("bacd")
-    node.asked("a")
+    node = settled_speaker("b")
+    node.set_candidates("bacd")
+    node.receive_query("a")
     node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
-    assert acts(node.wait(1)) == []
+    assert actions(node.wait(1)) == []
 
 
 @pytest.mark.parametrize(
-    ("others", "more"), [(ABILITIES, [SendRecord(VIP, "b")]), (OLDER, []), (METALLB, [ResolveVip(VIP, None)])]
+    ("others", "more"),
+    [(ABILITIES, [SendRecord(VIP, "b")]), (OLDER_RELEASE, []), (METALLB, [ResolveVip(VIP, None)])],
 )
 def test_the_successor_gets_only_messages_that_it_understands(others: Ability, more: list[Effect]) -> None:
-    effects = settled("a", others=others).wants("bacd")
-    assert [effect for effect in effects if effect not in asks("b")] == more
+    effects = settled_speaker("a", others=others).set_candidates("bacd")
+    assert [effect for effect in effects if effect not in handover_to("b")] == more
 
 
-@pytest.mark.parametrize(("others", "effects"), [(ABILITIES, [StopGratuitous(VIP)]), (OLDER, asks("b"))])
+@pytest.mark.parametrize(
+    ("others", "effects"), [(ABILITIES, [StopGratuitous(VIP)]), (OLDER_RELEASE, handover_to("b"))]
+)
 def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_records(
     others: Ability, effects: list[Effect]
 ) -> None:
-    node = settled("a", others=others)
+    node = settled_speaker("a", others=others)
     assert node.ownership.leave(node.now, node_stays=True) == effects
 
 
@@ -86,54 +89,54 @@ def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_suc
         assert node.ownership.tick(node.now) == [QuerySuccessor(VIP, "b")]
         times.append(node.now)
     assert max(after - before for before, after in pairwise(times)) == pytest.approx(MAX_QUERY_INTERVAL)
-    assert node.sees("abc") == [], "another change does not start the hand-over again"
-    node.wants("cabd")
+    assert node.set_reachable("abc") == [], "another change does not start the hand-over again"
+    node.set_candidates("cabd")
     assert node.wait(QUERY_INTERVAL) == [QuerySuccessor(VIP, "c")]
 
 
 def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
-    node = settled("a")
+    node = settled_speaker("a")
     node.ownership.leave(node.now)
     node.wait(HANDOVER_TIMEOUT / 2)
-    node.sees("abc")
+    node.set_reachable("abc")
     assert STOPS in node.wait(HANDOVER_TIMEOUT / 2)
-    assert node.holders == ("a", "a"), "it does not claim that b answers"
+    assert node.owner_and_responder == ("a", "a"), "it does not claim that b answers"
 
 
 def test_a_vip_is_not_defended_during_its_hand_over() -> None:
-    node = settled("a")
-    node.heard(OTHER_HOST)
-    node.wants("bacd")
-    node.heard(OTHER_HOST)
+    node = settled_speaker("a")
+    node.receive_arp(OTHER_HOST)
+    node.set_candidates("bacd")
+    node.receive_arp(OTHER_HOST)
     assert set(node.wait(1)) == {QuerySuccessor(VIP, "b")}
 
 
 def test_a_successor_that_does_not_answer_yet_gets_the_record() -> None:
     node = handing_over()
-    assert node.replied("b", responds=False) == [SendRecord(VIP, "b")]
-    assert node.replied("b", responds=True) == [], "only its record ends the hand-over"
+    assert node.receive_reply("b", responds=False) == [SendRecord(VIP, "b")]
+    assert node.receive_reply("b", responds=True) == [], "only its record ends the hand-over"
 
 
 def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
-    node = handing_over(OLDER)
-    assert node.replied("b", responds=False) == []
+    node = handing_over(OLDER_RELEASE)
+    assert node.receive_reply("b", responds=False) == []
     node.now += 2
-    assert node.heard(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
-    assert acts(node.replied("b", responds=True)) == [STOPS]
-    assert (node.holders, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
+    assert node.receive_arp(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
+    assert actions(node.receive_reply("b", responds=True)) == [STOPS]
+    assert (node.owner_and_responder, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
 
 
 def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> None:
     node = handing_over(METALLB)
-    node.heard(SPEAKER_B)
+    node.receive_arp(SPEAKER_B)
     node.wait(MIN_QUERY_INTERVAL / 2)
-    node.heard(SPEAKER_B)
-    assert acts(node.wait(MIN_QUERY_INTERVAL / 2)) == [STOPS]
+    node.receive_arp(SPEAKER_B)
+    assert actions(node.wait(MIN_QUERY_INTERVAL / 2)) == [STOPS]
     written = node.record
-    node.wants("bacd", tiers=())
+    node.set_candidates("bacd", tiers=())
     node.wait(5)
     assert node.record == written
-    assert acts(node.wants("abcd", tiers=())) == [STARTS], "MetalLB stops without a question"
+    assert actions(node.set_candidates("abcd", tiers=())) == [STARTS], "MetalLB stops without a question"
 
 
 @pytest.mark.parametrize(
@@ -142,115 +145,115 @@ def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> 
 )
 def test_the_reply_during_a_hand_over(speaker: str, wants_to_start: bool, answers: bool) -> None:
     """The successor may begin.  Of two speakers that want to stop, the first by name goes on."""
-    node = settled("b")
-    node.sees("bcd")
-    node.sees("abcd")
-    node.wants("cabd")
-    assert node.asked(speaker, wants_to_start=wants_to_start) == (answers, [SendRecord(VIP, speaker)])
+    node = settled_speaker("b")
+    node.set_reachable("bcd")
+    node.set_reachable("abcd")
+    node.set_candidates("cabd")
+    assert node.receive_query(speaker, wants_to_start=wants_to_start) == (answers, [SendRecord(VIP, speaker)])
 
 
 def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterwards() -> None:
-    node = settled("b")
-    node.wants("bacd", interfaces=("eth1",))
-    node.asked("a")
+    node = settled_speaker("b")
+    node.set_candidates("bacd", interfaces=("eth1",))
+    node.receive_query("a")
     assert node.wait(OFFER_DELAY / 2) == []
-    assert acts(node.wait(2)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert actions(node.wait(2)) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.ownership.next_deadline() == inf
 
 
 def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_candidate() -> None:
     node = Node("b")
-    node.learns("b", "c")
-    node.wants("abcd")
+    node.receive_record("b", "c")
+    node.set_candidates("abcd")
     assert node.wait(1) == [SendRecord(VIP, "c")] * 2
-    node.asked("c")
-    assert acts(node.wait(OFFER_DELAY)) == [STARTS]
+    node.receive_query("c")
+    assert actions(node.wait(OFFER_DELAY)) == [STARTS]
 
 
 @pytest.mark.parametrize(("order", "wants_to_start"), [("cbad", False), ("bacd", True)])
 def test_a_question_is_no_offer_if_it_is_the_turn_of_another_speaker(
     order: str, wants_to_start: bool
 ) -> None:
-    node = settled("b")
-    node.wants(order)
-    node.asked("a", wants_to_start=wants_to_start)
-    assert acts(node.wait(1)) == []
+    node = settled_speaker("b")
+    node.set_candidates(order)
+    node.receive_query("a", wants_to_start=wants_to_start)
+    assert actions(node.wait(1)) == []
 
 
 def test_a_speaker_accepts_no_offer_before_it_has_joined() -> None:
-    node = settled("b", joined=False)
-    node.wants("bacd")
-    node.asked("a")
+    node = settled_speaker("b", joined=False)
+    node.set_candidates("bacd")
+    node.receive_query("a")
     assert node.wait(1) == []
 
 
 def test_the_kernel_answers_for_an_address_of_the_node() -> None:
-    node = settled("b")
+    node = settled_speaker("b")
     node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
-    assert node.asked("a") == (True, [])
+    assert node.receive_query("a") == (True, [])
 
 
 # ----------------------------------------------------------------------------------------- older speakers
 
 
 def test_a_later_hand_over_asks_only_the_successor() -> None:
-    node = Node("a", OLDER)
-    node.wants("abc")
-    node.learns("", "")
-    assert acts(node.wants("bac")) == asks("b")
+    node = Node("a", OLDER_RELEASE)
+    node.set_candidates("abc")
+    node.receive_record("", "")
+    assert actions(node.set_candidates("bac")) == handover_to("b")
 
 
 def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None:
-    node = Node("a", OLDER)
-    node.sees("abc", away="d")
-    assert node.wants("abcd") == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
-    assert node.replied("b", responds=False) == []
-    assert acts(node.sees("ab")) == [STARTS]
+    node = Node("a", OLDER_RELEASE)
+    node.set_reachable("abc", away="d")
+    assert node.set_candidates("abcd") == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
+    assert node.receive_reply("b", responds=False) == []
+    assert actions(node.set_reachable("ab")) == [STARTS]
 
 
 def test_the_event_names_the_speakers_that_did_not_reply() -> None:
-    node = Node("a", OLDER)
-    node.wants("abc")
-    assert reasons(node.wait(HANDOVER_TIMEOUT)) == "no reply from b, c"
+    node = Node("a", OLDER_RELEASE)
+    node.set_candidates("abc")
+    assert event_reasons(node.wait(HANDOVER_TIMEOUT)) == "no reply from b, c"
 
 
 def test_a_record_ends_the_wait_for_older_speakers() -> None:
-    node = Node("a", OLDER)
-    node.wants("abc")
-    assert acts(node.learns("", "")) == [STARTS]
+    node = Node("a", OLDER_RELEASE)
+    node.set_candidates("abc")
+    assert actions(node.receive_record("", "")) == [STARTS]
 
 
-@pytest.mark.parametrize(("others", "seconds"), [(OLDER, 0.0), (ABILITIES, RECORD_SYNC_TIME)])
+@pytest.mark.parametrize(("others", "seconds"), [(OLDER_RELEASE, 0.0), (ABILITIES, RECORD_SYNC_TIME)])
 def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Ability, seconds: float) -> None:
     node = Node("a", others, joined=False)
-    node.learns("", "")
-    node.wants("abc")
+    node.receive_record("", "")
+    node.set_candidates("abc")
     effects = node.ownership.handle_first_contact(node.now)
-    assert acts(effects) == ([] if seconds else [STARTS])
-    assert acts(effects + node.wait(seconds)) == [STARTS]
+    assert actions(effects) == ([] if seconds else [STARTS])
+    assert actions(effects + node.wait(seconds)) == [STARTS]
 
 
 @pytest.mark.parametrize("insists", [True, False])
 def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(insists: bool) -> None:
-    node = settled("a", others=OLDER)
-    assert node.heard(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
+    node = settled_speaker("a", others=OLDER_RELEASE)
+    assert node.receive_arp(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
     for _ in range(2):  # a question may be repeated before its reply arrives
-        assert node.replied("c", responds=True) == []
+        assert node.receive_reply("c", responds=True) == []
     node.wait(YIELD_TIMEOUT * 0.75)
-    assert node.heard(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
+    assert node.receive_arp(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
     assert QueryPredecessor(VIP, "c") in node.wait(YIELD_TIMEOUT * 0.25)
-    assert acts(node.replied("c", responds=insists)) == ([STOPS] if insists else [])
-    assert node.holders == (("c", "c") if insists else ("a", "a"))
+    assert actions(node.receive_reply("c", responds=insists)) == ([STOPS] if insists else [])
+    assert node.owner_and_responder == (("c", "c") if insists else ("a", "a"))
 
 
 def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_answers() -> None:
-    node = settled("b", others=OLDER)
-    node.sees("bcd")
-    node.sees("abcd")
+    node = settled_speaker("b", others=OLDER_RELEASE)
+    node.set_reachable("bcd")
+    node.set_reachable("abcd")
     node.wait(2)
-    assert node.heard(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
-    assert node.replied("a", responds=False) == []
+    assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
+    assert node.receive_reply("a", responds=False) == []
     node.wait(2)
-    assert node.heard(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
+    assert node.receive_arp(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
     node.wait(2)
-    assert node.replied("a", responds=True) == []
+    assert node.receive_reply("a", responds=True) == []

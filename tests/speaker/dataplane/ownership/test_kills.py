@@ -10,33 +10,39 @@ import random
 
 import pytest
 
-from tests.speaker.dataplane.ownership.kills import AWAY, KNOWN, PATIENCE, STARTS, seeds
+from tests.speaker.dataplane.ownership.kills import (
+    DETECTION_TIME,
+    DOWNTIMES,
+    EXTRA_DETECTION_TIME,
+    RESTART_TIME,
+    seeds,
+)
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 
-def play(lan: SpeakerSimulation, rng: random.Random, *, kills: int) -> list[float]:
+def kill_and_restart(lan: SpeakerSimulation, rng: random.Random, *, kills: int) -> list[float]:
     """Kill and restart speakers.  Return the times of the kills."""
     lan.run(3.0)
     lan.outages.clear()
     killed = []
     for _ in range(kills):
-        owners = lan.answering(rng.choice(lan.state.vips).address)
+        owners = lan.responders(rng.choice(lan.state.vips).address)
         victim = rng.choice(owners or lan.running)
         killed.append(lan.now)
         lan.crash(victim)
-        lan.run(rng.choice(AWAY))
+        lan.run(rng.choice(DOWNTIMES))
         lan.start(victim)
         lan.run(rng.choice((2.0, 8.0, 20.0)))
     return killed
 
 
-def at_peace(lan: SpeakerSimulation) -> None:
+def check_first_candidates_respond(lan: SpeakerSimulation) -> None:
     """Check that in the end only the first candidate answers for each VIP."""
-    lan.relieve()
-    lan.network.loss = lan.streams_take = 0.0
+    lan.end_load()
+    lan.network.loss = lan.tcp_delay = 0.0
     lan.run(40.0)
     for vip in lan.state.vips:
-        assert lan.answering(vip.address) == [vip.candidates[0]], f"seed {lan.seed}"
+        assert lan.responders(vip.address) == [vip.candidates[0]], f"seed {lan.seed}"
 
 
 @seeds
@@ -49,12 +55,12 @@ def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(
     rng = random.Random(f"kills {seed} {size} {loss} {lateness}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=4, lateness=lateness)
     lan.network.loss = loss
-    killed = play(lan, rng, kills=3)
-    bound = KNOWN + PATIENCE + 4 * lateness + (0.1 if loss else 0.0)
+    killed = kill_and_restart(lan, rng, kills=3)
+    bound = DETECTION_TIME + EXTRA_DETECTION_TIME + 4 * lateness + (0.1 if loss else 0.0)
     for address, since, until in lan.outages:
         assert since in killed, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
         assert until - since < bound, f"seed {seed}: {address} at {since:.3f}"
-    at_peace(lan)
+    check_first_candidates_respond(lan)
 
 
 @seeds
@@ -65,11 +71,11 @@ def test_a_kill_on_busy_machines_causes_one_short_outage(seed: int) -> None:
     lan.network.loss = 0.02
     for name in lan.hosts:
         lan.load(name, lambda: min(rng.expovariate(1 / 0.12), 0.36), lambda: rng.uniform(0.01, 0.3))
-    killed = play(lan, rng, kills=3)
+    killed = kill_and_restart(lan, rng, kills=3)
     for address, since, until in lan.outages:
         assert since in killed, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
         assert until - since < 4.0, f"seed {seed}: {address} at {since:.3f}"
-    at_peace(lan)
+    check_first_candidates_respond(lan)
 
 
 @seeds
@@ -79,20 +85,20 @@ def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take:
     """It answers pings at once, but for VIPs only when it has joined.  The old owner must wait for it."""
     lan = SpeakerSimulation(seed=seed, size=3, vips=3)
     lan.run(3.0)
-    victim = lan.answering(lan.state.vips[0].address)[0]
-    lan.streams_take = take
+    victim = lan.responders(lan.state.vips[0].address)[0]
+    lan.tcp_delay = take
     killed = lan.now
     lan.outages.clear()
     lan.crash(victim)
-    lan.run(STARTS)
+    lan.run(RESTART_TIME)
     lan.start(victim)
     lan.run(12.0)
     assert [since for _, since, _ in lan.outages if since != killed] == [], f"seed {seed}"
-    at_peace(lan)
+    check_first_candidates_respond(lan)
 
 
 @seeds
-@pytest.mark.parametrize("away", [STARTS, 1.5, 6.0])
+@pytest.mark.parametrize("away", [RESTART_TIME, 1.5, 6.0])
 def test_a_speaker_that_returns_with_another_ip_address_shares_no_vip_for_long(
     seed: int, away: float
 ) -> None:
@@ -105,14 +111,14 @@ def test_a_speaker_that_returns_with_another_ip_address_shares_no_vip_for_long(
     lan.run(away)
     lan.start(owner, "10.9.9.9")
     lan.run(3.0)
-    assert lan.answering(vip.address) == [owner], f"seed {seed}"
+    assert lan.responders(vip.address) == [owner], f"seed {seed}"
 
 
 def test_the_same_seed_gives_the_same_simulation() -> None:
     def history(seed: int) -> object:
         lan = SpeakerSimulation(seed=seed, size=3, vips=2, lateness=0.02)
         lan.network.loss = 0.05
-        play(lan, random.Random(seed), kills=1)
+        kill_and_restart(lan, random.Random(seed), kills=1)
         return lan.outages, lan.packets
 
     assert history(1) == history(1) != history(2)

@@ -40,10 +40,10 @@ from speaker.dataplane.reports.members import MemberReport
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.connectivity import LARGE, Connectivity
 from speaker.ipc.messages import HEADER, DesiredState, GroupedVips, Vip, decode_from_controlplane, encode
-from tests.speaker.announcers import (
+from tests.speaker.ownership_helpers import (
     VIP,
     apply_state,
-    desired,
+    desired_state,
     joined_speaker,
     receive_record_from,
     record_receivers,
@@ -109,7 +109,7 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
         (members, peers), ownership = start_with_peers(*names), Ownership("a", has_gossip=True)
         ownership.update_members(peers.view, 0.0)
         ownership.handle_first_contact(0.0)
-        apply_state(ownership, desired(*names, "a", tiers=(size + 1,)), 1.0)
+        apply_state(ownership, desired_state(*names, "a", tiers=(size + 1,)), 1.0)
         receive_record_from(ownership, "n0", 1.0)
         members.add("n0", State.LEFT)
         peers.notice("n0")
@@ -124,7 +124,7 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
 def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_the_members(sender):
     def cost(size):
         starting = Ownership("a", has_gossip=True)
-        apply_state(starting, desired(*peer_names(size), "a", tiers=(size + 1,)), 0.0)
+        apply_state(starting, desired_state(*peer_names(size), "a", tiers=(size + 1,)), 0.0)
         return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
     assert cost(1000) == cost(20)
@@ -136,7 +136,7 @@ def start_without_the_list_of_members(size):
     The cluster has `size` nodes, but the VIP only three candidates, as with externalTrafficPolicy Local.
     """
     members, nodes = GossipMembers(), frozenset({"a", *peer_names(size - 1)})
-    message = DesiredState(1, desired("n0", "a", "n1", tiers=(3,)).vips, grouped=GroupedVips(nodes))
+    message = DesiredState(1, desired_state("n0", "a", "n1", tiers=(3,)).vips, grouped=GroupedVips(nodes))
     state = DecodedState()
     list(DesiredStateDecoder("a").decode(decode_from_controlplane(encode(message)[HEADER:]), state))
     core = DataPlaneCore(DataPlaneSettings("a"), members.get, 0.0, random.Random(0))
@@ -250,7 +250,7 @@ def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_n
     assert cluster.speakers[victim].answering.keys() == own
     assert cluster.hosts[victim].core.detector.watched_names == watched
     cluster.happen("nothing", "", 3.0)
-    assert all(len(cluster.answering(vip)) == 1 for vip in before)
+    assert all(len(cluster.responders(vip)) == 1 for vip in before)
     assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
 
 

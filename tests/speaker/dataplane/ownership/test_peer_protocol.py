@@ -21,7 +21,14 @@ from speaker.dataplane.ownership.messages import (
 from speaker.dataplane.ownership.peer_protocol import REPLY_TIMEOUT, PeerProtocol
 from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group
 from speaker.dataplane.peers.view import Peers
-from tests.speaker.announcers import OLDER, VIP, apply_state, desired, joined_speaker, set_reachable
+from tests.speaker.ownership_helpers import (
+    OLDER_RELEASE,
+    VIP,
+    apply_state,
+    desired_state,
+    joined_speaker,
+    set_reachable,
+)
 
 PACKED = pack(VIP)
 
@@ -34,10 +41,10 @@ class Speaker:
         )
         self.peer_protocol.texts = {PACKED: VIP}
 
-    def gets(self, message, now=1.0, unix_time=0.0):
+    def receive(self, message, now=1.0, unix_time=0.0):
         return self.peer_protocol.handle(UserMessage(encode(message)), now, unix_time)
 
-    def sends(self, effects, now=1.0):
+    def messages_for(self, effects, now=1.0):
         return [
             decode(each.payload)
             for each in self.peer_protocol.route_effects(effects, now)
@@ -47,58 +54,58 @@ class Speaker:
 
 def handing_over():
     """Return a speaker that waits for the confirmation of b, and its question."""
-    ownership = joined_speaker("a", "a", "b", abilities=OLDER)
-    set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER})
+    ownership = joined_speaker("a", "a", "b", abilities=OLDER_RELEASE)
+    set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER_RELEASE})
     a = Speaker(ownership)
-    (question,) = a.sends(apply_state(ownership, desired("b", "a"), 1.0))
-    assert (question.sender, question.addresses) == ("a", (PACKED,))
-    return a, question
+    (query,) = a.messages_for(apply_state(ownership, desired_state("b", "a"), 1.0))
+    assert (query.sender, query.addresses) == ("a", (PACKED,))
+    return a, query
 
 
 def test_a_speaker_replies_for_which_vips_it_answers():
     a = Speaker(joined_speaker("a"))
-    assert a.sends(a.gets(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
+    assert a.messages_for(a.receive(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
         OwnershipReply(7, (PACKED,))
     ]
 
 
 def test_a_speaker_that_starts_gives_no_reply():
     a = Speaker(joined_speaker("a", now=1.0))
-    assert a.gets(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
+    assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
 
 
 def test_a_confirmation_ends_the_hand_over():
-    a, question = handing_over()
-    a.gets(OwnershipReply(question.number, (PACKED,)), 1.1)
+    a, query = handing_over()
+    a.receive(OwnershipReply(query.number, (PACKED,)), 1.1)
     assert not a.ownership.is_responding
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
 def test_only_the_first_answer_to_a_recent_question_counts(fault):
-    a, question = handing_over()
+    a, query = handing_over()
     if fault == "repeated":
-        a.gets(OwnershipReply(question.number, ()), 1.1)
-    number, address = question.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
-    a.gets(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
+        a.receive(OwnershipReply(query.number, ()), 1.1)
+    number, address = query.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
+    a.receive(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
     assert a.ownership.is_responding
 
 
 def test_a_report_of_missing_answers_causes_a_check():
     a = Speaker(joined_speaker("a"))
-    assert a.gets(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
-    assert a.gets(VipRepliesMissing("b", bytes(4))) == []
+    assert a.receive(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
+    assert a.receive(VipRepliesMissing("b", bytes(4))) == []
 
 
 def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
     a = Speaker(joined_speaker("a", "b", "c", "a", others="bc"))
 
-    def tell(version, name, unix_time):
-        a.gets(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
+    def receive_record(version, name, unix_time):
+        a.receive(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
         return a.ownership.record(VIP).node
 
-    assert tell(2**62 - 1, "c", 1.0) == ""
-    assert tell(VERSION_LIMIT_BASE + 1000, "c", 1.0) == "c"
-    assert tell(VERSION_LIMIT_BASE + 1001, "b", 1.01) == "b"
+    assert receive_record(2**62 - 1, "c", 1.0) == ""
+    assert receive_record(VERSION_LIMIT_BASE + 1000, "c", 1.0) == "c"
+    assert receive_record(VERSION_LIMIT_BASE + 1001, "b", 1.01) == "b"
 
 
 @pytest.mark.parametrize(
@@ -109,5 +116,5 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_i
     a.ownership.tick(1.0), a.ownership.tick(2.0)
     set_reachable(a.ownership, {"b"}, 5.0)
     if told is not None:
-        a.gets(Records("b", group({PACKED: told})), 5.0)
+        a.receive(Records("b", group({PACKED: told})), 5.0)
     assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -19,7 +19,7 @@ from tests.speaker.speaker_simulation import SpeakerSimulation
 NODES = st.permutations("abcdef")
 
 
-def cluster(seed: int, size: int, *, equal: bool = True) -> SpeakerSimulation:
+def start_cluster(seed: int, size: int, *, equal: bool = True) -> SpeakerSimulation:
     lan = SpeakerSimulation(seed=seed, size=size, vips=6, stand_in_time=300.0, equal=equal)
     lan.run(4.0)
     lan.moves.clear()
@@ -35,7 +35,7 @@ def separate_owner(lan: SpeakerSimulation, address: str) -> str:
     others = sorted(lan.speakers.keys() - {owner})
     lan.partition([owner], others)
     lan.run(6.0)
-    lan.record_owners(others)
+    lan.place_vips_on_owners(others)
     lan.run(1.0)
     lan.heal()
     lan.run(3.0)
@@ -49,7 +49,7 @@ def owners(lan: SpeakerSimulation) -> dict[str, set[str]]:
 @seeds
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_node_that_loses_power_and_returns_takes_no_vip_back(seed: int, size: int) -> None:
-    lan = cluster(seed, size)
+    lan = start_cluster(seed, size)
     lan.power_off("n0")
     lan.run(6.0)
     after_failure = owners(lan)
@@ -67,13 +67,13 @@ def test_a_node_that_loses_power_and_returns_takes_no_vip_back(seed: int, size: 
 
 @seeds
 def test_if_one_node_after_another_loses_power_no_return_moves_a_vip(seed: int) -> None:
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     for _ in range(5):
-        found = Counter(name for names in owners(lan).values() for name in names)
-        ((victim, _),) = found.most_common(1)
+        nodes = Counter(name for names in owners(lan).values() for name in names)
+        ((victim, _),) = nodes.most_common(1)
         lan.power_off(victim)
         lan.run(3.3)
-        lan.record_owners(lan.running)
+        lan.place_vips_on_owners(lan.running)
         lan.run(1.7)
         lan.moves.clear()
         lan.start(victim)
@@ -85,10 +85,10 @@ def test_if_one_node_after_another_loses_power_no_return_moves_a_vip(seed: int) 
 @pytest.mark.parametrize("seconds", [0.5, 4.0, 40.0])
 @pytest.mark.variants
 def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, seconds: float) -> None:
-    lan = cluster(seed, 5)
+    lan = start_cluster(seed, 5)
     lan.partition(["n0", "n1"], ["n2", "n3", "n4"])
     lan.run(seconds)
-    of_the_majority = {vip: found - {"n0", "n1"} for vip, found in owners(lan).items()}
+    of_the_majority = {vip: nodes - {"n0", "n1"} for vip, nodes in owners(lan).items()}
     lan.heal()
     lan.run(3.0)
     assert owners(lan) == of_the_majority, f"seed {seed}"
@@ -99,7 +99,7 @@ def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, 
 @pytest.mark.parametrize("seconds", [0.4, 1.0, 15.0])
 @pytest.mark.variants
 def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size: int, seconds: float) -> None:
-    lan = cluster(seed, size)
+    lan = start_cluster(seed, size)
     before = owners(lan)
     lan.unplug(*lan.speakers)
     lan.run(seconds)
@@ -114,30 +114,30 @@ def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size:
 def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
     seed: int, cut_off: str, other: str, seconds: float
 ) -> None:
-    lan = cluster(seed, 2)
+    lan = start_cluster(seed, 2)
     lan.unplug(cut_off)
     lan.run(seconds)
     lan.heal()
     lan.run(4.0)
-    assert all(found == {other} for found in owners(lan).values()), f"seed {seed}"
+    assert all(nodes == {other} for nodes in owners(lan).values()), f"seed {seed}"
 
 
 @seeds
 @pytest.mark.parametrize("older", ["n0", "n1", "n2"])
 def test_one_owner_remains_beside_a_speaker_whose_take_overs_are_all_final(seed: int, older: str) -> None:
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     lan.speakers[older].ownership._election.provisional.add = lambda *_: None
     lan.unplug(*lan.speakers)
     lan.run(2.0)
     lan.heal()
     lan.run(4.0)
-    assert all(len(lan.answering(vip)) == len(found) == 1 for vip, found in owners(lan).items())
-    assert max(until - since for _, since, until in lan.shared) < 1.0, f"seed {seed}"
+    assert all(len(lan.responders(vip)) == len(nodes) == 1 for vip, nodes in owners(lan).items())
+    assert max(until - since for _, since, until in lan.overlaps) < 1.0, f"seed {seed}"
 
 
 @seeds
 def test_a_node_that_has_served_since_the_silence_gives_nothing_back(seed: int) -> None:
-    lan = cluster(seed, 2)
+    lan = start_cluster(seed, 2)
     lan.unplug("n0", "n1")
     lan.power_off("n0")
     lan.run(10.0)
@@ -145,16 +145,16 @@ def test_a_node_that_has_served_since_the_silence_gives_nothing_back(seed: int) 
     lan.run(5.0)
     lan.start("n0")
     lan.run(4.0)
-    assert all(found == {"n1"} for found in owners(lan).values()), f"seed {seed}"
+    assert all(nodes == {"n1"} for nodes in owners(lan).values()), f"seed {seed}"
 
 
 @seeds
 def test_a_node_that_was_cut_off_follows_the_new_order_before_it_has_read_it(seed: int) -> None:
     """The controller records the new owners during the partition, when this node cannot reach the API."""
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     lan.partition(["n0"], ["n1", "n2"])
     lan.run(6.0)
-    lan.record_owners(["n1", "n2"])
+    lan.place_vips_on_owners(["n1", "n2"])
     lan.run(6.0)
     recorded = {vip.address: {vip.candidates[0]} for vip in lan.state.vips}
     lan.heal()
@@ -172,12 +172,12 @@ def test_after_a_partition_two_owners_with_different_orders_find_each_other(seed
     owner, cut_off, third = lan.state.vips[0].candidates
     lan.partition([cut_off], [owner, third])
     lan.run(6.0)
-    lan.record_owners([cut_off])
+    lan.place_vips_on_owners([cut_off])
     lan.run(1.0)
-    lan.shared.clear()
+    lan.overlaps.clear()
     lan.heal()
     lan.run(3.0)
-    assert max(until - since for _, since, until in lan.shared) < 0.5, f"seed {seed}"
+    assert max(until - since for _, since, until in lan.overlaps) < 0.5, f"seed {seed}"
     assert len(lan.owners(lan.state.vips[0].address)) == 1
 
 
@@ -185,12 +185,12 @@ def test_after_a_partition_two_owners_with_different_orders_find_each_other(seed
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(seed: int, size: int) -> None:
     """It has missed the packets that were sent meanwhile, as after a live migration."""
-    lan = cluster(seed, size)
+    lan = start_cluster(seed, size)
     lan.pause("n0", 1.0)
     lan.run(0.999)
     lan.hosts["n0"].inbox.clear()
     lan.speakers["n0"].frames.clear()
-    of_the_others = {vip: found - {"n0"} for vip, found in owners(lan).items()}
+    of_the_others = {vip: nodes - {"n0"} for vip, nodes in owners(lan).items()}
     lan.run(0.5)
     assert owners(lan) == of_the_others, f"seed {seed}"
 
@@ -198,7 +198,7 @@ def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(see
 @seeds
 def test_a_node_that_was_cut_off_takes_nothing_from_an_owner_with_an_older_order(seed: int) -> None:
     """In the order that the new owner knows, it is the first, so no node comes before it."""
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     vip = lan.state.vips[0].address
     separate_owner(lan, vip)
     (second,) = lan.owners(vip)
@@ -213,7 +213,7 @@ def test_a_node_that_was_cut_off_takes_nothing_from_an_owner_with_an_older_order
 @seeds
 def test_a_node_that_was_cut_off_takes_nothing_if_the_new_owners_speaker_crashes(seed: int) -> None:
     """The node still knows the old order, and the new owner's speaker has lost its memory."""
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     vip = lan.state.vips[0].address
     owner = separate_owner(lan, vip)
     (second,) = lan.owners(vip)
@@ -227,7 +227,7 @@ def test_a_node_that_was_cut_off_takes_nothing_if_the_new_owners_speaker_crashes
 
 @seeds
 def test_with_two_nodes_the_vips_stay_too(seed: int) -> None:
-    lan = cluster(seed, 2)
+    lan = start_cluster(seed, 2)
     lan.power_off("n0")
     lan.run(6.0)
     lan.moves.clear()
@@ -238,7 +238,7 @@ def test_with_two_nodes_the_vips_stay_too(seed: int) -> None:
 
 @seeds
 def test_when_a_whole_cluster_boots_the_first_node_keeps_only_its_own_vips(seed: int) -> None:
-    lan = cluster(seed, 3)
+    lan = start_cluster(seed, 3)
     before = owners(lan)
     for name in ("n0", "n1", "n2"):
         lan.power_off(name)
@@ -250,7 +250,7 @@ def test_when_a_whole_cluster_boots_the_first_node_keeps_only_its_own_vips(seed:
 
 @seeds
 def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
-    lan = cluster(seed, 3, equal=False)
+    lan = start_cluster(seed, 3, equal=False)
     before = owners(lan)
     lan.power_off("n0")
     lan.run(6.0)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.speaker import lan
-from tests.speaker.dataplane.on_lan import V4, Prober, ask, ask_v6, three_nodes, who_has, who_has_v6
+from tests.speaker.dataplane.on_lan import V4, Prober, arping, ndisc6, three_nodes, wait_for_arp, wait_for_ndp
 from tests.speaker.lan import Station
 from tests.speaker.running import DataPlane
 from tests.tools.waiting import PATIENCE, wait_until
@@ -45,7 +45,7 @@ def verify_neighbours_often(client: Station) -> None:
 
 def test_a_crash_of_the_speaker_moves_nothing_and_the_end_of_its_node_moves_the_vip(tmp_path: Path) -> None:
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
-        mac, before = macs(nodes), nodes["b"].happened("took_over")
+        mac, before = macs(nodes), nodes["b"].events("took_over")
         for node in nodes.values():
             receive_packets(node)
         verify_neighbours_often(client)
@@ -57,18 +57,18 @@ def test_a_crash_of_the_speaker_moves_nothing_and_the_end_of_its_node_moves_the_
         client.ip("neighbour", "flush", "dev", "eth0")
         client.run("ping", "-c", "1", "-W", "5", V4)
         assert mac["a"] in client.ip("neighbour", "show", V4)
-        assert ask(client) == {mac["b"]}, "the frame itself comes from b"
-        assert ask_v6(client) == mac["a"]
+        assert arping(client) == {mac["b"]}, "the frame itself comes from b"
+        assert ndisc6(client) == mac["a"]
         assert nodes["b"].vip(V4)["stand_in_for"] == "a"
-        assert nodes["b"].happened("took_over") == before
-        assert not nodes["c"].happened("unanswered") + nodes["c"].happened("answered_by_wrong_host")
+        assert nodes["b"].events("took_over") == before
+        assert not nodes["c"].events("unanswered") + nodes["c"].events("answered_by_wrong_host")
         prober = Prober(client)
         with prober.sock:
             cut(nodes["a"])
             cut_at = time.monotonic()
-            prober.probe_until(lambda: prober.last(mac["b"], count=1))
+            prober.probe_until(lambda: prober.last_replies_from(mac["b"], count=1))
             print(f"taken over {(time.monotonic() - cut_at) * 1000:.0f} ms after the end of the node")
-        assert who_has_v6(client) == mac["b"]
+        assert wait_for_ndp(client) == mac["b"]
 
 
 def put_behind_router(router: Station) -> Station:
@@ -92,7 +92,7 @@ def test_a_host_behind_a_router_with_proxy_arp_notices_no_crash(tmp_path: Path) 
         verify_neighbours_often(router)
         host = put_behind_router(router)
         wait_until(lambda: " 0% packet loss" in host.run("ping", "-c1", "-W1", V4, check=False))
-        assert ask(host) == {router.mac("eth1")}
+        assert arping(host) == {router.mac("eth1")}
         nodes["a"].process.kill()
         assert " 0% packet loss" in host.run("ping", "-i", "0.1", "-c", "40", "-W", "1", V4)
         assert mac["a"] in router.ip("neighbour", "show", V4)
@@ -103,21 +103,21 @@ def test_a_host_behind_a_router_with_proxy_arp_notices_no_crash(tmp_path: Path) 
 
 def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path) -> None:
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
-        mac, before = macs(nodes), nodes["b"].happened("took_over")
+        mac, before = macs(nodes), nodes["b"].events("took_over")
         prober = Prober(client)
         with prober.sock:
-            prober.probe_until(lambda: prober.last(mac["a"]))
-            owned = len(nodes["a"].happened("took_over"))
+            prober.probe_until(lambda: prober.last_replies_from(mac["a"]))
+            owned = len(nodes["a"].events("took_over"))
             nodes["a"].process.send_signal(signal.SIGTERM)
             prober.probe_until(lambda: nodes["a"].process.poll() is not None)
             assert nodes["a"].process.returncode == 0
             nodes["a"].start()
-            prober.probe_until(lambda: len(nodes["a"].happened("took_over")) > owned)
+            prober.probe_until(lambda: len(nodes["a"].events("took_over")) > owned)
             prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])
             wait_until(prober.read)  # the last question answered
-        assert {who for _, who in prober.answers} == {mac["a"]}
-        assert set(prober.asked) <= {asker for asker, _ in prober.answers}, "each question had an answer"
-        assert nodes["b"].happened("took_over") == before
+        assert {who for _, who in prober.replies} == {mac["a"]}
+        assert set(prober.requests) <= {asker for asker, _ in prober.replies}, "each question had an answer"
+        assert nodes["b"].events("took_over") == before
 
 
 def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_speaker(
@@ -125,29 +125,29 @@ def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_
 ) -> None:
     """The speaker of b has never seen the one of a.  It learns from c that the node lives."""
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
-        mac, before = macs(nodes), {name: len(node.happened("took_over")) for name, node in nodes.items()}
+        mac, before = macs(nodes), {name: len(node.events("took_over")) for name, node in nodes.items()}
         for name, successor in (("a", "b"), ("b", "c")):
             nodes[name].process.kill()
             nodes[name].process.wait(PATIENCE)
-            wait_until(partial(nodes[successor].happened, "stands_in"))
+            wait_until(partial(nodes[successor].events, "stands_in"))
         nodes["b"].start()
         wait_until(lambda: nodes["b"].vip(V4)["owner"] == "a")  # b knows that a has the VIPs
         wait_until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a")  # c still stands in
-        assert ask_v6(client) == mac["a"]
-        assert {name: len(node.happened("took_over")) for name, node in nodes.items()} == before
+        assert ndisc6(client) == mac["a"]
+        assert {name: len(node.events("took_over")) for name, node in nodes.items()} == before
 
 
 def test_a_speaker_whose_node_leaves_hands_its_vips_over(tmp_path: Path) -> None:
     with three_nodes(tmp_path, stand_in_time=300, leaving=("a",)) as (client, nodes):
         mac = macs(nodes)
         nodes["a"].stop()
-        assert who_has(client) == {mac["b"]}
+        assert wait_for_arp(client) == {mac["b"]}
 
 
 def test_a_vip_moves_where_a_switch_drops_the_answers_of_the_stand_in(tmp_path: Path) -> None:
     """The switch accepts only ARP replies whose sender sends the frame.  A third speaker notices."""
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
-        mac, before = macs(nodes), nodes["b"].happened("took_over")
+        mac, before = macs(nodes), nodes["b"].events("took_over")
         rules = (
             "add table bridge inspection",
             "add chain bridge inspection forward { type filter hook forward priority 0; }",
@@ -157,6 +157,6 @@ def test_a_vip_moves_where_a_switch_drops_the_answers_of_the_stand_in(tmp_path: 
             ["ip", "netns", "exec", client.lan.bridge, "nft", "; ".join(rules)], check=True, timeout=PATIENCE
         )
         nodes["a"].process.kill()
-        wait_until(lambda: nodes["b"].happened("stands_in"))  # b stands in
-        assert who_has(client) == {mac["b"]}
-        wait_until(lambda: nodes["b"].happened("took_over") != before)  # b has taken over
+        wait_until(lambda: nodes["b"].events("stands_in"))  # b stands in
+        assert wait_for_arp(client) == {mac["b"]}
+        wait_until(lambda: nodes["b"].events("took_over") != before)  # b has taken over

@@ -13,99 +13,99 @@ from speaker.dataplane.ownership.effects import (
     StartResponding,
 )
 from speaker.dataplane.ownership.state import IDLE
-from tests.speaker.announcers import OTHER_HOST, VIP, acts
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,
     STARTS,
     STOPS,
     Node,
-    asks,
-    settled,
+    handover_to,
+    settled_speaker,
     stand_in,
 )
+from tests.speaker.ownership_helpers import OTHER_HOST, VIP, actions
 
 
 def test_a_stand_in_that_stops_asks_another_speaker() -> None:
     node = stand_in()
-    assert acts(node.ownership.leave(node.now)) == asks("d")
+    assert actions(node.ownership.leave(node.now)) == handover_to("d")
 
 
 def test_the_take_over_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
     node = stand_in()
     assert node.ownership.frame_count_due_at == inf
-    node.sees("bd")
+    node.set_reachable("bd")
     assert node.ownership.frame_count_due_at < inf
 
 
 def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> None:
     node = Node("a", joined=False)
-    node.sees("acd")
-    node.learns("a", "b")
-    node.wants("abcd")
-    assert acts(node.ownership.handle_first_contact(node.now)) == [STARTS]
+    node.set_reachable("acd")
+    node.receive_record("a", "b")
+    node.set_candidates("abcd")
+    assert actions(node.ownership.handle_first_contact(node.now)) == [STARTS]
 
 
 def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> None:
-    node = settled("b")
-    node.learns("a", "c")
-    node.sees("bcd", away="a")
+    node = settled_speaker("b")
+    node.receive_record("a", "c")
+    node.set_reachable("bcd", away="a")
     assert node.wait(2) == []
-    node.sees("bcd")
+    node.set_reachable("bcd")
     assert node.wait(0.5) == [SendRecord(VIP, "c")]
 
 
 def test_a_restart_of_a_speaker_is_no_partition() -> None:
     node = stand_in()
-    node.sees("abd")
-    node.wants("dabc")
-    assert acts(node.learns("a", "a", sender="a")) == [STOPS]
+    node.set_reachable("abd")
+    node.set_candidates("dabc")
+    assert actions(node.receive_record("a", "a", sender="a")) == [STOPS]
 
 
 def test_a_stand_in_uses_its_own_address_at_once_when_the_node_fails() -> None:
     node = stand_in("acbd")
-    assert acts(node.sees("bcd", away="a")) == []
-    assert acts(node.sees("bcd"))[0] == STARTS
-    assert node.holders == ("b", "b")
+    assert actions(node.set_reachable("bcd", away="a")) == []
+    assert actions(node.set_reachable("bcd"))[0] == STARTS
+    assert node.owner_and_responder == ("b", "b")
 
 
 def test_a_stand_in_that_is_no_candidate_any_more_does_not_take_the_vip() -> None:
     node = stand_in()
-    node.wants("ad")
-    assert acts(node.sees("bd")) == asks("d")
+    node.set_candidates("ad")
+    assert actions(node.set_reachable("bd")) == handover_to("d")
 
 
 def test_a_stand_in_returns_the_vip_to_its_node_and_not_to_the_first_candidate() -> None:
-    assert acts(stand_in("cabd").sees("abcd")) == asks("a")
+    assert actions(stand_in("cabd").set_reachable("abcd")) == handover_to("a")
 
 
 def test_if_the_stand_in_fails_it_is_the_turn_of_the_node_in_the_record() -> None:
-    node = settled("b", "bacd")
-    node.learns("a", "c")
-    assert acts(node.sees("abd")) == []
-    assert acts(node.wait(TURN_TIMEOUT)) == [STARTS]
+    node = settled_speaker("b", "bacd")
+    node.receive_record("a", "c")
+    assert actions(node.set_reachable("abd")) == []
+    assert actions(node.wait(TURN_TIMEOUT)) == [STARTS]
 
 
 def test_a_stand_in_uses_its_own_address_on_an_interface_that_does_not_reach_the_node() -> None:
     node = stand_in()
-    effects = node.wants("abcd", interfaces=("eth1",)) + node.sees("b", away="a")
-    assert acts(effects)[-1] == StartResponding(VIP, frozenset({"eth1"}))
-    assert (node.holders, node.vip.owner) == (("b", "b"), "b")
+    effects = node.set_candidates("abcd", interfaces=("eth1",)) + node.set_reachable("b", away="a")
+    assert actions(effects)[-1] == StartResponding(VIP, frozenset({"eth1"}))
+    assert (node.owner_and_responder, node.vip.owner) == (("b", "b"), "b")
 
 
 def test_a_stand_in_announces_nothing() -> None:
     node = stand_in()
-    assert node.heard(OTHER_HOST) + node.wait(1) == []
-    node.sees("abd")
-    assert acts(node.sees("bd", away="a")) == [STANDS_IN], "the speaker of a has failed again"
-    node.sees("abd")
-    node.learns("a", "a")
+    assert node.receive_arp(OTHER_HOST) + node.wait(1) == []
+    node.set_reachable("abd")
+    assert actions(node.set_reachable("bd", away="a")) == [STANDS_IN], "the speaker of a has failed again"
+    node.set_reachable("abd")
+    node.receive_record("a", "a")
     assert (node.vip.phase, node.vip.stand_in_for) == (IDLE, None)
 
 
 def test_a_stand_in_that_takes_the_vip_during_a_hand_over_announces_it_only_once() -> None:
     node = stand_in()
-    node.sees("abd")
-    assert acts(node.sees("bd")) == [STARTS]
+    node.set_reachable("abd")
+    assert actions(node.set_reachable("bd")) == [STARTS]
 
 
 @pytest.mark.parametrize(("away", "effects", "speaker"), [("", [], "a"), ("a", [STANDS_IN], "b")])
@@ -113,21 +113,21 @@ def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(
     away: str, effects: list[Effect], speaker: str
 ) -> None:
     node = Node("b")
-    node.sees("bcd" if away else "abcd", away)
-    node.learns("a", "b")
-    assert acts(node.wants("acbd")) == effects
-    assert node.holders == ("a", speaker)
+    node.set_reachable("bcd" if away else "abcd", away)
+    node.receive_record("a", "b")
+    assert actions(node.set_candidates("acbd")) == effects
+    assert node.owner_and_responder == ("a", speaker)
 
 
 def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_does() -> None:
     node = Node("b")
-    node.learns("b", "b")
-    assert acts(node.wants("abcd", tiers=())) == [STARTS, *asks("a")]
+    node.receive_record("b", "b")
+    assert actions(node.set_candidates("abcd", tiers=())) == [STARTS, *handover_to("a")]
 
 
 @pytest.mark.parametrize("staying", [False, True])
 def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool) -> None:
-    node = settled("b")
+    node = settled_speaker("b")
     node.ownership.leave(node.now, node_stays=staying)
-    assert node.learns("b", "b") == []
-    assert node.holders == ("b", "b")
+    assert node.receive_record("b", "b") == []
+    assert node.owner_and_responder == ("b", "b")

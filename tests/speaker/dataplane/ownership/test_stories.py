@@ -14,9 +14,9 @@ from tests.speaker.stories import Story, StoryWithBadNodes
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "20"))
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
-SILENT = 2.0
+MAX_OUTAGE = 2.0
 """Longest time in seconds without an answer after each event.  A speaker hangs twice in a row."""
-SHARED = 1.0
+MAX_OVERLAP = 1.0
 """Longest time in seconds for which two nodes answer after each event, if packets are lost."""
 SELF_CHECK_TIME = 15.0
 """Seconds in which the self-checks find the last faults of the LAN."""
@@ -25,16 +25,16 @@ SELF_CHECK_TIME = 15.0
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + SEEDS))
 def test_one_living_node_has_each_vip_whatever_happens(seed: int) -> None:
     story = Story(seed)
-    story.tell()
-    for bound, records in ((SILENT, story.outages), (SHARED, story.shared)):
-        for address, since, until in records:
+    story.play_faults()
+    for bound, intervals in ((MAX_OUTAGE, story.outages), (MAX_OVERLAP, story.overlaps)):
+        for address, since, until in intervals:
             # a further event during an outage can prolong it, for example if the next owner fails, too
             events = max(1, story.count_events(since, until))
             assert until - since < bound * events, f"{address} from {since:.3f} to {until:.3f}\n{story.text}"
     assert story.lost_for_no_reason == [], story.text
     for vip in story.state.vips:
         assert story.owners(vip.address) == {vip.candidates[0]}, f"{vip.address} in the end\n{story.text}"
-        assert story.answering(vip.address) == [vip.candidates[0]], story.text
+        assert story.responders(vip.address) == [vip.candidates[0]], story.text
         states = [speaker.ownership.vip(vip.address) for speaker in story.speakers.values()]
         assert {state and state.owner for state in states} == {vip.candidates[0]}, story.text
 
@@ -42,14 +42,14 @@ def test_one_living_node_has_each_vip_whatever_happens(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + SEEDS))
 def test_at_rest_no_vip_is_on_a_node_that_cannot_serve_while_another_one_can(seed: int) -> None:
     story = StoryWithBadNodes(seed)
-    story.tell()
+    story.play_faults()
     story.run(SELF_CHECK_TIME)
     moves = len(story.moves)
     story.run(5.0)
     assert story.moves[moves:] == [], story.text
     for vip in story.state.vips:
         states = {story.serving(name) for name in vip.candidates}
-        owners = story.answering(vip.address)
+        owners = story.responders(vip.address)
         assert len(owners) == (0 if states == {Serving.INTERFACE_DOWN} else 1), story.text
         if Serving.YES in states:
             assert story.serving(owners[0]).verdict is not False, f"{vip.address}\n{story.text}"

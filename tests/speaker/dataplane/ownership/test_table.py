@@ -21,17 +21,17 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.ownership.machine import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, record_receivers, reported
 from tests.speaker.dataplane.ownership.one_speaker import (
     STANDS_IN,
     STARTS,
     STOPS,
     Node,
-    asks,
     handing_over,
-    settled,
+    handover_to,
+    settled_speaker,
     stand_in,
 )
+from tests.speaker.ownership_helpers import OLDER_RELEASE, OTHER_HOST, VIP, actions, events, record_receivers
 
 CHECKS: dict[str, Callable[[], None]] = {}
 PROBE = SendProbe(VIP, None)
@@ -63,7 +63,7 @@ def test_the_check_fails_if_the_row_does_nothing(row: Row, monkeypatch) -> None:
 
 def probing() -> Node:
     node = Node("a", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
-    assert acts(node.wants("abcd")) == [PROBE]
+    assert actions(node.set_candidates("abcd")) == [PROBE]
     return node
 
 
@@ -73,43 +73,43 @@ def probing() -> Node:
 @prevents("Split brain, or all speakers wait for a peer that never starts.")
 def follow_or_await_turn() -> None:
     node = probing()
-    assert acts(node.learns("b", "b") + node.wait(5)) == [STOPS]
-    third = settled("c")
-    assert acts(third.sees("bcd")) == []
+    assert actions(node.receive_record("b", "b") + node.wait(5)) == [STOPS]
+    third = settled_speaker("c")
+    assert actions(third.set_reachable("bcd")) == []
     assert STARTS in third.wait(TURN_TIMEOUT)
 
 
 @prevents("All peers follow a speaker that runs, but does not respond.")
 def release_while_silent() -> None:
-    node = settled("d", "abc")
-    assert None in record_receivers(node.learns("d", "d"))
-    assert node.holders == ("", "")
+    node = settled_speaker("d", "abc")
+    assert None in record_receivers(node.receive_record("d", "d"))
+    assert node.owner_and_responder == ("", "")
 
 
 @prevents("The VIP leaves a node whose speaker runs.")
 def appoint() -> None:
-    node = settled("b")
-    assert acts(node.learns("a", "b")) == []
-    assert node.holders == ("a", "a")
+    node = settled_speaker("b")
+    assert actions(node.receive_record("a", "b")) == []
+    assert node.owner_and_responder == ("a", "a")
 
 
 @prevents("A node that returns takes its VIPs back.")
 def await_record() -> None:
     for record_comes in (True, False):
         node = Node("a", joined=False)
-        assert acts(node.wants("abcd") + node.ownership.handle_first_contact(node.now)) == []
+        assert actions(node.set_candidates("abcd") + node.ownership.handle_first_contact(node.now)) == []
         if record_comes:
-            node.learns("b", "b")
-        assert acts(node.wait(RECORD_SYNC_TIME)) == ([] if record_comes else [STARTS])
+            node.receive_record("b", "b")
+        assert actions(node.wait(RECORD_SYNC_TIME)) == ([] if record_comes else [STARTS])
 
 
 @prevents("A speaker that has failed delays the failover.")
 def stop_asking_a_failed_speaker() -> None:
-    node = Node("a", OLDER)
-    assert acts(node.wants("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
-    node.sees("ab")
-    assert acts(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]
-    assert acts(node.replied("b", responds=False)) == [STARTS]
+    node = Node("a", OLDER_RELEASE)
+    assert actions(node.set_candidates("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
+    node.set_reachable("ab")
+    assert actions(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]
+    assert actions(node.receive_reply("b", responds=False)) == [STARTS]
 
 
 # ------------------------------------------------------------------------------------- the address is new
@@ -117,30 +117,32 @@ def stop_asking_a_failed_speaker() -> None:
 
 @prevents("A new Service takes the address of another host unnoticed.")
 def probe() -> None:
-    assert reported(probing().heard(OTHER_HOST)) == [("conflict", OTHER_HOST.mac)]
+    assert events(probing().receive_arp(OTHER_HOST)) == [("conflict", OTHER_HOST.mac)]
 
 
 @prevents("Each change of the members starts the probes again.")
 def go_on_probing() -> None:
     node = probing()
-    effects = node.sees("abc") + node.wants("abcd", interfaces=("eth1",)) + node.wait(PROBE_TIME)
-    assert acts(effects) == [SendProbe(VIP, ETH1)] * (PROBES - 1) + [StartResponding(VIP, ETH1)]
+    effects = (
+        node.set_reachable("abc") + node.set_candidates("abcd", interfaces=("eth1",)) + node.wait(PROBE_TIME)
+    )
+    assert actions(effects) == [SendProbe(VIP, ETH1)] * (PROBES - 1) + [StartResponding(VIP, ETH1)]
 
 
 @prevents("The other host loses its address, or the Service never gets it.")
 def yield_address() -> None:
     node = probing()
-    assert acts(node.heard(OTHER_HOST) + node.wait(RETRY_INTERVAL - 1)) == [STOPS]
-    assert acts(node.wait(1 + PROBE_TIME)) == [PROBE] * PROBES + [STARTS]
+    assert actions(node.receive_arp(OTHER_HOST) + node.wait(RETRY_INTERVAL - 1)) == [STOPS]
+    assert actions(node.wait(1 + PROBE_TIME)) == [PROBE] * PROBES + [STARTS]
 
 
 @prevents("Each change of the members delays the next probes.")
 def go_on_yielding() -> None:
     node = probing()
-    node.heard(OTHER_HOST)
+    node.receive_arp(OTHER_HOST)
     node.wait(RETRY_INTERVAL - 1)
-    effects = node.sees("abc") + node.wants("abcd", interfaces=("eth1",)) + node.wait(1)
-    assert acts(effects) == [SendProbe(VIP, ETH1)]
+    effects = node.set_reachable("abc") + node.set_candidates("abcd", interfaces=("eth1",)) + node.wait(1)
+    assert actions(effects) == [SendProbe(VIP, ETH1)]
 
 
 # ------------------------------------------------------------------------------------ it begins to answer
@@ -148,29 +150,37 @@ def go_on_yielding() -> None:
 
 @prevents("No node gets the packets.")
 def take_over() -> None:
-    for node in (settled("b"), stand_in()):
-        effects = node.sees("bd")
-        assert (acts(effects), reported(effects), node.holders) == ([STARTS], [("took_over", "")], ("b", "b"))
+    for node in (settled_speaker("b"), stand_in()):
+        effects = node.set_reachable("bd")
+        assert (actions(effects), events(effects), node.owner_and_responder) == (
+            [STARTS],
+            [("took_over", "")],
+            ("b", "b"),
+        )
         assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
         assert node.ownership.frame_count_due_at == node.now, "it must find out whether the LAN reaches it"
 
 
 @prevents("The restart of a speaker moves a VIP, or leaves it without ARP replies.")
 def begin_to_stand_in() -> None:
-    node = settled("b")
-    effects = node.sees("bcd", away="a")
-    assert (acts(effects), reported(effects), node.holders) == ([STANDS_IN], [("stands_in", "")], ("a", "b"))
+    node = settled_speaker("b")
+    effects = node.set_reachable("bcd", away="a")
+    assert (actions(effects), events(effects), node.owner_and_responder) == (
+        [STANDS_IN],
+        [("stands_in", "")],
+        ("a", "b"),
+    )
     assert AnnounceTakeover(VIP) not in effects, "the clients must stay with node a"
 
 
 @prevents("A successor that is no longer wanted starts later, or keeps the clients.")
 def cancel_hand_over() -> None:
     node = handing_over()
-    offered, effects = node.record, node.wants("abcd")
-    assert (acts(effects), reported(effects)) == ([STARTS], [("took_over", "")])
+    offered, effects = node.record, node.set_candidates("abcd")
+    assert (actions(effects), events(effects)) == ([STARTS], [("took_over", "")])
     assert effects[:2] == [STARTS, AnnounceTakeover(VIP)]
     assert node.record > offered
-    assert acts(node.wait(5)) == []
+    assert actions(node.wait(5)) == []
 
 
 # --------------------------------------------------------------------------------------------- it goes on
@@ -178,37 +188,39 @@ def cancel_hand_over() -> None:
 
 @prevents("A node that was alone keeps the VIPs of its peers.")
 def go_on_answering() -> None:
-    lonely, owner = settled("b"), settled("a")
-    lonely.sees("bc")
-    lonely.sees("b")
+    lonely, owner = settled_speaker("b"), settled_speaker("a")
+    lonely.set_reachable("bc")
+    lonely.set_reachable("b")
     owner.ownership.handle_records([(VIP, lonely.record)], owner.now, "b")
-    assert owner.holders == ("a", "a")
-    assert acts(owner.wants("abcd", interfaces=("eth1",))) == [StartResponding(VIP, ETH1)]
+    assert owner.owner_and_responder == ("a", "a")
+    assert actions(owner.set_candidates("abcd", interfaces=("eth1",))) == [StartResponding(VIP, ETH1)]
 
 
 @prevents("A new interface gets no ARP replies.")
 def go_on_standing_in() -> None:
     node = stand_in()
     for names in (("eth0",), ("eth0", "eth1")):
-        assert acts(node.wants("abcd", interfaces=names)) == [StartResponding(VIP, frozenset(names), "a")]
+        assert actions(node.set_candidates("abcd", interfaces=names)) == [
+            StartResponding(VIP, frozenset(names), "a")
+        ]
 
 
 @prevents("This speaker yields to a rival that has failed.")
 def await_failed_rival() -> None:
-    node = settled("a")
-    node.sees("acd")
-    assert STOPS not in node.learns("b", "b") + node.wait(TURN_TIMEOUT)
-    assert node.holders == ("a", "a")
+    node = settled_speaker("a")
+    node.set_reachable("acd")
+    assert STOPS not in node.receive_record("b", "b") + node.wait(TURN_TIMEOUT)
+    assert node.owner_and_responder == ("a", "a")
 
 
 @prevents("The VIP ends on the side of a partition that had no clients.")
 def insist() -> None:
-    node = settled("a")
-    node.sees("acd")
+    node = settled_speaker("a")
+    node.set_reachable("acd")
     node.wait(5)
-    node.sees("abcd")
-    assert acts(node.learns("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
-    assert node.holders == ("a", "a")
+    node.set_reachable("abcd")
+    assert actions(node.receive_record("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
+    assert node.owner_and_responder == ("a", "a")
 
 
 # ----------------------------------------------------------------------------------------------- it stops
@@ -216,37 +228,44 @@ def insist() -> None:
 
 @prevents("A move leaves a gap.")
 def hand_over() -> None:
-    owner, helper = settled("a"), stand_in()
-    assert (acts(owner.wants("bacd")), acts(helper.sees("abd"))) == (asks("b"), asks("a"))
-    assert STOPS not in owner.wait(60) + helper.wait(60)
+    owner, standing_in = settled_speaker("a"), stand_in()
+    assert (actions(owner.set_candidates("bacd")), actions(standing_in.set_reachable("abd"))) == (
+        handover_to("b"),
+        handover_to("a"),
+    )
+    assert STOPS not in owner.wait(60) + standing_in.wait(60)
 
 
 @prevents("This speaker waits for a successor that has failed.")
 def ask_next_successor() -> None:
-    node = settled("a")
-    node.wants("bcd")
-    assert acts(node.sees("acd")) == asks("c")
+    node = settled_speaker("a")
+    node.set_candidates("bcd")
+    assert actions(node.set_reachable("acd")) == handover_to("c")
 
 
 @prevents("Split brain after a handover.")
 def finish_hand_over() -> None:
     node = handing_over()
-    effects = node.learns("b", "b", "b") + node.wait(5)
-    assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
+    effects = node.receive_record("b", "b", "b") + node.wait(5)
+    assert (actions(effects), events(effects)) == ([STOPS], [("handed_over", "")])
 
 
 @prevents("Split brain after a partition, or hosts keep the loser's MAC address.")
 def lose_partition() -> None:
-    node = settled("a")
-    node.sees("a")
-    effects = node.learns("b", "b", "b")
-    assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
+    node = settled_speaker("a")
+    node.set_reachable("a")
+    effects = node.receive_record("b", "b", "b")
+    assert (actions(effects), events(effects)) == ([STOPS], [("handed_over", "")])
     assert None in record_receivers(effects), "the winner announces the VIP again when it gets its own record"
     assert STARTS in node.wait(TURN_TIMEOUT), "gossip has not confirmed that the winner is back"
 
 
 @prevents("All peers follow a speaker that cannot respond.")
 def release_while_answering() -> None:
-    for node, keeper in ((settled("a"), ""), (handing_over(), ""), (stand_in(), "a")):
-        effects = node.sees("bd", away=keeper, unable={node.ownership.me: {0}})
-        assert (acts(effects), reported(effects), node.holders) == ([STOPS], [("withdrew", "")], (keeper, ""))
+    for node, away_owner in ((settled_speaker("a"), ""), (handing_over(), ""), (stand_in(), "a")):
+        effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
+        assert (actions(effects), events(effects), node.owner_and_responder) == (
+            [STOPS],
+            [("withdrew", "")],
+            (away_owner, ""),
+        )

@@ -34,16 +34,16 @@ from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState
-from tests.speaker.announcers import (
+from tests.speaker.ownership_helpers import (
     MAC,
-    OLDER,
+    OLDER_RELEASE,
     VIP,
-    acts,
+    actions,
     apply_state,
-    desired,
+    desired_state,
     joined_speaker,
-    phase,
-    record,
+    phase_of,
+    record_of,
     record_receivers,
     set_reachable,
 )
@@ -52,11 +52,11 @@ STARTS = [StartResponding(VIP, None)]
 OTHERS = {"a", "b", "c"}
 
 
-def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
+def follower(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
     """Return an announcer that knows from the record that another node has the VIP."""
     ownership = joined_speaker(me, *candidates, others=OTHERS - {me}, tiers=tiers)
     ownership.handle_records([(VIP, Record(5, owner, owner))], 0.0)
-    assert phase(ownership) is Idle
+    assert phase_of(ownership) is Idle
     return ownership
 
 
@@ -64,10 +64,10 @@ def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (
 
 
 def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     effects = set_reachable(ownership, {"c"}, 1.0)
-    assert (acts(effects), record_receivers(effects)) == (STARTS, [None])
-    assert record(ownership) == Record(6, "b", "b")
+    assert (actions(effects), record_receivers(effects)) == (STARTS, [None])
+    assert record_of(ownership) == Record(6, "b", "b")
     again = [ownership.tick(ownership.next_deadline()) for _ in RETRANSMIT_DELAYS]
     assert again == [[SendRecord(VIP)], [SendRecord(VIP)]], "a datagram can be lost"
     assert ownership.next_deadline() == float("inf")
@@ -79,8 +79,8 @@ def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
         ownership = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
         assert set_reachable(ownership, set("bcd"), 1.0) == []
-        assert acts(ownership.tick(0.99 + turns * TURN_TIMEOUT)) == []
-        assert acts(ownership.tick(1.0 + turns * TURN_TIMEOUT)) == STARTS
+        assert actions(ownership.tick(0.99 + turns * TURN_TIMEOUT)) == []
+        assert actions(ownership.tick(1.0 + turns * TURN_TIMEOUT)) == STARTS
         prompt = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         prompt.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
         set_reachable(prompt, set("bcd"), 1.0)
@@ -89,129 +89,129 @@ def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
 
 
 def test_a_vip_stays_when_the_failed_node_returns() -> None:
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, {"c"}, 1.0)
     effects = set_reachable(ownership, {"a", "c"}, 9.0)
-    assert (acts(effects), record_receivers(effects)) == ([], ["a"]), "the returned node learns who has it"
-    effects = apply_state(ownership, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
-    assert acts(effects) == [], "the API names the new node"
-    effects = apply_state(ownership, desired("a", "b", "c", tiers=(3,), generation=3), 20.0)
-    assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")], "a user moves it back"
+    assert (actions(effects), record_receivers(effects)) == ([], ["a"]), "the returned node learns who has it"
+    effects = apply_state(ownership, desired_state("b", "a", "c", tiers=(3,), generation=2), 12.0)
+    assert actions(effects) == [], "the API names the new node"
+    effects = apply_state(ownership, desired_state("a", "b", "c", tiers=(3,), generation=3), 20.0)
+    assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")], "a user moves it back"
 
 
 def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
     ownership = Ownership("a", has_gossip=True)
-    apply_state(ownership, desired(*"abc", tiers=(3,)), 0.0)
+    apply_state(ownership, desired_state(*"abc", tiers=(3,)), 0.0)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {"b", "c"}, 0.1)
     ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
     assert ownership.handle_first_contact(0.1) == []
     assert ownership.next_deadline() == float("inf")
     assert ownership.handle_query([VIP], "b", 7.1, wants_to_start=False) == ([], [])
-    assert acts(ownership.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
+    assert actions(ownership.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
 
 
 def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() -> None:
-    ownership = idle("b", "a", "b", "c")
-    apply_state(ownership, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
+    ownership = follower("b", "a", "b", "c")
+    apply_state(ownership, desired_state("b", "a", "c", tiers=(3,), generation=2), 1.0)
     assert ownership.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
-    assert acts(set_reachable(ownership, {"c"}, 1.001)) == STARTS
-    effects = apply_state(ownership, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
-    assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
-    assert acts(ownership.tick(ownership.next_deadline())) == [QuerySuccessor(VIP, "c")], "it asks again"
+    assert actions(set_reachable(ownership, {"c"}, 1.001)) == STARTS
+    effects = apply_state(ownership, desired_state("c", "b", "a", tiers=(3,), generation=3), 1.002)
+    assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
+    assert actions(ownership.tick(ownership.next_deadline())) == [QuerySuccessor(VIP, "c")], "it asks again"
 
 
 def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     assert QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a"}, 2.0)
     ownership.handle_records([(VIP, Record(8, "c", "c"))], 2.001)
     effects = [effect for step in range(1, 40) for effect in ownership.tick(2.0 + step / 10)]
-    assert record(ownership) == Record(9, "a", "b")
+    assert record_of(ownership) == Record(9, "a", "b")
     assert effects.count(QuerySuccessor(VIP, "a")) > 2
 
 
 def test_a_record_from_before_the_last_start_changes_nothing() -> None:
     """Another speaker, which hung meanwhile, still knows it."""
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, set(), 1.0, away={"a": {"eth0"}})
-    assert record(ownership) == Record(6, "a", "b")
+    assert record_of(ownership) == Record(6, "a", "b")
     effects = ownership.handle_records([(VIP, Record(8, "c", "b"))], 2.0, "c")
-    assert (acts(effects), record_receivers(effects)) == ([], [None])
-    assert record(ownership) == Record(9, "a", "b")
+    assert (actions(effects), record_receivers(effects)) == ([], [None])
+    assert record_of(ownership) == Record(9, "a", "b")
 
 
 def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
     """Meanwhile the other one has taken it back."""
-    ownership = idle("b", "b", "a", "c")
+    ownership = follower("b", "b", "a", "c")
     ownership.handle_query([VIP], "a", 1.0, wants_to_start=False)
     ownership.handle_records([(VIP, Record(6, "a", "a"))], 1.001, "a")
-    assert acts(ownership.tick(1.0 + OFFER_DELAY)) == []
-    assert phase(ownership) is Idle
+    assert actions(ownership.tick(1.0 + OFFER_DELAY)) == []
+    assert phase_of(ownership) is Idle
 
 
 def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
     ownership = joined_speaker("a", "a", "b", "c", others={"b"}, tiers=(3,))
-    assert acts(apply_state(ownership, desired("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
+    assert actions(apply_state(ownership, desired_state("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
     assert QuerySuccessor(VIP, "c") in set_reachable(ownership, {"b", "c"}, 2.0)
 
 
 def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate() -> None:
     for tiers, moves in (((1, 2), True), ((), True), ((3,), False)):
-        ownership = idle("b", "a", "b", "c", tiers=tiers)
+        ownership = follower("b", "a", "b", "c", tiers=tiers)
         set_reachable(ownership, {"c"}, 1.0)
         assert (QuerySuccessor(VIP, "a") in set_reachable(ownership, {"a", "c"}, 2.0)) is moves
 
 
 def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
     ownership = Ownership("b", has_gossip=True)
-    apply_state(ownership, desired(*"abc", tiers=(3,)), 0.0)
+    apply_state(ownership, desired_state(*"abc", tiers=(3,)), 0.0)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {"a", "c"}, 0.1)
     ownership.handle_records([(VIP, Record(6, "b", "b"))], 0.1)
-    assert acts(ownership.handle_first_contact(0.1)) == STARTS
+    assert actions(ownership.handle_first_contact(0.1)) == STARTS
 
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
     ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
     effects = set_reachable(ownership, {"b"}, 1.0, {"a": {0}})
-    assert (acts(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
-    released = record(ownership)
-    other = idle("b", "a", "b", "c")
+    assert (actions(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
+    released = record_of(ownership)
+    other = follower("b", "a", "b", "c")
     assert released is not None
     assert (released.node, released.speaker) == ("", "")
     effects = other.handle_records([(VIP, Record(6, "", ""))], 1.0)
-    assert acts(effects) == [], "a works, as far as b knows"
-    assert acts(set_reachable(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
+    assert actions(effects) == [], "a works, as far as b knows"
+    assert actions(set_reachable(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
 
 
 def test_a_stand_in_answers_with_the_nodes_address_and_hands_back() -> None:
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     effects = set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert acts(effects) == [StartResponding(VIP, None, "a")]
-    assert record(ownership) == Record(6, "a", "b")
+    assert actions(effects) == [StartResponding(VIP, None, "a")]
+    assert record_of(ownership) == Record(6, "a", "b")
     effects = set_reachable(ownership, {"a", "c"}, 2.0)
-    assert acts(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
-    assert acts(ownership.handle_records([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopResponding(VIP)]
+    assert actions(effects) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
+    assert actions(ownership.handle_records([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopResponding(VIP)]
 
 
 def test_a_stand_in_takes_over_when_the_kernel_is_silent() -> None:
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
-    assert acts(set_reachable(ownership, {"c"}, 2.0)) == STARTS
-    assert record(ownership) == Record(7, "b", "b")
+    assert actions(set_reachable(ownership, {"c"}, 2.0)) == STARTS
+    assert record_of(ownership) == Record(7, "b", "b")
 
 
 def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
     """A user moves the VIP to `c` while neither the speaker of `a` nor that of `c` runs."""
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     set_reachable(ownership, set(), 2.0, away={"a": {"eth0"}})
-    apply_state(ownership, desired(*"cab", tiers=(3,), generation=2), 3.0)
-    assert phase(ownership) is StandingIn
+    apply_state(ownership, desired_state(*"cab", tiers=(3,), generation=2), 3.0)
+    assert phase_of(ownership) is StandingIn
     assert QuerySuccessor(VIP, "c") in set_reachable(ownership, {"c"}, 4.0, away={"a": {"eth0"}})
 
 
@@ -220,25 +220,25 @@ def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
 
 def test_the_highest_record_wins_and_the_sender_of_a_lower_one_gets_it() -> None:
     ownership = joined_speaker("b", others=OTHERS, tiers=(1,))
-    mine = record(ownership)
+    mine = record_of(ownership)
     assert mine is not None
     effects = ownership.handle_records([(VIP, NO_RECORD)], 1.0, "a")
     assert effects == [SendRecord(VIP, "a")]
     assert ownership.handle_records([(VIP, NO_RECORD)], 1.0) == [], "a push/pull goes both ways"
-    apply_state(ownership, desired("b", "a", tiers=(2,), generation=2), 1.0)
+    apply_state(ownership, desired_state("b", "a", tiers=(2,), generation=2), 1.0)
     higher = Record(mine.version + 1, "a", "a")
-    assert acts(ownership.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
+    assert actions(ownership.handle_records([(VIP, higher)], 2.0)) == [StopResponding(VIP)]
 
 
 def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
     """The minority has an owner of its own, whose record is newer."""
-    ownership = idle("a", "a", "b", "c", owner="c")
+    ownership = follower("a", "a", "b", "c", owner="c")
     ownership.handle_records([(VIP, Record(6, "a", "a"))], 0.0)
     set_reachable(ownership, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
     set_reachable(ownership, {"b", "c"}, 9.0)
     effects = ownership.handle_records([(VIP, Record(7, "c", "c"))], 9.01, "c")
-    assert (acts(effects), record_receivers(effects)) == ([RepeatGratuitous(VIP, None)], [None])
-    assert record(ownership) == Record(8, "a", "a")
+    assert (actions(effects), record_receivers(effects)) == ([RepeatGratuitous(VIP, None)], [None])
+    assert record_of(ownership) == Record(8, "a", "a")
 
 
 def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
@@ -251,7 +251,7 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
     sender, messages = "a", 0
     while messages < 20:
         receiver = "b" if sender == "a" else "a"
-        newest = record(nodes[sender])
+        newest = record_of(nodes[sender])
         assert newest is not None
         if not record_receivers(
             nodes[receiver].handle_records([(VIP, newest)], 9.001 + messages / 1000, sender)
@@ -259,14 +259,14 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
             break
         sender, messages = receiver, messages + 1
     assert messages < 5
-    assert sorted(phase(node).__name__ for node in nodes.values()) == ["Idle", "Owned"]
+    assert sorted(phase_of(node).__name__ for node in nodes.values()) == ["Idle", "Owned"]
 
 
 def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
     ownership = joined_speaker("c", "c", "a", "b", others=OTHERS, tiers=(3,))
     set_reachable(ownership, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
     set_reachable(ownership, {"a", "b"}, 9.0)
-    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0 + CONVERGENCE_TIME / 2)) == [
+    assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0 + CONVERGENCE_TIME / 2)) == [
         StopResponding(VIP)
     ]
 
@@ -277,15 +277,17 @@ def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_tol
     speakers = dict.fromkeys(OTHERS, ABILITIES)
     set_reachable(ownership, set(), 1.0, speakers=speakers)
     set_reachable(ownership, {"b"}, 9.0, speakers=speakers)
-    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
-    assert acts(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopResponding(VIP)]
+    assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
+    assert actions(ownership.handle_records([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [
+        StopResponding(VIP)
+    ]
 
 
 def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
     ownership = joined_speaker("a", "a", "b", others=set(), tiers=(2,))
     assert ownership.handle_records([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
-    assert acts(ownership.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
-    assert record(ownership) == Record(10, "a", "a")
+    assert actions(ownership.tick(1.0 + TURN_TIMEOUT)) == [RepeatGratuitous(VIP, None)]
+    assert record_of(ownership) == Record(10, "a", "a")
 
 
 def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
@@ -303,12 +305,12 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 
 def test_a_speaker_that_starts_waits_for_records() -> None:
     ownership = Ownership("a", has_gossip=True)
-    apply_state(ownership, desired("a", "b"), 0.0)
+    apply_state(ownership, desired_state("a", "b"), 0.0)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {"b"}, 0.0)
     assert ownership.handle_first_contact(0.0) == []
-    assert acts(ownership.tick(RECORD_SYNC_TIME - 0.01)) == []
-    assert acts(ownership.tick(RECORD_SYNC_TIME)) == STARTS
+    assert actions(ownership.tick(RECORD_SYNC_TIME - 0.01)) == []
+    assert actions(ownership.tick(RECORD_SYNC_TIME)) == STARTS
 
 
 def test_a_record_can_come_before_its_vip() -> None:
@@ -316,7 +318,10 @@ def test_a_record_can_come_before_its_vip() -> None:
         ownership = joined_speaker("a", others={"b"})
         apply_state(ownership, DesiredState(2, ()), 1.0)
         ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0)
-        assert bool(acts(apply_state(ownership, desired("a", "b", generation=3), 2.0 + seconds))) is answers
+        assert (
+            bool(actions(apply_state(ownership, desired_state("a", "b", generation=3), 2.0 + seconds)))
+            is answers
+        )
 
 
 def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
@@ -337,9 +342,9 @@ def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatc
 
 def test_a_vip_that_returns_gets_a_higher_record_than_it_had() -> None:
     """A speaker that has missed the gap still has the old one."""
-    ownership = idle("b", "a", "b", "c")
+    ownership = follower("b", "a", "b", "c")
     apply_state(ownership, DesiredState(2, ()), 1.0)
-    assert acts(apply_state(ownership, desired("b", tiers=(1,), generation=3), 2.0)) == STARTS
+    assert actions(apply_state(ownership, desired_state("b", tiers=(1,), generation=3), 2.0)) == STARTS
     assert ownership.record(VIP) > Record(6, "", "")
 
 
@@ -352,18 +357,18 @@ def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_
         )
         new.handle_records([(VIP, old.record(VIP))], 0.0, "a")
         apply_state(old, DesiredState(2, ()), 1.0)
-        apply_state(old, desired(*pods, tiers=(1,), generation=3), 2.0 + UNKNOWN_VIP_TTL)
-        assert apply_state(new, desired("b", tiers=(1,), generation=3), 3.0 + UNKNOWN_VIP_TTL) == []
+        apply_state(old, desired_state(*pods, tiers=(1,), generation=3), 2.0 + UNKNOWN_VIP_TTL)
+        assert apply_state(new, desired_state("b", tiers=(1,), generation=3), 3.0 + UNKNOWN_VIP_TTL) == []
         now = 3.0 + UNKNOWN_VIP_TTL + REMIND_INTERVAL
         assert new.tick(now) == [SendRecord(VIP, "a")]
         assert record_receivers(old.handle_records([(VIP, new.record(VIP))], now, "b"))
-        assert acts(new.handle_records([(VIP, old.record(VIP))], now, "a")) == STARTS
+        assert actions(new.handle_records([(VIP, old.record(VIP))], now, "a")) == STARTS
 
 
 def test_speakers_that_know_different_orders_take_turns_for_a_released_vip() -> None:
-    ownership = idle("b", "a", "b", "c")
-    assert acts(ownership.handle_records([(VIP, Record(6, "", ""))], 1.0)) == []
-    assert acts(ownership.tick(1.0 + TURN_TIMEOUT)) == STARTS
+    ownership = follower("b", "a", "b", "c")
+    assert actions(ownership.handle_records([(VIP, Record(6, "", ""))], 1.0)) == []
+    assert actions(ownership.tick(1.0 + TURN_TIMEOUT)) == STARTS
 
 
 def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
@@ -372,14 +377,14 @@ def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
     assert ownership.update_node_addresses({VIP: "eth0"}, 1.0)[0] == StopResponding(VIP)
     set_reachable(ownership, {"b", "c"}, 2.0)
     assert ownership.record(VIP) == Record(1, "a", "a")
-    assert acts(ownership.update_node_addresses({}, 3.0)) == STARTS
+    assert actions(ownership.update_node_addresses({}, 3.0)) == STARTS
 
 
 def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
     """The record may come from a third speaker, and the one that it names may not know it."""
     ownership = joined_speaker("a", "a", "b", others=OTHERS, tiers=(2,))
     effects = ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0, "c")
-    assert (acts(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
+    assert (actions(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
 
 
 # ------------------------------------------------------------------------------ speakers that keep no records
@@ -387,65 +392,65 @@ def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
 
 def starting(**speakers: Ability) -> Ownership:
     ownership = Ownership("b", has_gossip=True)
-    apply_state(ownership, desired("b", "a", "c"), 0.0)
+    apply_state(ownership, desired_state("b", "a", "c"), 0.0)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, set(speakers), 0.0, speakers=speakers)
     return ownership
 
 
 def test_a_speaker_that_starts_asks_those_that_keep_no_records() -> None:
-    ownership = starting(a=OLDER, c=OLDER)
-    assert acts(ownership.handle_first_contact(0.0)) == [
+    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
+    assert actions(ownership.handle_first_contact(0.0)) == [
         QueryPredecessor(VIP, "a"),
         QueryPredecessor(VIP, "c"),
     ]
     assert ownership.handle_reply([VIP], "a", 0.1, responds=False) == []
-    assert acts(ownership.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
+    assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
 
 
 def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over() -> None:
-    ownership = starting(a=OLDER, c=OLDER)
+    ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
-    assert acts(ownership.handle_reply([VIP], "c", 0.1, responds=True)) == []
-    assert phase(ownership) is Idle
+    assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=True)) == []
+    assert phase_of(ownership) is Idle
     assert ownership.next_deadline() == float("inf")
     assert ownership.handle_query([VIP], "c", 3.0, wants_to_start=False) == ([], [])
-    assert acts(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
+    assert actions(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
 
 
 def test_it_answers_if_they_do_not_reply() -> None:
-    ownership = starting(a=OLDER)
+    ownership = starting(a=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
     while (now := ownership.next_deadline()) < HANDOVER_TIMEOUT:
-        assert acts(ownership.tick(now)) == [QueryPredecessor(VIP, "a")]
-    assert acts(ownership.tick(now)) == STARTS
+        assert actions(ownership.tick(now)) == [QueryPredecessor(VIP, "a")]
+    assert actions(ownership.tick(now)) == STARTS
 
 
 def test_speakers_of_metallb_are_not_asked() -> None:
     """They stop as soon as their election names another node."""
-    assert acts(starting(a=Ability(0)).handle_first_contact(0.0)) == STARTS
+    assert actions(starting(a=Ability(0)).handle_first_contact(0.0)) == STARTS
     ownership = starting(a=Ability(0))
     ownership.handle_records([(VIP, Record(5, "a", "a"))], 0.0)
-    assert acts(ownership.handle_first_contact(0.0)) == STARTS
+    assert actions(ownership.handle_first_contact(0.0)) == STARTS
 
 
 def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
-    ownership = idle("c", "a", "b", "c")
-    speakers = {"a": ABILITIES, "b": OLDER}
+    ownership = follower("c", "a", "b", "c")
+    speakers = {"a": ABILITIES, "b": OLDER_RELEASE}
     assert set_reachable(ownership, {"b"}, 1.0, speakers=speakers) == []
     effects = ownership.tick(1.0 + TURN_TIMEOUT)
-    assert (acts(effects), record_receivers(effects)) == ([], [None])
-    assert record(ownership) == Record(6, "b", "b")
+    assert (actions(effects), record_receivers(effects)) == ([], [None])
+    assert record_of(ownership) == Record(6, "b", "b")
 
 
 def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
     for name, other in ("ab", "ba"):
-        ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER)
-        if phase(ownership) is Waiting:
+        ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER_RELEASE)
+        if phase_of(ownership) is Waiting:
             ownership.handle_reply([VIP], other, 0.1, responds=False)
-        assert acts(ownership.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
+        assert actions(ownership.handle_frame(VIP, Sender(MAC, other), 2.0)) == [QueryPredecessor(VIP, other)]
         assert ownership.handle_query([VIP], other, 2.0, wants_to_start=True) == ([VIP], [])
-        effects = acts(ownership.handle_reply([VIP], other, 2.1, responds=True))
+        effects = actions(ownership.handle_reply([VIP], other, 2.1, responds=True))
         assert effects == ([StopResponding(VIP)] if name == "b" else [])
 
 
@@ -453,7 +458,7 @@ def test_if_each_of_two_nodes_wants_to_hand_over_to_the_other_one_of_them_stops(
     confirmed = {}
     for name, other in ("ab", "ba"):
         ownership = joined_speaker(name, others={other})
-        apply_state(ownership, desired(other, name), 1.0)
+        apply_state(ownership, desired_state(other, name), 1.0)
         confirmed[name], _ = ownership.handle_query([VIP], other, 1.1, wants_to_start=False)
     assert confirmed == {"a": [VIP], "b": []}
 

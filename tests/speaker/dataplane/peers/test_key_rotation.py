@@ -16,7 +16,7 @@ from speaker.dataplane.peers.key_rotation import FORGET_AFTER, MAX_RETIRED, READ
 OLD, NEW, NEXT = (bytes([number]) * 32 for number in range(3))
 
 
-def kept(ring: Keyring) -> list[bytes]:
+def keys_of(ring: Keyring) -> list[bytes]:
     return list(ring.keys)
 
 
@@ -25,13 +25,13 @@ def test_a_new_key_is_accepted_at_once_and_used_later_and_the_old_one_is_removed
     rotation = Rotation(ring)
     assert not rotation.seen(OLD, 0.0)
     assert rotation.seen(NEW, 10.0)
-    assert kept(ring) == [OLD, NEW]
+    assert keys_of(ring) == [OLD, NEW]
     assert rotation.tick(10.0 + USE_AFTER - 1) == (False, 0)
     assert ring.primary == OLD
     assert rotation.tick(10.0 + USE_AFTER) == (True, 0)
-    assert kept(ring) == [NEW, OLD]
+    assert keys_of(ring) == [NEW, OLD]
     assert rotation.tick(10.0 + USE_AFTER + FORGET_AFTER) == (False, 1)
-    assert kept(ring) == [NEW]
+    assert keys_of(ring) == [NEW]
 
 
 def test_a_key_that_is_taken_back_in_time_is_never_used() -> None:
@@ -42,7 +42,7 @@ def test_a_key_that_is_taken_back_in_time_is_never_used() -> None:
     assert rotation.tick(USE_AFTER + 60.0) == (False, 0)
     assert ring.primary == OLD
     assert rotation.tick(60.0 + FORGET_AFTER) == (False, 1)
-    assert kept(ring) == [OLD]
+    assert keys_of(ring) == [OLD]
 
 
 @given(st.lists(st.integers(0, 255), min_size=20, max_size=60))
@@ -80,28 +80,28 @@ def test_all_nodes_can_decrypt_each_other_during_a_rotation(
             rotation.seen(bytes([len(there)]) * 32, now)
             rotation.tick(now)
         for speaker in rings:
-            assert all(kept(speaker)[0] in listener for listener in rings), f"at {now} s"
-    assert all(kept(ring) == [bytes([len(changes)]) * 32] for ring in rings)
+            assert all(keys_of(speaker)[0] in listener for listener in rings), f"at {now} s"
+    assert all(keys_of(ring) == [bytes([len(changes)]) * 32] for ring in rings)
 
 
 async def test_the_keyring_follows_the_file(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     file = tmp_path / "secretkey"
     ring = Keyring.metallb(b"one")
-    (first,) = kept(ring)
+    (first,) = keys_of(ring)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(key_rotation.follow, ring, file)  # it is not there
         await trio.sleep(3 * READ_INTERVAL)
         file.write_bytes(b"")
         await trio.sleep(3 * READ_INTERVAL)
-        assert kept(ring) == [first]
+        assert keys_of(ring) == [first]
         file.write_bytes(b"two")
         await trio.sleep(READ_INTERVAL + 1)
-        (second,) = kept(Keyring.metallb(b"two"))
-        assert kept(ring) == [first, second]
+        (second,) = keys_of(Keyring.metallb(b"two"))
+        assert keys_of(ring) == [first, second]
         await trio.sleep(USE_AFTER + READ_INTERVAL)
-        assert kept(ring) == [second, first]
+        assert keys_of(ring) == [second, first]
         await trio.sleep(FORGET_AFTER + READ_INTERVAL)
-        assert kept(ring) == [second]
+        assert keys_of(ring) == [second]
         nursery.cancel_scope.cancel()
 
 
@@ -112,13 +112,13 @@ async def test_a_speaker_waits_for_a_key_that_does_not_exist_yet(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(key_rotation.wait_for_key, ring, file)
         await trio.sleep(60)
-        assert kept(ring) == []
+        assert keys_of(ring) == []
         file.write_bytes(b"secret")
-    assert kept(ring) == [metallb_key(b"secret")]
+    assert keys_of(ring) == [metallb_key(b"secret")]
 
 
 async def test_an_empty_key_means_no_encryption(tmp_path: Path) -> None:
     ring, file = Keyring(), tmp_path / "secretkey"
     file.touch()
     await key_rotation.wait_for_key(ring, file)
-    assert kept(ring) == []
+    assert keys_of(ring) == []

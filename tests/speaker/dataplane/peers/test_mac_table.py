@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from crier.net.ethernet import render_mac
 from speaker.dataplane.peers.mac_table import CACHE_TIME, MacTable, MemberMacs, parse_arp_table
 
-B, GO, STRANGER = b"\2\0\0\0\0\x0b", b"\2\0\0\0\0\x0c", b"\2\0\0\0\0\x99"
+B, METALLB, STRANGER = b"\2\0\0\0\0\x0b", b"\2\0\0\0\0\x0c", b"\2\0\0\0\0\x99"
 HEAD = "IP address       HW type     Flags       HW address            Mask     Device\n"
 LINE = "10.0.0.3         0x1         0x2         02:00:00:00:00:0c     *        eth0\n"
 UNRESOLVED = "10.0.0.4         0x1         0x0         00:00:00:00:00:00     *        eth0\n"
@@ -42,7 +42,7 @@ def test_speakers_that_report_nothing_are_found_in_the_arp_table(tmp_path: Path)
     table.write_text(HEAD + LINE + UNRESOLVED)
     peers = MacTable(table)
     peers.update([MemberMacs("b", "10.0.0.2", (B,)), MemberMacs("go", "10.0.0.3", ())])
-    assert peers.identify(GO, 0.0).speaker == "go"
+    assert peers.identify(METALLB, 0.0).speaker == "go"
     assert peers.identify(STRANGER, 0.0).is_other_host
 
 
@@ -64,7 +64,7 @@ def test_a_speaker_that_left_is_identified_but_causes_no_uncertainty(tmp_path: P
     peers.update(
         [MemberMacs("go", "10.0.0.3", (), has_left=True), MemberMacs("more", "10.0.0.4", (), has_left=True)]
     )
-    assert peers.identify(GO, 0.0).speaker == "go"
+    assert peers.identify(METALLB, 0.0).speaker == "go"
     assert peers.identify(STRANGER, 0.0).is_other_host
 
 

@@ -23,7 +23,7 @@ from speaker.dataplane.peers.metadata import (
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MedBid
 
-CARDS = st.builds(
+METADATA = st.builds(
     MemberMetadata,
     st.lists(st.binary(min_size=6, max_size=6), max_size=MAX_MACS).map(tuple),
     st.lists(st.integers(0, (1 << 32) - 1), max_size=MAX_UNABLE).map(tuple),
@@ -31,29 +31,29 @@ CARDS = st.builds(
     follows_placement=st.booleans(),
     passed_over=st.lists(st.integers(0, (1 << 32) - 1), max_size=4).map(tuple),
 )
-LIVING = AwayNode("a-node-with-a-rather-long-name.example.org", bytes(16), b"123456")
+AWAY_NODE = AwayNode("a-node-with-a-rather-long-name.example.org", bytes(16), b"123456")
 
 
-@given(CARDS)
-def test_metadata_survives_encoding_and_fits_the_limit(made: MemberMetadata) -> None:
-    octets = member_metadata.encode(made)
-    assert len(octets) <= MAX_SIZE
-    assert member_metadata.decode(octets) == made
+@given(METADATA)
+def test_metadata_survives_encoding_and_fits_the_limit(metadata: MemberMetadata) -> None:
+    encoded = member_metadata.encode(metadata)
+    assert len(encoded) <= MAX_SIZE
+    assert member_metadata.decode(encoded) == metadata
 
 
 def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
-    made = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(LIVING,))
-    assert member_metadata.decode(member_metadata.encode(made)) == made
+    metadata = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(AWAY_NODE,))
+    assert member_metadata.decode(member_metadata.encode(metadata)) == metadata
 
 
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
 def test_all_members_learn_which_vips_lose_their_interfaces(failing: int, working: int) -> None:
     """One interface can have hundreds of VLANs, each with VIPs of its own."""
     network_ids = set(range(failing + working))
-    made = MemberMetadata(
+    metadata = MemberMetadata(
         (b"123456",) * MAX_MACS, member_metadata.list_unable(set(range(failing)), network_ids)
     )
-    read = member_metadata.decode(member_metadata.encode(made))
+    read = member_metadata.decode(member_metadata.encode(metadata))
     available = Availability(unable={"a": frozenset(read.unable)})
     assert {each for each in network_ids if not available.has_interface("a", each)} == set(range(failing))
 
@@ -65,9 +65,9 @@ def test_metadata_of_other_programs_counts_as_empty() -> None:
 
 
 @given(st.binary(max_size=600), st.booleans())
-def test_any_input_is_decoded_or_raises_bad_metadata(octets: bytes, ours: bool) -> None:
+def test_any_input_is_decoded_or_raises_bad_metadata(encoded: bytes, ours: bool) -> None:
     with contextlib.suppress(BadMetadata):
-        member_metadata.decode(member_metadata.encode(MemberMetadata())[:7] + octets if ours else octets)
+        member_metadata.decode(member_metadata.encode(MemberMetadata())[:7] + encoded if ours else encoded)
 
 
 def test_bounds() -> None:

@@ -6,7 +6,7 @@ import trio
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, DataPlaneHealth, EncodedDataPlaneMessage, Members
 
-PULSE = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
 
 
 class Sources:
@@ -22,7 +22,7 @@ class Sources:
 
     async def pulse(self) -> DataPlaneHealth:
         self.snapshots.append("pulse")
-        return PULSE
+        return HEALTH
 
 
 def event(number: int) -> DataPlaneEvent:
@@ -35,7 +35,7 @@ async def test_a_new_control_plane_gets_every_snapshot_and_then_the_events() -> 
     outbox.add_event(event(1))
     outbox.mark_all()
     received: list[EncodedDataPlaneMessage] = [await outbox.next() for _ in range(3)]
-    assert received == [Members((), joined=False), PULSE, event(1)]
+    assert received == [Members((), joined=False), HEALTH, event(1)]
 
 
 async def test_a_snapshot_is_made_once_when_it_is_read() -> None:
@@ -67,5 +67,5 @@ async def test_waiting_ends_with_the_next_message(autojump_clock: trio.testing.M
             await trio.sleep(5)
             outbox.mark("pulse")
 
-        assert await outbox.next() == PULSE
+        assert await outbox.next() == HEALTH
     assert trio.current_time() == pytest.approx(5)

@@ -17,7 +17,7 @@ from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.monitor import SHORT_ROUND_INTERVAL, Query, VipMonitor
 from speaker.dataplane.self_check.own_node import OwnNodeTests
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import MAC, apply_state, joined_speaker, set_reachable
+from tests.speaker.ownership_helpers import MAC, apply_state, joined_speaker, set_reachable
 
 NETWORK = 7
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.speaker.dataplane.on_lan import V4, sees, who_has
+from tests.speaker.dataplane.on_lan import V4, has_members, wait_for_arp
 from tests.speaker.lan import Station, lan, run
 from tests.speaker.running import DataPlane, dataplane
 from tests.tools.waiting import wait_until
@@ -41,7 +41,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[Station, list[DataPlane]]]:
         for speaker in speakers:
             speaker.set_vips(vip, seeds=tuple(node.ipv4 for node in nodes))
         for speaker in speakers:
-            wait_until(partial(sees, speaker, {*"abc"}))
+            wait_until(partial(has_members, speaker, {*"abc"}))
         wait_until(lambda: [each.vip(V4)["answering"] for each in speakers] == [True, False, False])
         yield client, speakers
 
@@ -51,7 +51,7 @@ def test_isolated_ports_are_no_fault_and_a_crash_moves_nothing(cluster) -> None:
     for name in "abc":
         run("bridge", "-n", client.lan.bridge, "link", "set", "dev", f"{name}-eth0", "isolated", "on")
     wait_until(lambda: b.vip(V4)["is_isolated"] and c.vip(V4)["is_isolated"])
-    assert not b.happened("unanswered") + c.happened("unanswered") + a.happened("unheard")
+    assert not b.events("unanswered") + c.events("unanswered") + a.events("unheard")
     a.process.kill()
     wait_until(lambda: b.vip(V4)["answering"])
     for _ in range(3):  # c has had the chance to object
@@ -67,7 +67,7 @@ def test_a_node_that_loses_its_speaker_and_its_port_loses_the_vip(cluster) -> No
     run("ip", "-n", client.lan.bridge, "link", "set", "a-eth0", "nomaster")
     a.process.kill()
     wait_until(lambda: b.vip(V4)["answering"] and not b.vip(V4)["stand_in_for"])
-    assert who_has(client) == {b.station.mac()}
+    assert wait_for_arp(client) == {b.station.mac()}
 
 
 def test_the_only_owner_gives_its_vip_away_if_only_the_answers_for_vips_are_lost(cluster) -> None:
@@ -78,5 +78,5 @@ def test_the_only_owner_gives_its_vip_away_if_only_the_answers_for_vips_are_lost
         f"add rule bridge wifi forward oifname a-eth0 arp daddr ip {V4} drop",
     )
     run("ip", "netns", "exec", client.lan.bridge, "nft", "; ".join(rules))
-    wait_until(lambda: a.happened("unheard"))
-    wait_until(lambda: who_has(client) == {b.station.mac()})
+    wait_until(lambda: a.events("unheard"))
+    wait_until(lambda: wait_for_arp(client) == {b.station.mac()})

@@ -41,16 +41,16 @@ class MonitoredVip:
     def __post_init__(self) -> None:
         self.monitor = VipMonitor(self.me, 60.0, random.Random(1))
 
-    def ask(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
+    def query(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
         self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
         for sender in senders:
             self.monitor.handle_reply(VIP, sender)
         self.now += ROUND_INTERVAL
         return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
 
-    def ask_twice(self, *senders: Sender) -> list[Finding]:
-        assert self.ask(*senders) == [], "once may be a hand-over"
-        return self.ask(*senders)
+    def query_twice(self, *senders: Sender) -> list[Finding]:
+        assert self.query(*senders) == [], "once may be a hand-over"
+        return self.query(*senders)
 
 
 @pytest.mark.parametrize(
@@ -69,15 +69,15 @@ def test_a_fault_is_reported_once_and_so_is_its_end(
     me: str, owner: str, senders: tuple[Sender, ...], result: CheckResult, mac: str
 ) -> None:
     monitored = MonitoredVip(me, owner)
-    (finding,) = monitored.ask_twice(*senders)
+    (finding,) = monitored.query_twice(*senders)
     assert isinstance(finding, Finding)
     assert (finding.result, finding.mac) == (result, mac)
     assert all(sender.name in finding.why for sender in senders)
     for _ in range(5):
-        assert monitored.ask(*senders) == []
+        assert monitored.query(*senders) == []
         assert monitored.monitor.state(VIP)[1] == result.value
     well = () if me == owner else (A,)
-    (finding,) = monitored.ask(*well)
+    (finding,) = monitored.query(*well)
     assert isinstance(finding, Finding)
     assert finding.result is CheckResult.OK
     assert monitored.monitor.state(VIP) == (("a",), "")
@@ -89,32 +89,32 @@ def test_a_fault_is_reported_once_and_so_is_its_end(
 def test_correct_answers_are_not_reported(senders: tuple[Sender, ...]) -> None:
     monitored = MonitoredVip("b", "a")
     for _ in range(5):
-        assert monitored.ask(*senders) == []
+        assert monitored.query(*senders) == []
     assert monitored.monitor.state(VIP)[0] == tuple(sorted({sender.name for sender in senders}))
 
 
 def test_silence_is_no_fault_for_a_node_that_is_no_candidate() -> None:
     monitored = MonitoredVip("z", "a")
     for _ in range(5):
-        assert monitored.ask() == []
-    (finding,) = monitored.ask_twice(C)
+        assert monitored.query() == []
+    (finding,) = monitored.query_twice(C)
     assert isinstance(finding, Finding)
     assert finding.result is CheckResult.WRONG_HOST
 
 
 def test_a_query_is_ignored_if_the_vip_has_moved() -> None:
     monitored = MonitoredVip("b", "a")
-    monitored.ask()
-    assert monitored.ask(owner_after="c") == []
-    assert monitored.ask() == [], "and counts anew"
-    assert len(monitored.ask()) == 1
+    monitored.query()
+    assert monitored.query(owner_after="c") == []
+    assert monitored.query() == [], "and counts anew"
+    assert len(monitored.query()) == 1
 
 
 def test_two_different_faults_do_not_confirm_each_other() -> None:
     monitored = MonitoredVip("b", "a")
-    assert monitored.ask() == []
-    assert monitored.ask(C) == []
-    assert monitored.ask() == []
+    assert monitored.query() == []
+    assert monitored.query(C) == []
+    assert monitored.query() == []
 
 
 def test_answers_without_a_query_are_ignored() -> None:
@@ -158,7 +158,7 @@ def test_a_suspected_fault_is_queried_again_soon_and_first() -> None:
 
 def test_removed_vips_are_forgotten() -> None:
     monitored = MonitoredVip("b", "a")
-    monitored.ask(A)
+    monitored.query(A)
     for number in range(200):
         monitored.monitor.choose(frozenset({"192.0.2.2"}), number * ROUND_INTERVAL)
     assert monitored.monitor.state(VIP)[0] == ()
@@ -202,20 +202,20 @@ def test_each_query_has_its_time() -> None:
     assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):
         monitored.monitor.changed.clear()
-        monitored.ask(A)
+        monitored.query(A)
         assert monitored.monitor.evaluated_at(VIP) == monitored.now
         assert monitored.monitor.changed == {VIP}
 
 
 def test_another_host_that_no_longer_answers_has_given_the_vip_up() -> None:
     monitored = MonitoredVip("b", "a")
-    monitored.ask(A, STRANGER)
+    monitored.query(A, STRANGER)
     assert not monitored.monitor.refutes(VIP, STRANGER.mac, 0.0)
     claimed_at = monitored.now
     assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "the answers are older"
-    monitored.ask()
+    monitored.query()
     assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no answer shows nothing"
-    monitored.ask(A)
+    monitored.query(A)
     assert monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at)
 
 

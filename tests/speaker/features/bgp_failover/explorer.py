@@ -62,7 +62,7 @@ class World(NamedTuple):
         bidder, bid, med = _update(node.bidder, number, node.peers, node.view, self.now)
         return self.change(number, **news, bidder=bidder, bid=bid, route=med or 0)
 
-    def tell(self, number: int, other: int, seen: Speaker) -> World:
+    def learn(self, number: int, other: int, seen: Speaker) -> World:
         view = self.nodes[number].view
         return self.decide(number, view=(*view[:other], seen, *view[other + 1 :]))
 
@@ -86,7 +86,7 @@ class World(NamedTuple):
                 yield f"{number} reads the annotation", self.decide(number, peers=self.peers)
             for other, known in enumerate(node.view):
                 if other != number and (news := self.find_news(number, other, known)) != known:
-                    yield f"{number} learns of {other}: {news}", self.tell(number, other, news)
+                    yield f"{number} learns of {other}: {news}", self.learn(number, other, news)
 
     def settle(self) -> World:
         world = self
@@ -155,7 +155,7 @@ def false_alarm(world: World) -> Iterator[tuple[str, World]]:
     for number in world.select(State.RUNNING):
         for other in world.select(State.RUNNING) - {number}:
             seen = Speaker(State.FAILED, world.nodes[number].view[other].bid)
-            yield f"{number} takes {other} for dead", world.tell(number, other, seen)
+            yield f"{number} takes {other} for dead", world.learn(number, other, seen)
 
 
 def partition(world: World) -> Iterator[tuple[str, World]]:

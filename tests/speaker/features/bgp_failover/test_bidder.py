@@ -19,7 +19,7 @@ RUNNING, AWAY, STOPPED, FAILED = (
 UNKNOWN = Speaker(State.UNKNOWN)
 
 
-def follow(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -> Bidder:
+def bidder_after(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -> Bidder:
     """Return a speaker that has seen these views, one each second."""
     bidder = Bidder(earlier or MedBid())
     for now, view in enumerate(views):
@@ -39,37 +39,37 @@ def follow(*views: Mapping[str, Speaker], earlier: MedBid | None = None) -> Bidd
     ],
 )
 def test_only_a_failed_node_is_outbid(states: tuple[Speaker, ...], med: int) -> None:
-    assert follow(*({"b": state, "c": RUNNING} for state in (RUNNING, *states))).med == med
+    assert bidder_after(*({"b": state, "c": RUNNING} for state in (RUNNING, *states))).med == med
 
 
 def test_a_node_is_outbid_once_although_its_metadata_still_arrives() -> None:
     adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, True))
-    assert follow({"b": RUNNING}, {"b": FAILED}, {"b": adopted}).med == MED - 1
+    assert bidder_after({"b": RUNNING}, {"b": FAILED}, {"b": adopted}).med == MED - 1
 
 
 def test_the_small_side_of_a_partition_bids_only_once() -> None:
     adopted = MedBid(PEERS, MED - 1, True)
     cut = dict.fromkeys("cde", FAILED)
     views = [{"b": Speaker(state, adopted), **cut} for state in (State.RUNNING, State.FAILED)]
-    assert follow(dict.fromkeys("bcde", RUNNING), *views).med == MED - 1
+    assert bidder_after(dict.fromkeys("bcde", RUNNING), *views).med == MED - 1
 
 
 def test_a_speaker_that_starts_cut_off_has_the_worst_med() -> None:
-    assert follow({"b": UNKNOWN, "c": UNKNOWN}).med == FIRST_MED
+    assert bidder_after({"b": UNKNOWN, "c": UNKNOWN}).med == FIRST_MED
 
 
 def test_a_restarted_control_plane_keeps_the_med() -> None:
-    assert follow({"b": UNKNOWN}, earlier=ON).bid == ON
+    assert bidder_after({"b": UNKNOWN}, earlier=ON).bid == ON
 
 
 def test_the_med_never_reaches_that_of_a_route_without_one() -> None:
     last = MedBid(PEERS, 1, True)
-    assert follow({"b": Speaker(State.RUNNING, last)}, {"b": Speaker(State.FAILED, last)}).med == 1
+    assert bidder_after({"b": Speaker(State.RUNNING, last)}, {"b": Speaker(State.FAILED, last)}).med == 1
 
 
 def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
     old = MedBid()
-    bidder = follow({"b": Speaker(State.RUNNING, old)}, {"b": Speaker(State.FAILED, old)}, {})
+    bidder = bidder_after({"b": Speaker(State.RUNNING, old)}, {"b": Speaker(State.FAILED, old)}, {})
     assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (None, ("b",), 1 + STALE_TIME)
     bidder.update(PEERS, {}, STALE_TIME, bidder.next_deadline())
     assert (bidder.med, bidder.waits_for, bidder.next_deadline()) == (FIRST_MED, (), math.inf)
@@ -80,7 +80,7 @@ PUBLISHED = {"n000": Speaker(State.RUNNING, MedBid(PEERS, MED - 1, True))}
 
 
 def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_med() -> None:
-    bidder = follow(LARGE, LARGE | PUBLISHED)
+    bidder = bidder_after(LARGE, LARGE | PUBLISHED)
     bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED}, STALE_TIME, 1.5)
     assert bidder.med == MED - 1, "this is the failure because of which the MED has just fallen"
     bidder.update(PEERS, LARGE | PUBLISHED | {"n001": FAILED, "n002": FAILED}, STALE_TIME, 1 + EPISODE)

@@ -39,14 +39,14 @@ async def annotate(cluster, value, **spec):
 
 
 def list_bids(speaker):
-    return [each.bid for each in speaker.dataplane.down if isinstance(each, PublishBid)]
+    return [each.bid for each in speaker.dataplane.received if isinstance(each, PublishBid)]
 
 
-async def tell(speaker, bid, *, reachable=True, **more):
+async def report_other_speaker(speaker, bid, *, reachable=True, **more):
     """Report the other speaker."""
     me = MemberStatus("iris1", "192.0.2.1", 7946, "alive", True)
     other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable, bid=bid, **more)
-    await speaker.dataplane.tell(Members((me, other), True))
+    await speaker.dataplane.send(Members((me, other), True))
 
 
 async def read_meds(speaker):
@@ -56,13 +56,13 @@ async def read_meds(speaker):
 
 async def join(cluster, speaker):
     """Let the speaker join a cluster whose MED is 5000.  Return the other speaker's bid."""
-    await speaker.dataplane.tell(Members((), False))
+    await speaker.dataplane.send(Members((), False))
     (first,) = await until(lambda: list_bids(speaker))
     assert first == MedBid(first.peers, FIRST_MED, False)
     await cluster.rest()
     assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
     theirs = MedBid(first.peers, 5000, True)
-    await tell(speaker, theirs)
+    await report_other_speaker(speaker, theirs)
     await until(lambda: read_meds(speaker), lambda found: found == {"plain": (0, ""), "tor": (5000, "")})
     return theirs
 
@@ -70,10 +70,10 @@ async def join(cluster, speaker):
 async def test_the_med_falls_when_a_node_fails(cluster):
     async with running(cluster) as speaker:
         theirs = await join(cluster, speaker)
-        await tell(speaker, theirs, reachable=False, stopping=True)
+        await report_other_speaker(speaker, theirs, reachable=False, stopping=True)
         await cluster.rest()
         assert list_bids(speaker)[-1] == theirs
-        await tell(speaker, theirs, reachable=False)
+        await report_other_speaker(speaker, theirs, reachable=False)
         await until(lambda: list_bids(speaker)[-1] == MedBid(theirs.peers, 4999, True))
         assert (await read_meds(speaker))["tor"] == (4999, "")
         await annotate(cluster, None)
@@ -84,14 +84,14 @@ async def test_the_med_falls_when_a_node_fails(cluster):
 async def test_a_node_that_the_peer_does_not_select_is_ignored(cluster):
     await annotate(cluster, "true", nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": "iris1"}}])
     async with running(cluster) as speaker:
-        await tell(speaker, MedBid())
+        await report_other_speaker(speaker, MedBid())
         await until(lambda: read_meds(speaker), lambda found: found.get("tor") == (FIRST_MED, ""))
 
 
 async def test_a_dead_speaker_without_med_delays_the_start_by_the_hold_time(cluster):
     await annotate(cluster, "true", holdTime="9s")
     async with running(cluster) as speaker:
-        await tell(speaker, MedBid(), reachable=False)
+        await report_other_speaker(speaker, MedBid(), reachable=False)
         waiting = (0, "the routes of iris2 may have no MED")
         await until(lambda: read_meds(speaker), lambda found: found.get("tor") == waiting)
         await trio.sleep(9)
@@ -109,8 +109,8 @@ async def test_a_dead_speaker_without_med_delays_the_start_by_the_hold_time(clus
 async def test_an_event_says_if_the_annotation_has_no_effect(cluster, value, flags, membership, why):
     await annotate(cluster, value)
     async with running(cluster, *flags, membership=membership) as speaker:
-        await tell(speaker, MedBid())
-        (event,) = await until(lambda: cluster.listed(resources.EVENTS, SPACE))
+        await report_other_speaker(speaker, MedBid())
+        (event,) = await until(lambda: cluster.list_objects(resources.EVENTS, SPACE))
         assert (event["involvedObject"]["name"], event["reason"]) == ("tor", "notSupported")
         assert why in event["message"]
         await until(lambda: speaker.program.bgp.routes.by_peer)

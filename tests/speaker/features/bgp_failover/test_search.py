@@ -34,14 +34,14 @@ STARTS = {
 }
 
 
-def find_rests(first: World, *faults: Fault) -> list[tuple[World, str]]:
+def final_states(first: World, *faults: Fault) -> list[tuple[World, str]]:
     found = list(search(first, faults))
     assert found
     return found
 
 
-def check_all_share(first: World, *faults: Fault) -> None:
-    for world, story in find_rests(first, *faults):
+def check_all_running_nodes_get_traffic(first: World, *faults: Fault) -> None:
+    for world, story in final_states(first, *faults):
         assert world.in_use >= world.select(State.RUNNING), story
         later = expire(world)
         assert later.in_use >= later.select(State.RUNNING), story
@@ -50,13 +50,13 @@ def check_all_share(first: World, *faults: Fault) -> None:
 @pytest.mark.parametrize("size", [2, 3, extended(4)])
 @pytest.mark.parametrize("start", ["on", "on after a failure"])
 def test_the_router_drops_a_dead_node(start: str, size: int) -> None:
-    for world, story in find_rests(STARTS[start](size), die):
+    for world, story in final_states(STARTS[start](size), die):
         assert world.in_use == world.select(State.RUNNING), story
 
 
 def test_it_drops_each_further_one() -> None:
-    for after_first, _ in find_rests(make_world(3), die):
-        for world, story in find_rests(after_first, die):
+    for after_first, _ in final_states(make_world(3), die):
+        for world, story in final_states(after_first, die):
             assert world.in_use == world.select(State.RUNNING), story
 
 
@@ -64,13 +64,13 @@ def test_it_drops_each_further_one() -> None:
 def test_a_node_whose_speaker_restarts_keeps_its_share(size: int) -> None:
     first = STARTS["on after a failure"](size)
     for faults in ((stop,), (stop, come_back)):
-        for world, story in find_rests(first, *faults):
+        for world, story in final_states(first, *faults):
             assert [node.route for node in world.nodes] == [node.route for node in first.nodes], story
 
 
 @pytest.mark.parametrize("size", [2, 3, extended(4)])
 def test_no_side_of_a_partition_wins(size: int) -> None:
-    check_all_share(make_world(size), partition)
+    check_all_running_nodes_get_traffic(make_world(size), partition)
 
 
 @pytest.mark.parametrize("size", [2, extended(3)])
@@ -82,28 +82,28 @@ def test_all_running_nodes_share_after_any_two_faults(start: str, size: int) -> 
             continue  # no second speaker runs
         if (first, second) in ((roll_back, die), (roll_back, stop), (false_alarm, stop)):
             # No speaker can know of a route whose sender is lost before gossip has carried its bid.
-            for world, _ in find_rests(STARTS[start](size), first):
-                check_all_share(world, second)
+            for world, _ in final_states(STARTS[start](size), first):
+                check_all_running_nodes_get_traffic(world, second)
         else:
-            check_all_share(STARTS[start](size), first, second)
+            check_all_running_nodes_get_traffic(STARTS[start](size), first, second)
 
 
 def test_a_bid_that_gossip_never_carried_wins_only_while_its_node_works() -> None:
-    for world, _ in find_rests(make_world(2), false_alarm, stop):
-        check_all_share(world, come_back)
-        check_all_share(world, die)
+    for world, _ in final_states(make_world(2), false_alarm, stop):
+        check_all_running_nodes_get_traffic(world, come_back)
+        check_all_running_nodes_get_traffic(world, die)
 
 
 @pytest.mark.parametrize("size", [2, extended(3)])
 @pytest.mark.parametrize("fault", [die, restart, roll_back, toggle])
 def test_all_running_nodes_share_after_a_partition_with_a_fault(fault: Fault, size: int) -> None:
-    for during, _ in find_rests(STARTS["on after a failure"](size), partition):
-        check_all_share(during, fault, heal)
+    for during, _ in final_states(STARTS["on after a failure"](size), partition):
+        check_all_running_nodes_get_traffic(during, fault, heal)
 
 
 @pytest.mark.parametrize("size", [2, 3])
 def test_failover_starts_when_the_routes_without_med_have_expired(size: int) -> None:
-    for world, story in find_rests(make_world(size, peers=0), die, toggle):
+    for world, story in final_states(make_world(size, peers=0), die, toggle):
         running = world.select(State.RUNNING)
         assert not any(world.nodes[number].route for number in running), story
         assert all(expire(world).nodes[number].route for number in running), story

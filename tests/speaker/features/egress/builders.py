@@ -27,13 +27,13 @@ def service(
     *,
     ports=(("TCP", 25),),
     to=None,
-    but=None,
+    except_to=None,
     app="mail",
     created="",
-    sends=True,
+    egress=True,
 ):
-    annotations = {EGRESS_ANNOTATION: "true"} if sends else {}
-    annotations |= {} if but is None else {EGRESS_EXCEPT_ANNOTATION: but}
+    annotations = {EGRESS_ANNOTATION: "true"} if egress else {}
+    annotations |= {} if except_to is None else {EGRESS_EXCEPT_ANNOTATION: except_to}
     return replace(
         builders.service(name, *addresses),
         annotations=annotations | ({} if to is None else {EGRESS_TO_ANNOTATION: to}),
@@ -54,20 +54,20 @@ def sources_of(*services, allowed_pools=()):
     return find_sources(plan(view, "a", ServiceOptions()), configuration.pools, frozenset(allowed_pools))
 
 
-def records(**texts):
+def leases(**texts):
     return [NodeFacts(node=node, egress_ports=text) for node, text in texts.items()]
 
 
-def settle(planner, sources, pods, **others):
+def update_planner(planner, sources, pods, **others):
     """Give planner `a` these Services and pods, and return its questions at once.  `others`: their claims."""
     planner.sources = sources
     planner.set_pods(pods)
     for _ in range(3):
-        planner.claims.update(records(a=planner.describe_claims(), **others))
+        planner.claims.update(leases(a=planner.describe_claims(), **others))
         planner.update_ports(set(), 0.0)
     planner.update_ports(set(), PROPAGATION_TIME)
     return planner
 
 
-def planned(sources, *pods, **others):
-    return settle(EgressPlanner("a", random.Random(1)), sources, pods, **others)
+def planner_for(sources, *pods, **others):
+    return update_planner(EgressPlanner("a", random.Random(1)), sources, pods, **others)

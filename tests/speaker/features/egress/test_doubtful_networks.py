@@ -29,9 +29,9 @@ def test_networks_without_snat_are_not_doubtful():
 
 def test_a_second_subnet_is_doubtful_until_an_annotation_leaves_it_out():
     subnets = {LAN: "eth0", STORAGE: "eth1"}
-    assert find(subnets) == find(subnets, but="10.50.0.7") == [("other_subnet", STORAGE, "eth1")]
+    assert find(subnets) == find(subnets, except_to="10.50.0.7") == [("other_subnet", STORAGE, "eth1")]
     assert find(subnets, to="10.50.0.7") == [("other_subnet", "10.50.0.7/32", "eth1")]
-    assert find(subnets, but="10.50.0.0/16") == find(subnets, to="192.0.2.0/24") == []
+    assert find(subnets, except_to="10.50.0.0/16") == find(subnets, to="192.0.2.0/24") == []
 
 
 def test_a_default_route_on_another_interface_is_doubtful():

@@ -18,7 +18,7 @@ from speaker.features.egress.flows import Flow
 from speaker.features.egress.problems import LastingProblems, NodeState
 from speaker.features.egress.sample import MAX_DESTINATIONS, TCP_ESTABLISHED, TCP_SYN_RECV, TCP_SYN_SENT
 from speaker.features.persistence.kernel.layout import Arrival
-from tests.speaker.features.egress.builders import VIP, planned, pod, service, sources_of
+from tests.speaker.features.egress.builders import VIP, planner_for, pod, service, sources_of
 
 POD, SERVER, DATABASE = "10.244.1.2", "192.0.2.2", "10.50.0.50"
 STORAGE = DoubtfulNetwork("other_subnet", ip_network("10.50.0.0/16"), "eth2", VIP)
@@ -29,18 +29,18 @@ UDP = {"protocol": IPPROTO_UDP, "tcp_state": 0}
 class Node:
     def __init__(self, *, inherits_flows=False):
         self.evidence, self.problems = ReplyEvidence(inherits_flows=inherits_flows), LastingProblems()
-        self.planner = planned(sources_of(service()), pod("mail", POD))
+        self.planner = planner_for(sources_of(service()), pod("mail", POD))
         self.now, self.ids, self.flows, self.arrivals = 1000.0, count(1), {}, {}
         self.doubts, self.alive, self.exhausted, self.events = (), (), {}, []
 
-    def open(self, *servers, **state):
+    def open_flows(self, *servers, **state):
         for server in servers:
             flow = Flow(ip_address(POD).packed, VIP.packed, 20000, ip_address(server).packed, 25, IPPROTO_TCP)
             flow = flow._replace(id=next(self.ids), tcp_state=TCP_SYN_SENT, timeout=120)._replace(**state)
             self.flows[flow.id] = flow
         return flow
 
-    def arrive(self, flow, flags=SYN):
+    def see_reply(self, flow, flags=SYN):
         self.arrivals[flow.id] = Arrival(second=int(self.now) + 1, tcp_flags=flags)
 
     def scan(self, times=2, *, is_snated=True):
@@ -76,7 +76,7 @@ def node():
 
 def test_a_reply_counts_only_while_it_is_recent(node):
     assert node.scan().replied_at is None
-    node.open(SERVER, **REPLIED)
+    node.open_flows(SERVER, **REPLIED)
     assert node.scan().replying == (ip_network("192.0.2.0/24"),)
     later = node.scan(int(OBSERVATION_LIFETIME / 5))
     assert (later.replied_at, later.connections) == (None, 1)
@@ -84,28 +84,28 @@ def test_a_reply_counts_only_while_it_is_recent(node):
 
 def test_inherited_entries_and_pings_are_no_evidence():
     node = Node(inherits_flows=True)
-    node.open(SERVER, **REPLIED)
-    node.open("192.0.2.3", "192.0.2.4")
+    node.open_flows(SERVER, **REPLIED)
+    node.open_flows("192.0.2.3", "192.0.2.4")
     assert node.list_faults() == []
-    node.open(SERVER, protocol=IPPROTO_ICMP, status=IPS_SEEN_REPLY, tcp_state=0)
+    node.open_flows(SERVER, protocol=IPPROTO_ICMP, status=IPS_SEEN_REPLY, tcp_state=0)
     assert node.scan().replied_at is None
 
 
 @pytest.mark.parametrize(("arrives", "timeout"), [(True, 86400), (False, 86400), (True, 300), (True, 86395)])
 def test_an_old_connection_is_evidence_while_its_data_is_acknowledged(arrives, timeout):
     node = Node(inherits_flows=True)
-    flow = node.open(SERVER, **REPLIED)
+    flow = node.open_flows(SERVER, **REPLIED)
     node.scan(1)
     node.flows[flow.id] = flow._replace(timeout=timeout)
     if arrives:
-        node.arrive(flow, 0)
+        node.see_reply(flow, 0)
     assert (node.scan(1).replied_at is not None) == (arrives and timeout == 86400)
 
 
 @pytest.mark.parametrize("state", [{}, UDP], ids=["TCP", "UDP"])
 def test_an_icmp_refusal_is_a_reply(node, state):
     for server in (SERVER, "192.0.2.3"):
-        flow = node.open(server, **state)
+        flow = node.open_flows(server, **state)
         node.arrivals[flow.id] = Arrival(second=int(node.now) + 1, is_icmp_error=1)
     verdict = node.scan(4)
     assert (verdict.faults, verdict.unreplied, node.events) == ((), (), [])
@@ -113,76 +113,76 @@ def test_an_icmp_refusal_is_a_reply(node, state):
 
 def test_the_refusal_of_an_earlier_flow_is_no_reply(node):
     for server in (SERVER, "192.0.2.3"):
-        node.arrivals[node.open(server).id] = Arrival(second=int(node.now) - 600, is_icmp_error=1)
+        node.arrivals[node.open_flows(server).id] = Arrival(second=int(node.now) - 600, is_icmp_error=1)
     assert node.list_faults() == [(Loss.UNREPLIED, "192.0.2.0/24")]
 
 
 def test_one_dead_server_and_one_way_udp_are_no_fault(node):
     for port in range(9):
-        node.open(SERVER, server_port=port)
-        node.open(f"203.0.113.{port}", **UDP)
+        node.open_flows(SERVER, server_port=port)
+        node.open_flows(f"203.0.113.{port}", **UDP)
     verdict = node.scan(4)
     assert (verdict.faults, verdict.unreplied, node.events) == ((), (ip_address(SERVER),), [])
 
 
 @pytest.mark.parametrize("protocol", [{}, UDP])
 def test_one_flow_shows_a_drop_that_begins_later_and_a_new_reply_ends_it(node, protocol):
-    node.open(SERVER, "198.51.100.1", **REPLIED | protocol)
+    node.open_flows(SERVER, "198.51.100.1", **REPLIED | protocol)
     node.scan()
-    flow = node.open(SERVER, **protocol)
+    flow = node.open_flows(SERVER, **protocol)
     node.scan(1)
-    node.arrive(flow)
+    node.see_reply(flow)
     assert node.list_faults() == [(Loss.DROPPED,)]
-    node.open(SERVER, **protocol)
+    node.open_flows(SERVER, **protocol)
     assert node.list_faults() == [(Loss.DROPPED,)]
     assert ["defaultLBServiceIPAM=none" in each.text for each in node.events] == [True]
-    node.open("203.0.113.1", **REPLIED | protocol)
+    node.open_flows("203.0.113.1", **REPLIED | protocol)
     assert node.list_faults() == []
 
 
 def test_neither_a_reset_nor_the_reply_to_an_earlier_flow_shows_a_drop(node):
-    flow = node.open(SERVER)
-    node.arrive(flow)
+    flow = node.open_flows(SERVER)
+    node.see_reply(flow)
     assert node.list_faults() == []
-    node.arrive(flow, RST)
+    node.see_reply(flow, RST)
     assert node.list_faults() == []
 
 
 def test_a_handshake_that_stays_half_open_has_not_reached_the_pod(node):
-    node.open(SERVER, status=IPS_SEEN_REPLY, tcp_state=TCP_SYN_RECV)
+    node.open_flows(SERVER, status=IPS_SEEN_REPLY, tcp_state=TCP_SYN_RECV)
     assert node.list_faults() == [(Loss.NOT_FORWARDED, "192.0.2.0/24")]
     assert node.scan().replied_at is None
 
 
 def test_a_silent_network_is_named_while_others_reply_until_it_is_exempt(node):
-    node.open("203.0.113.1", "203.0.113.2")
+    node.open_flows("203.0.113.1", "203.0.113.2")
     node.scan(1)
-    node.open(SERVER, **REPLIED)
+    node.open_flows(SERVER, **REPLIED)
     assert node.list_faults() == [(Loss.UNREPLIED, "203.0.113.0/24")]
     assert ["to 203.0.113.0/24 get no reply" in each.text for each in node.events] == [True]
     assert node.list_faults(is_snated=False) == []
 
 
 def test_after_a_reply_from_a_network_it_takes_three_silent_servers(node):
-    node.open(SERVER, **REPLIED)
+    node.open_flows(SERVER, **REPLIED)
     node.scan()
-    node.open("192.0.2.3", "192.0.2.4")
+    node.open_flows("192.0.2.3", "192.0.2.4")
     assert node.list_faults() == []
-    node.open("192.0.2.5")
+    node.open_flows("192.0.2.5")
     assert node.list_faults() == [(Loss.UNREPLIED, "192.0.2.0/24")]
 
 
 def test_all_destinations_fail_although_they_have_replied_before(node):
-    node.open(SERVER, "203.0.113.1", **REPLIED)
+    node.open_flows(SERVER, "203.0.113.1", **REPLIED)
     node.scan()
-    node.open(SERVER, "203.0.113.1")
+    node.open_flows(SERVER, "203.0.113.1")
     assert node.list_faults() == [(Loss.UNREPLIED,)]
     assert node.scan().replied_at is None
 
 
 def test_in_a_doubtful_network_one_server_is_enough_if_it_answers_arp(node):
     node.doubts = (STORAGE,)
-    node.open(DATABASE)
+    node.open_flows(DATABASE)
     assert (node.list_faults(), node.count_alerts()) == ([], {})
     node.alive = (DATABASE,)
     assert node.list_faults() == [(Loss.UNREPLIED, "10.50.0.0/16")]
@@ -192,10 +192,10 @@ def test_in_a_doubtful_network_one_server_is_enough_if_it_answers_arp(node):
 
 def test_a_handshake_ends_a_doubt_for_good(node):
     node.doubts = (STORAGE,)
-    node.open(SERVER, **REPLIED)
+    node.open_flows(SERVER, **REPLIED)
     node.scan()
     assert node.problems.of_services
-    node.open(DATABASE, **REPLIED)
+    node.open_flows(DATABASE, **REPLIED)
     node.scan(int(OBSERVATION_LIFETIME))
     assert (node.problems.of_services, len(node.events)) == ({}, 1)
 
@@ -211,8 +211,8 @@ def test_a_crawler_takes_bounded_memory_and_causes_no_alarm(node):
     servers = (ip_address("100.64.0.0") + 64 * number for number in count())
     for _ in range(20):
         node.flows = {flow.id: flow for flow in node.evidence.list_watched()}
-        node.open(*(next(servers) for _ in range(400)), **REPLIED)
-        node.open(*(next(servers) for _ in range(400)))
+        node.open_flows(*(next(servers) for _ in range(400)), **REPLIED)
+        node.open_flows(*(next(servers) for _ in range(400)))
         verdict = node.scan(1)
         assert max(len(verdict.replying), len(verdict.unreplied)) <= MAX_DESTINATIONS
         assert len(node.evidence.list_watched()) <= MAX_WATCHED

@@ -23,7 +23,7 @@ from speaker.features.egress.networks import BoundaryTracker, describe_lan_addre
 from speaker.features.egress.planner import EgressPlanner
 from speaker.features.egress.stale_flows import MAX_TRIES, Mismatch, StaleFlows, WrittenPlan, _list_stale
 from speaker.ipc.messages import InterfaceAddress, InterfaceSubnet, LanLink, NodeAddresses
-from tests.speaker.features.egress.builders import VIP, VIPS, pod, service, settle, sources_of
+from tests.speaker.features.egress.builders import VIP, VIPS, pod, service, sources_of, update_planner
 from tests.tools.waiting import PATIENCE
 
 pytestmark = pytest.mark.netns
@@ -91,7 +91,7 @@ def flush_conntrack():
         netlink.confirm(kernel, netlink.encode(IPCTNL_MSG_CT_DELETE, netlink.ACK, bytes(4)))
 
 
-class Stage:
+class Network:
     def __init__(self, hosts, stack):
         (self.pods, self.node, self.server), self.stack = hosts, stack
         self.planner = EgressPlanner("a", random.Random(1))
@@ -105,9 +105,9 @@ class Stage:
     def inside(self, work):
         return netns.inside(self.node, work)
 
-    def write(self, *pods, services=None, published="", own=OWN, **others):
+    def write_table(self, *pods, services=None, published="", own=OWN, **others):
         pods = pods or (pod("mail", *PODS), pod("web", *OTHER_PODS, app="web"))
-        settle(self.planner, sources_of(*services or [service()]), pods, **others)
+        update_planner(self.planner, sources_of(*services or [service()]), pods, **others)
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
         nodes = {"a": Node(name="a", internal_ips=NODES), "b": other}
         self.inside(lambda: self.networks.update(nodes, [NodeFacts(lan_addresses=published)], own))
@@ -154,40 +154,42 @@ class Stage:
 
 
 @pytest.fixture
-def stage(hosts):
+def network(hosts):
     with ExitStack() as stack:
-        yield Stage(hosts, stack)
+        yield Network(hosts, stack)
 
 
 @both_versions
-def test_only_the_outside_sees_the_address_and_only_from_pods_of_the_service(stage, version):
-    stage.write()
-    assert stage.send(PODS[version])[0] == VIPS[version]
-    assert stage.send(OTHER_PODS[version])[0] == NODES[version]
+def test_only_the_outside_sees_the_address_and_only_from_pods_of_the_service(network, version):
+    network.write_table()
+    assert network.send(PODS[version])[0] == VIPS[version]
+    assert network.send(OTHER_PODS[version])[0] == NODES[version]
     for inside in (OTHER_NODES, REMOTE_PODS, ROUTED_PODS, CLUSTER_IPS):
-        assert stage.send(PODS[version], inside[version])[0] == NODES[version], inside
+        assert network.send(PODS[version], inside[version])[0] == NODES[version], inside
 
 
 @both_versions
-def test_connections_and_pings_get_ports_of_the_node(stage, version):
-    stage.write(services=[service(ports=[("TCP", port) for port in range(1024, 65536, 500)])], **TWO_NODES)
+def test_connections_and_pings_get_ports_of_the_node(network, version):
+    network.write_table(
+        services=[service(ports=[("TCP", port) for port in range(1024, 65536, 500)])], **TWO_NODES
+    )
     vip, server = ip_address(VIPS[version]), SERVERS[version]
-    listener = stage.open(stage.server, server, kind=socket.SOCK_STREAM)
+    listener = network.open(network.server, server, kind=socket.SOCK_STREAM)
     listener.listen()
-    stage.open(stage.pods, PODS[version], kind=socket.SOCK_STREAM).connect(listener.getsockname())
+    network.open(network.pods, PODS[version], kind=socket.SOCK_STREAM).connect(listener.getsockname())
     accepted, peer = listener.accept()
-    stage.stack.enter_context(accepted)
-    seen = {peer[:2], *(stage.send(PODS[version]) for _ in range(200))}
+    network.stack.enter_context(accepted)
+    seen = {peer[:2], *(network.send(PODS[version]) for _ in range(200))}
 
-    netns.set_sysctls(stage.pods, {"ipv4/ping_group_range": "0 0"})
-    ping = stage.open(
-        stage.pods, PODS[version], protocol=(socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)[version]
+    netns.set_sysctls(network.pods, {"ipv4/ping_group_range": "0 0"})
+    ping = network.open(
+        network.pods, PODS[version], protocol=(socket.IPPROTO_ICMP, socket.IPPROTO_ICMPV6)[version]
     )
     ping.sendto(bytes([(8, 128)[version]]) + bytes(7), (server, 0))
     assert ping.recv(99)
 
-    usage = stage.inside(lambda: flows.scan([vip]))[vip]
-    ranges = set(stage.planner.ports[vip].assignable) - set(stage.planner.ports[vip].reserve)
+    usage = network.inside(lambda: flows.scan([vip]))[vip]
+    ranges = set(network.planner.ports[vip].assignable) - set(network.planner.ports[vip].reserve)
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
     assert all(any(port in each for each in ranges) for port in usage.ports)
@@ -195,66 +197,66 @@ def test_connections_and_pings_get_ports_of_the_node(stage, version):
 
 
 @both_versions
-def test_on_a_single_node_a_source_port_stays_if_it_is_free(stage, version):
+def test_on_a_single_node_a_source_port_stays_if_it_is_free(network, version):
     sip = service(ports=[("UDP", 5060), ("TCP", 8080)])
-    stage.write(pod("one", *PODS), pod("two", *OTHER_PODS), services=[sip])
+    network.write_table(pod("one", *PODS), pod("two", *OTHER_PODS), services=[sip])
     for port in (123, 5060, 51820):
-        assert stage.send(PODS[version], port=port) == (VIPS[version], port)
-        address, other_port = stage.send(OTHER_PODS[version], port=port)
+        assert network.send(PODS[version], port=port) == (VIPS[version], port)
+        address, other_port = network.send(OTHER_PODS[version], port=port)
         assert address == VIPS[version]
         assert other_port not in (port, 5060, 8080)
-    assert stage.send(PODS[version], port=8080)[1] != 8080
+    assert network.send(PODS[version], port=8080)[1] != 8080
 
 
 @both_versions
-def test_destinations_limit_it(stage, version):
-    stage.write(services=[service(to="192.0.2.0/24, 2001:db8::/32")])
-    assert stage.send(PODS[version])[0] == NODES[version]
-    stage.write(services=[service(to=f"192.0.2.0/24 10.20.30.0/25 {SERVERS[1]}")])
-    assert stage.send(PODS[version])[0] == VIPS[version]
+def test_destinations_limit_it(network, version):
+    network.write_table(services=[service(to="192.0.2.0/24, 2001:db8::/32")])
+    assert network.send(PODS[version])[0] == NODES[version]
+    network.write_table(services=[service(to=f"192.0.2.0/24 10.20.30.0/25 {SERVERS[1]}")])
+    assert network.send(PODS[version])[0] == VIPS[version]
 
 
 @both_versions
 @pytest.mark.parametrize("to", [None, "10.0.0.0/8, fc00::/7"])
-def test_an_excepted_network_sees_the_normal_source(stage, version, to):
-    stage.write(services=[service(to=to, but=", ".join(SERVERS))])
-    assert stage.send(PODS[version])[0] == NODES[version]
-    stage.write(services=[service(to=to, but="10.50.0.0/24")])
-    assert stage.send(PODS[version])[0] == VIPS[version]
+def test_an_excepted_network_sees_the_normal_source(network, version, to):
+    network.write_table(services=[service(to=to, except_to=", ".join(SERVERS))])
+    assert network.send(PODS[version])[0] == NODES[version]
+    network.write_table(services=[service(to=to, except_to="10.50.0.0/24")])
+    assert network.send(PODS[version])[0] == VIPS[version]
 
 
 @both_versions
-def test_a_new_pod_waits_until_its_ip_address_is_known(stage, version):
+def test_a_new_pod_waits_until_its_ip_address_is_known(network, version):
     known = pod("web", *OTHER_PODS, app="web")
-    stage.write(pod("mail"), known)
-    sock = stage.open(stage.pods, PODS[version])
-    assert stage.send(OTHER_PODS[version])[0] == NODES[version]
-    assert stage.is_held(sock)
-    assert stage.is_held(sock)
-    stage.write()
-    sock.sendto(b"?", (SERVERS[version], stage.port))
-    assert stage.receive()[0] == VIPS[version]
+    network.write_table(pod("mail"), known)
+    sock = network.open(network.pods, PODS[version])
+    assert network.send(OTHER_PODS[version])[0] == NODES[version]
+    assert network.is_held(sock)
+    assert network.is_held(sock)
+    network.write_table()
+    sock.sendto(b"?", (SERVERS[version], network.port))
+    assert network.receive()[0] == VIPS[version]
 
 
-def test_a_source_waits_once_for_each_new_pod(stage):
-    stage.write(pod("first"))
-    assert stage.is_held(stage.open(stage.pods, PODS[0]))
-    assert f"timeout {rules.WAIT_TIME}s" in stage.nft(
+def test_a_source_waits_once_for_each_new_pod(network):
+    network.write_table(pod("first"))
+    assert network.is_held(network.open(network.pods, PODS[0]))
+    assert f"timeout {rules.WAIT_TIME}s" in network.nft(
         "list", "set", "inet", "crier-test-egress", "waiting-ipv4"
     )
-    stage.nft("flush", "set", "inet", "crier-test-egress", "waiting-ipv4")  # the time is over
-    assert stage.send(PODS[0])[0] == NODES[0]
-    stage.write(pod("first"), pod("second"))
-    assert stage.is_held(stage.open(stage.pods, PODS[0]))
+    network.nft("flush", "set", "inet", "crier-test-egress", "waiting-ipv4")  # the time is over
+    assert network.send(PODS[0])[0] == NODES[0]
+    network.write_table(pod("first"), pod("second"))
+    assert network.is_held(network.open(network.pods, PODS[0]))
 
 
-def test_the_table_does_nothing_after_its_lease(stage):
-    stage.write()
-    stage.nft("flush", "set", "inet", "crier-test-egress", rules.LEASE)
-    assert stage.send(PODS[0])[0] == NODES[0]
+def test_the_table_does_nothing_after_its_lease(network):
+    network.write_table()
+    network.nft("flush", "set", "inet", "crier-test-egress", rules.LEASE)
+    assert network.send(PODS[0])[0] == NODES[0]
     with closing(KernelTable("crier-test-egress")) as of_next_speaker:
-        stage.inside(lambda: of_next_speaker.refill(rules.LEASE, rules.LEASE_ELEMENTS))
-    assert stage.send(PODS[0])[0] == VIPS[0]
+        network.inside(lambda: of_next_speaker.refill(rules.LEASE, rules.LEASE_ELEMENTS))
+    assert network.send(PODS[0])[0] == VIPS[0]
 
 
 def normalize_ruleset(text):
@@ -265,84 +267,86 @@ def normalize_ruleset(text):
 
 @pytest.mark.parametrize("others", [{}, TWO_NODES])
 @pytest.mark.root
-def test_nft_saves_and_loads_the_table(stage, others):
+def test_nft_saves_and_loads_the_table(network, others):
     ports = [("UDP", port) for port in range(1100, 65536, 700)]
-    stage.write(
+    network.write_table(
         pod("mail", *PODS), pod("new"), services=[service(to="10.0.0.0/8,fc00::/7", ports=ports)], **others
     )
-    assert stage.is_held(stage.open(stage.pods, OTHER_PODS[0]))
-    saved = stage.nft("--stateless", "list", "ruleset")
-    netns.nft(stage.node, f"flush ruleset\n{saved}")
-    loaded = stage.nft("--stateless", "list", "ruleset")
+    assert network.is_held(network.open(network.pods, OTHER_PODS[0]))
+    saved = network.nft("--stateless", "list", "ruleset")
+    netns.nft(network.node, f"flush ruleset\n{saved}")
+    loaded = network.nft("--stateless", "list", "ruleset")
     assert normalize_ruleset(loaded) == normalize_ruleset(saved)
-    assert [stage.send(source)[0] for source in PODS] == list(VIPS)
+    assert [network.send(source)[0] for source in PODS] == list(VIPS)
 
 
 @pytest.mark.parametrize("damage", ["delete table", "flush table"])
-def test_the_table_returns_after_another_program_has_damaged_it(stage, damage):
-    stage.write()
-    stage.nft(*damage.split(), "inet", "crier-test-egress")
-    assert stage.send(PODS[0])[0] == NODES[0]
-    stage.write()
-    assert stage.send(PODS[0])[0] == VIPS[0]
+def test_the_table_returns_after_another_program_has_damaged_it(network, damage):
+    network.write_table()
+    network.nft(*damage.split(), "inet", "crier-test-egress")
+    assert network.send(PODS[0])[0] == NODES[0]
+    network.write_table()
+    assert network.send(PODS[0])[0] == VIPS[0]
 
 
-def test_a_flow_that_is_ended_gets_the_address_of_the_node(stage):
-    stage.write(pod("one", *PODS), pod("two", *OTHER_PODS))
-    socks = [stage.open(stage.pods, each[0]) for each in (PODS, OTHER_PODS)]
+def test_a_flow_that_is_ended_gets_the_address_of_the_node(network):
+    network.write_table(pod("one", *PODS), pod("two", *OTHER_PODS))
+    socks = [network.open(network.pods, each[0]) for each in (PODS, OTHER_PODS)]
 
     def list_sources():
-        return [stage.send_on(each)[0] for each in socks]
+        return [network.send_on(each)[0] for each in socks]
 
     assert list_sources() == [VIPS[0]] * 2
-    stage.inside(stage.table.remove)
-    assert "crier" not in stage.nft("list", "ruleset")
+    network.inside(network.table.remove)
+    assert "crier" not in network.nft("list", "ruleset")
     assert list_sources() == [VIPS[0]] * 2
-    stage.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
+    network.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
     assert list_sources() == [NODES[0], VIPS[0]]
 
 
 @pytest.mark.root
-def test_a_large_table_is_one_transaction(stage):
+def test_a_large_table_is_one_transaction(network):
     services = [service(f"s{n}", [f"10.20.30.{n + 130}"], app=f"s{n}") for n in range(100)]
     pods = [pod(f"p{n}", f"10.245.{n // 250}.{n % 250}", app=f"s{n % 100}") for n in range(1000)]
-    stage.write(*pods, pod("mail", *PODS), services=[*services, service()])
-    assert stage.send(PODS[0])[0] == VIPS[0]
-    stage.write()
-    assert "10.245." not in stage.nft("list", "ruleset")
+    network.write_table(*pods, pod("mail", *PODS), services=[*services, service()])
+    assert network.send(PODS[0])[0] == VIPS[0]
+    network.write_table()
+    assert "10.245." not in network.nft("list", "ruleset")
 
 
 # ------------------------------------------------------------------------------------------ several networks
 
 
 @both_versions
-def test_a_route_by_any_address_of_a_node_gets_no_snat(stage, version):
+def test_a_route_by_any_address_of_a_node_gets_no_snat(network, version):
     def publish():
         link = LanLink(socket.if_nametoindex("eth0"), "eth0", b"")
         return describe_lan_addresses(
             NodeAddresses((InterfaceAddress(SECOND_ADDRESSES[0], "eth0"),), links=(link,))
         )
 
-    stage.write()
-    early, target = stage.open(stage.pods, PODS[version]), PODS_BEHIND_THEM[version]
-    assert stage.send_on(early, target)[0] == VIPS[version]
-    stage.write(published=netns.inside(stage.server, publish))
-    assert stage.send(PODS[version], target)[0] == NODES[version]
-    assert stage.sweep() == 1
-    assert stage.send_on(early, target)[0] == NODES[version]
+    network.write_table()
+    early, target = network.open(network.pods, PODS[version]), PODS_BEHIND_THEM[version]
+    assert network.send_on(early, target)[0] == VIPS[version]
+    network.write_table(published=netns.inside(network.server, publish))
+    assert network.send(PODS[version], target)[0] == NODES[version]
+    assert network.sweep() == 1
+    assert network.send_on(early, target)[0] == NODES[version]
 
 
-def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(stage):
+def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(network):
     def list_doubts():
-        (found,) = stage.inside(lambda: find_doubts(stage.planner.pods, stage.networks.boundary)).values()
+        (found,) = network.inside(
+            lambda: find_doubts(network.planner.pods, network.networks.boundary)
+        ).values()
         return [(str(each.network), each.interface) for each in found]
 
     links = (*OWN.links, LanLink(0, "eth1", b""))
-    stage.write(own=NodeAddresses((), (InterfaceSubnet("10.20.30.0/24", "eth0"),), links))
+    network.write_table(own=NodeAddresses((), (InterfaceSubnet("10.20.30.0/24", "eth0"),), links))
     assert list_doubts() == []
-    stage.stack.callback(netns.ip, stage.node, "link del eth1", "rule del table 7")
+    network.stack.callback(netns.ip, network.node, "link del eth1", "rule del table 7")
     netns.ip(
-        stage.node,
+        network.node,
         "link add eth1 up type veth peer name unplugged",
         "route add default via 10.50.0.1 dev eth1 onlink table 7",
         f"rule add from {PODS[0]} table 7",
@@ -354,33 +358,33 @@ def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(stag
 
 
 @both_versions
-def test_udp_flows_follow_the_plan_and_all_others_stay(stage, version):
-    listener = stage.open(stage.server, SERVERS[version], kind=socket.SOCK_STREAM)
+def test_udp_flows_follow_the_plan_and_all_others_stay(network, version):
+    listener = network.open(network.server, SERVERS[version], kind=socket.SOCK_STREAM)
     listener.listen()
-    stage.open(stage.pods, PODS[version], kind=socket.SOCK_STREAM).connect(listener.getsockname())
-    stage.send(OTHER_PODS[version])
+    network.open(network.pods, PODS[version], kind=socket.SOCK_STREAM).connect(listener.getsockname())
+    network.send(OTHER_PODS[version])
     for inside in (OTHER_NODES, REMOTE_PODS, ROUTED_PODS, CLUSTER_IPS):
-        stage.send(PODS[version], inside[version])
-    tunnel = stage.open(stage.pods, PODS[version], 5182)
-    assert stage.send_on(tunnel)[0] == NODES[version]
+        network.send(PODS[version], inside[version])
+    tunnel = network.open(network.pods, PODS[version], 5182)
+    assert network.send_on(tunnel)[0] == NODES[version]
 
     for exception, source in ((None, VIPS), (SERVERS[version], NODES)):
-        stage.write(services=[service(but=exception)])
-        assert stage.sweep() == 1
-        assert stage.send_on(tunnel) == (source[version], 5182)
-        assert stage.sweep() == 0
+        network.write_table(services=[service(except_to=exception)])
+        assert network.sweep() == 1
+        assert network.send_on(tunnel) == (source[version], 5182)
+        assert network.sweep() == 0
 
 
 @both_versions
-def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(stage, version):
-    stage.write(**TWO_NODES)
-    sock = stage.open(stage.pods, PODS[version], 500)
-    assert stage.send_on(sock)[1] != 500
-    assert stage.sweep() == 0
-    stage.listener.sendto(b"stray", (VIPS[1] if version else f"::ffff:{VIP}", 500))
-    stage.write()
-    stage.sweep()
-    assert stage.send_on(sock) == (VIPS[version], 500)
+def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(network, version):
+    network.write_table(**TWO_NODES)
+    sock = network.open(network.pods, PODS[version], 500)
+    assert network.send_on(sock)[1] != 500
+    assert network.sweep() == 0
+    network.listener.sendto(b"stray", (VIPS[1] if version else f"::ffff:{VIP}", 500))
+    network.write_table()
+    network.sweep()
+    assert network.send_on(sock) == (VIPS[version], 500)
 
 
 @pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (IPS_SEEN_REPLY, False)])
@@ -393,47 +397,47 @@ def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch,
 
 
 @both_versions
-def test_a_flow_gets_its_own_port_when_the_pod_that_had_it_has_gone(stage, version):
+def test_a_flow_gets_its_own_port_when_the_pod_that_had_it_has_gone(network, version):
     services, new = [service(ports=[("UDP", 5060)])], pod("new", *PODS)
-    stage.write(pod("old", *OTHER_PODS), new, services=services)
-    stage.send(OTHER_PODS[version], port=5060)
-    sock = stage.open(stage.pods, PODS[version], 5060)
-    assert stage.send_on(sock)[1] != 5060
-    assert stage.sweep() == 0
-    stage.write(new, services=services)
-    stage.scan()
-    assert stage.sweep() == 1
-    assert stage.send_on(sock) == (VIPS[version], 5060)
+    network.write_table(pod("old", *OTHER_PODS), new, services=services)
+    network.send(OTHER_PODS[version], port=5060)
+    sock = network.open(network.pods, PODS[version], 5060)
+    assert network.send_on(sock)[1] != 5060
+    assert network.sweep() == 0
+    network.write_table(new, services=services)
+    network.scan()
+    assert network.sweep() == 1
+    assert network.send_on(sock) == (VIPS[version], 5060)
 
 
-def test_a_flow_leaves_a_port_that_another_node_has_taken(stage):
-    stage.write(**TWO_NODES)
-    sock = stage.open(stage.pods, PODS[0])
-    block = stage.send_on(sock)[1] // 256
-    stage.write(b=f"{VIP}=99/{1 << block:x}/0")
-    assert stage.sweep() == 1
-    assert stage.send_on(sock)[1] // 256 != block
+def test_a_flow_leaves_a_port_that_another_node_has_taken(network):
+    network.write_table(**TWO_NODES)
+    sock = network.open(network.pods, PODS[0])
+    block = network.send_on(sock)[1] // 256
+    network.write_table(b=f"{VIP}=99/{1 << block:x}/0")
+    assert network.sweep() == 1
+    assert network.send_on(sock)[1] // 256 != block
 
 
-def test_a_flow_whose_source_other_rules_decide_is_not_deleted_for_ever(stage):
+def test_a_flow_whose_source_other_rules_decide_is_not_deleted_for_ever(network):
     netns.nft(
-        stage.node, "table ip first { chain c { type nat hook postrouting priority 50; masquerade; }; }"
+        network.node, "table ip first { chain c { type nat hook postrouting priority 50; masquerade; }; }"
     )
-    stage.stack.callback(netns.nft, stage.node, "delete table ip first")
-    stage.write()
-    sock, deletions = stage.open(stage.pods, PODS[0]), 0
+    network.stack.callback(netns.nft, network.node, "delete table ip first")
+    network.write_table()
+    sock, deletions = network.open(network.pods, PODS[0]), 0
     for _ in range(MAX_TRIES + 2):
-        assert stage.send_on(sock)[0] == NODES[0]
-        deletions += stage.sweep()
+        assert network.send_on(sock)[0] == NODES[0]
+        deletions += network.sweep()
     assert deletions == MAX_TRIES
 
 
 # ------------------------------------------------------------------------------------------- port exhaustion
 
 
-def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(stage):
-    stage.write(**TWO_NODES)
-    listener = stage.open(stage.server, SERVERS[0], kind=socket.SOCK_STREAM)
+def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(network):
+    network.write_table(**TWO_NODES)
+    listener = network.open(network.server, SERVERS[0], kind=socket.SOCK_STREAM)
     listener.listen()
 
     def connect(port):
@@ -445,26 +449,26 @@ def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(s
         accepted.close()
         return source
 
-    before = stage.inside(count_failed_inserts)
-    sources = netns.inside(stage.pods, lambda: {connect(port) for port in range(10000, 13000)})
-    assert stage.inside(count_failed_inserts) == before
+    before = network.inside(count_failed_inserts)
+    sources = netns.inside(network.pods, lambda: {connect(port) for port in range(10000, 13000)})
+    assert network.inside(count_failed_inserts) == before
     assert {address for address, _ in sources} == {VIPS[0]}
     assert len(sources) > 2900, "not every kernel reuses the port of a closed connection"
 
 
-def test_real_exhaustion_is_found(stage):
-    stage.write(b=f"{VIP}=1/{(1 << 255) - 1:x}/0")
-    exhausted, ports = ExhaustedPorts(), {VIP: stage.planner.ports[VIP].total}
+def test_real_exhaustion_is_found(network):
+    network.write_table(b=f"{VIP}=1/{(1 << 255) - 1:x}/0")
+    exhausted, ports = ExhaustedPorts(), {VIP: network.planner.ports[VIP].total}
 
     def query(count):
         for port in range(10000, 10000 + count):
             with socket.socket(type=socket.SOCK_DGRAM) as sock:
                 sock.bind((PODS[0], port))
-                sock.sendto(b"?", (SERVERS[0], stage.port))
+                sock.sendto(b"?", (SERVERS[0], network.port))
 
     for count in (0, 300):
-        netns.inside(stage.pods, lambda count=count: query(count))
-        exhausted.update(stage.scan(), ports, stage.inside(count_failed_inserts), now=0)
+        netns.inside(network.pods, lambda count=count: query(count))
+        exhausted.update(network.scan(), ports, network.inside(count_failed_inserts), now=0)
     found = exhausted.recent[VIP]
-    assert (str(found.server), found.server_port, found.ports) == (SERVERS[0], stage.port, 256)
+    assert (str(found.server), found.server_port, found.ports) == (SERVERS[0], network.port, 256)
     assert exhausted.drops[VIP] == 300 - found.flows

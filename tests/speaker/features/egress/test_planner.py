@@ -24,7 +24,15 @@ from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.features.persistence.kernel.shares import Port
 from tests.speaker.controlplane import builders
-from tests.speaker.features.egress.builders import VIP, VIPS, planned, pod, service, settle, sources_of
+from tests.speaker.features.egress.builders import (
+    VIP,
+    VIPS,
+    planner_for,
+    pod,
+    service,
+    sources_of,
+    update_planner,
+)
 
 POD, OTHER_POD = "10.244.1.2", "10.244.1.3"
 SECOND_NODE = f"{VIP}=1/ff00/0"
@@ -47,33 +55,37 @@ def test_only_living_pods_of_the_service_send():
         pod("foreign", "10.244.1.4", namespace="other"),
         pod("ended", "10.244.1.5", has_ended=True),
     )
-    assert list_sources(planned(sources_of(service()), *pods)) == {POD: VIPS[0], "fd00:244::2": VIPS[1]}
-    assert list_sources(planned(sources_of(service(addresses=VIPS[:1])), *pods)) == {POD: VIPS[0]}
-    assert not planned(sources_of(service(sends=False)), *pods).needs_table
-    assert not planned(sources_of(service(to="nonsense")), *pods).needs_table
+    assert list_sources(planner_for(sources_of(service()), *pods)) == {POD: VIPS[0], "fd00:244::2": VIPS[1]}
+    assert list_sources(planner_for(sources_of(service(addresses=VIPS[:1])), *pods)) == {POD: VIPS[0]}
+    assert not planner_for(sources_of(service(egress=False)), *pods).needs_table
+    assert not planner_for(sources_of(service(to="nonsense")), *pods).needs_table
 
 
 def test_the_newest_pod_has_an_ip_address_that_two_name():
     pods = pod("new", POD, app="web", created="2"), pod("old", POD, created="1")
-    assert list_sources(planned(sources_of(service()), *pods)) == {}
+    assert list_sources(planner_for(sources_of(service()), *pods)) == {}
 
 
 @pytest.mark.parametrize("addresses", [(), ("203.0.113.9",)])
 def test_pods_wait_for_an_address_of_a_pool(addresses):
-    assert list_sources(planned(sources_of(service(addresses=addresses)), pod("mail", POD))) == {POD: None}
+    assert list_sources(planner_for(sources_of(service(addresses=addresses)), pod("mail", POD))) == {
+        POD: None
+    }
 
 
 def test_a_pod_of_two_services_keeps_the_older_one():
     older, newer = service("z", created="1"), service("a", ["10.20.30.6"], created="2")
-    planner = planned(sources_of(newer, older), pod("mail", POD))
+    planner = planner_for(sources_of(newer, older), pod("mail", POD))
     assert list_sources(planner) == {POD: VIPS[0]}
     assert list_problems(planner) == [("default/a", "two_services", "default/z")]
 
 
 def test_a_service_without_an_address_says_so_and_does_not_keep_pods_from_another():
     pending = service("pending", (), created="1")
-    assert list_problems(planned(sources_of(pending), pod("mail", POD))) == [("default/pending", "no_ports")]
-    assert list_sources(planned(sources_of(pending, service(created="2")), pod("mail", POD))) == {
+    assert list_problems(planner_for(sources_of(pending), pod("mail", POD))) == [
+        ("default/pending", "no_ports")
+    ]
+    assert list_sources(planner_for(sources_of(pending, service(created="2")), pod("mail", POD))) == {
         POD: VIPS[0]
     }
 
@@ -81,56 +93,58 @@ def test_a_service_without_an_address_says_so_and_does_not_keep_pods_from_anothe
 def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
     tcp, udp = service("a-tcp"), service("b-udp", ports=[("UDP", 5060)])
     other = service("other", ports=[("UDP", 123)], app="time")
-    planner = planned(sources_of(tcp, udp, other), pod("mail", POD))
+    planner = planner_for(sources_of(tcp, udp, other), pod("mail", POD))
     assert [list(own) for own, _ in planner.pod_snats[ip_address(POD)].udp_ports] == [[5060]]
     assert list_problems(planner) == []
 
 
 def test_a_typing_error_ends_no_open_flow():
     pods = [pod("mail", POD)]
-    planner = planned(sources_of(service()), *pods)
+    planner = planner_for(sources_of(service()), *pods)
     wrong = sources_of(service(to="192.0.2.0/33"))
-    settle(planner, wrong, pods)
+    update_planner(planner, wrong, pods)
     planner.claimers[VIP].begin_scan()
     planner.claimers[VIP].end_scan({40000})
-    settle(planner, wrong, pods)
+    update_planner(planner, wrong, pods)
     assert not planner.needs_table
     assert planner.may_keep_flows(ip_address(POD), VIP)
     assert planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])][40000 // 256 * 8 :][
         :8
     ] == node_id("a")
-    assert not settle(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
-    assert not settle(planner, sources_of(service(sends=False)), pods).may_keep_flows(ip_address(POD), VIP)
+    assert not update_planner(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
+    assert not update_planner(planner, sources_of(service(egress=False)), pods).may_keep_flows(
+        ip_address(POD), VIP
+    )
 
 
 def test_pods_with_the_network_of_the_node_are_refused():
-    planner = planned(sources_of(service()), pod("mail", "10.20.30.101", host_network=True))
+    planner = planner_for(sources_of(service()), pod("mail", "10.20.30.101", host_network=True))
     assert not planner.needs_table
     assert list_problems(planner) == [("default/mail", "host_network", "mail")]
 
 
 def test_an_administrator_limits_the_pools():
-    planner = planned(sources_of(service(), allowed_pools=["partners"]), pod("mail", POD))
+    planner = planner_for(sources_of(service(), allowed_pools=["partners"]), pod("mail", POD))
     assert not planner.needs_table
     assert list_problems(planner) == [("default/mail", "pool", "default")]
-    assert planned(sources_of(service(), allowed_pools=["default"]), pod("mail", POD)).needs_table
+    assert planner_for(sources_of(service(), allowed_pools=["default"]), pod("mail", POD)).needs_table
 
 
 @pytest.mark.parametrize("others", [{}, {"b": f"{VIP}=1/{(1 << 248) - 1:x}/0"}])
 def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
     closed = {25, 40000, 64000, 64001}
-    neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], sends=False)
-    ports = planned(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
+    neighbor = service("web", ports=[("TCP", port) for port in closed - {25}], egress=False)
+    ports = planner_for(sources_of(service(), neighbor), pod("mail", POD), **others).ports[VIP]
     assert ports.assignable
     assert not any(port in each for port in closed for each in ports.assignable + ports.preserved)
 
 
 def test_only_the_single_node_with_pods_gets_the_answers_for_the_udp_port_of_the_service():
-    neighbor = service("dns", ports=[("UDP", 53)], sends=False)
+    neighbor = service("dns", ports=[("UDP", 53)], egress=False)
     sources = sources_of(service(ports=[("UDP", 5060), ("TCP", 5060)]), neighbor)
 
     def find_nodes(**others):
-        steering = planned(sources, pod("mail", POD), **others).plan_steering(sources, set())
+        steering = planner_for(sources, pod("mail", POD), **others).plan_steering(sources, set())
         return [steering.ports[Port(VIPS[0], *port)] for port in (("UDP", 5060), ("TCP", 5060), ("UDP", 53))]
 
     assert find_nodes() == [node_id("a"), NO_NODE, NO_NODE]
@@ -138,7 +152,7 @@ def test_only_the_single_node_with_pods_gets_the_answers_for_the_udp_port_of_the
 
 
 def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
-    planner = planned(sources_of(service()), pod("mail", POD))
+    planner = planner_for(sources_of(service()), pod("mail", POD))
     owners = dict.fromkeys(VIPS, "b")
     assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
     assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
@@ -151,13 +165,13 @@ def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
 
 def test_a_node_without_ports_says_so():
     full = f"{VIP}=1/{(1 << 256) - 1:x}/0"
-    planner = planned(sources_of(service(addresses=VIPS[:1])), pod("mail", POD), b=full)
+    planner = planner_for(sources_of(service(addresses=VIPS[:1])), pod("mail", POD), b=full)
     assert list_sources(planner) == {POD: None}
     assert list_problems(planner) == [("default/mail", "no_ports", VIPS[0])]
 
 
 def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
-    planner = planned(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
+    planner = planner_for(sources_of(service(to="10.0.0.0/8")), pod("mail", POD))
     own, boundary = ip_address(POD), ClusterBoundary(inside=frozenset({ip_network("10.244.0.0/16")}))
 
     def find(target, before=frozenset(), translated=()):
@@ -170,7 +184,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
 
 
 def test_status_and_metrics_name_pods_and_ports():
-    planner = planned(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
+    planner = planner_for(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
     facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
     (found,) = report.describe(facts).services
     assert (found.pods, found.waiting) == (("old",), ("new",))
@@ -209,12 +223,12 @@ def test_all_nodes_may_announce_the_address_until_a_pod_is_ready(policy):
         return {node for vip in made.vips for node in vip.candidates}
 
     assert find_candidates(service(), builders.endpoint("b", ready=False)) == {"a", "b"}
-    assert find_candidates(service(sends=False), builders.endpoint("b", ready=False)) == set()
+    assert find_candidates(service(egress=False), builders.endpoint("b", ready=False)) == set()
     assert find_candidates(service(), builders.endpoint("b")) == ({"b"} if policy == "Local" else {"a", "b"})
 
 
 def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
-    planner = planned(sources_of(service()), b="", c="", d="", e="", f="")
+    planner = planner_for(sources_of(service()), b="", c="", d="", e="", f="")
     nodes = {name: builders.node(name) for name in "abcde"}
     nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
     nodes["e"] = replace(nodes["e"], without_speaker=True)

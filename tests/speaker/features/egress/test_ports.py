@@ -16,7 +16,7 @@ from speaker.features.egress.propagation import PROPAGATION_TIME, STARTUP_TIMEOU
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
 from speaker.ipc.messages import MemberStatus
-from tests.speaker.features.egress.builders import VIP, pod, records, service, sources_of
+from tests.speaker.features.egress.builders import VIP, leases, pod, service, sources_of
 
 SOURCES = sources_of(service(addresses=[str(VIP)]))
 
@@ -36,7 +36,7 @@ class Node:
         self.decide()
 
     def decide(self):
-        self.planner.claims.update(records(**self.cluster.history[self.seen - 1]))
+        self.planner.claims.update(leases(**self.cluster.history[self.seen - 1]))
         self.planner.set_pods([pod("mail", "10.244.0.2")] if self.has_pod else [])
         self.planner.update_ports(self.dead, self.cluster.now, self.cluster.restarting)
 
@@ -49,7 +49,7 @@ class Node:
         if leases != self.cluster.history[-1]:
             self.cluster.history.append(leases)
 
-    def count(self):
+    def scan_conntrack(self):
         if own := self.planner.claimers.get(VIP):
             own.begin_scan()
             own.end_scan(self.flows, len(self.flows))
@@ -87,7 +87,7 @@ class Cluster:
             before = len(self.history)
             for node in nodes or self.nodes:
                 node.watch()
-                node.count()
+                node.scan_conntrack()
                 node.write()
             if len(self.history) == before:
                 return
@@ -99,15 +99,15 @@ class Cluster:
         self.now += PROPAGATION_TIME
         self.rest(nodes)
 
-    def steer(self):
+    def steering(self):
         """Return a function that says to which node an owner passes the answers for a port."""
         owner = EgressPlanner("owner", self.rng)
-        owner.claims.update(records(**self.history[-1]))
+        owner.claims.update(leases(**self.history[-1]))
         table = owner.plan_steering(SOURCES, set()).senders.get(address_key(str(VIP)), bytes(2048))
         return lambda port: table[port // 256 * 8 :][:8]
 
     def check_flows(self, nodes=None):
-        find_node = self.steer()
+        find_node = self.steering()
         for node in nodes or self.nodes:
             assert {find_node(port) for port in node.flows} <= {node_id(node.name)}
 
@@ -133,7 +133,7 @@ def test_no_flow_loses_its_port_in_any_order_of_events(seed):
         elif chance < 0.55:
             node.write()
         elif chance < 0.65:
-            node.count()
+            node.scan_conntrack()
         elif chance < 0.87:
             node.open_flow()
         elif chance < 0.92:
@@ -153,7 +153,7 @@ def test_no_flow_loses_its_port_in_any_order_of_events(seed):
 @pytest.mark.variants
 def test_nodes_that_start_together_get_different_ports(count):
     cluster = with_pods(count)
-    find_node = cluster.steer()
+    find_node = cluster.steering()
     for node in cluster.nodes:
         assert len(node.ports) >= (2047 if count <= 15 else 255)
         assert {find_node(port) for port in node.ports} == {node_id(node.name)}
@@ -172,7 +172,7 @@ def test_the_flows_of_a_node_that_was_alone_keep_their_ports():
         for node in cluster.nodes:
             node.write()
             node.watch()
-            node.count()
+            node.scan_conntrack()
             assert first.ports
             cluster.check_flows()
     assert all(node.ports and not node.keeps_source_ports for node in cluster.nodes)
@@ -265,7 +265,7 @@ def with_small_claims():
 def test_new_flows_stay_in_the_ports_that_a_restarting_owner_knows(change, owner_stops):
     cluster = with_small_claims()
     node, *others = cluster.nodes
-    find_node_at_owner = cluster.steer()
+    find_node_at_owner = cluster.steering()
     if change == "other pods leave":
         cluster.history.append(cluster.history[-1] | {each.name: "" for each in others})
     node.flows = set(range(63488, 65000)) if change == "many flows" else set()
@@ -321,7 +321,7 @@ def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwa
 def test_a_node_asks_ahead_while_its_flows_grow():
     busy = with_pods(3).nodes[0]
     busy.flows = set(sorted(busy.ports)[:2000])
-    busy.count()
+    busy.scan_conntrack()
     assert busy.planner.claimers[VIP].claim.requested
 
 
@@ -342,7 +342,7 @@ def test_the_last_pod_leaves_no_claim():
         node.set_pod(False)
     cluster.rest()
     assert set(cluster.history[-1].values()) == {""}
-    assert cluster.steer()(40000) == NO_NODE
+    assert cluster.steering()(40000) == NO_NODE
 
 
 def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():

@@ -50,7 +50,9 @@ class NodeA:
         planned = plan(self.view, "a", ServiceOptions())
         self.handovers.update_plan(planned, self.view.nodes, planned.list_changes(self.handovers.plan))
 
-    def put(self, name="web", address=VIP, *, ready="", terminating="", local=False, **fields) -> None:
+    def put_service(
+        self, name="web", address=VIP, *, ready="", terminating="", local=False, **fields
+    ) -> None:
         """Add or replace a Service with pods on these nodes, one letter for each."""
         made = replace(service(name, address, local=local, placed_on="a"), **{"tcp_ports": (80,), **fields})
         pods = [*map(endpoint, ready), *(endpoint(on, ready=False, serving=True) for on in terminating)]
@@ -66,7 +68,7 @@ class NodeA:
         availability = Availability(frozenset(self.reachable))
         return self.handovers.review(self.view.services, availability, self.persistent_peers, self.now)
 
-    def settle(self, failing: str = "", seconds: float = 1.0) -> Review:
+    def run_tests(self, failing: str = "", seconds: float = 1.0) -> Review:
         """Run all tests that are due in this time.  Those of the `failing` nodes fail."""
         end = self.now + seconds
         while True:
@@ -88,17 +90,17 @@ def targets(handovers: list[Handover]) -> str:
 
 
 def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
-    a.put(ready="bb")
+    a.put_service(ready="bb")
     assert a.review()[:2] == ([], [TO_B])
-    assert a.settle().tested == [TO_B]
+    assert a.run_tests().tested == [TO_B]
 
 
 @pytest.mark.parametrize(
     "obstacle",
     [
-        lambda a: a.put(ready="a"),
-        lambda a: a.put(ready="bc"),
-        lambda a: a.put(ready="b", is_pinned=True),
+        lambda a: a.put_service(ready="a"),
+        lambda a: a.put_service(ready="bc"),
+        lambda a: a.put_service(ready="b", is_pinned=True),
         lambda a: setattr(a, "reachable", "ac"),
         lambda a: a.change(nodes={**a.view.nodes, "b": node("b", drain="*")}),
         lambda a: a.change(metallb_election=True),
@@ -107,70 +109,70 @@ def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     ids=["pod here", "replicas", "pinned", "dead", "drained", "MetalLB", "deleted"],
 )
 def test_no_handover_is_offered_that_must_not_or_would_not_happen(a: NodeA, obstacle) -> None:
-    a.put(ready="b")
+    a.put_service(ready="b")
     obstacle(a)
-    assert a.settle()[:3] == ([], [], [])
+    assert a.run_tests()[:3] == ([], [], [])
 
 
 def test_a_cordon_spreads_the_vips_over_the_other_nodes_and_an_uncordon_ends_that(a: NodeA) -> None:
     for number in range(1, 10):
-        a.put(f"s{number}", f"10.20.30.{number}", ready="abcd")
+        a.put_service(f"s{number}", f"10.20.30.{number}", ready="abcd")
     assert not a.handovers.waiting
     a.cordon()
-    assert Counter(targets(a.settle().tested)) == {"b": 3, "c": 3, "d": 3}
+    assert Counter(targets(a.run_tests().tested)) == {"b": 3, "c": 3, "d": 3}
     a.change(nodes={**a.view.nodes, "a": node("a")})
     assert not a.handovers.waiting
 
 
 def test_services_that_share_an_address_get_one_target(a: NodeA) -> None:
-    a.put("mail", ready="a")
-    a.put(ready="c")
+    a.put_service("mail", ready="a")
+    a.put_service(ready="c")
     a.cordon()
-    assert a.settle().tested == [Handover(("default/mail", WEB), (VIP,), "c")]
+    assert a.run_tests().tested == [Handover(("default/mail", WEB), (VIP,), "c")]
 
 
 def test_a_node_that_keeps_the_connections_is_preferred(a: NodeA) -> None:
-    a.put(ready="bcd")
+    a.put_service(ready="bcd")
     a.persistent_peers = "d"
     a.cordon()
-    assert targets(a.settle().tested) == "d"
+    assert targets(a.run_tests().tested) == "d"
 
 
 def test_a_local_vip_is_offered_to_a_ready_pod_while_its_own_terminates(a: NodeA) -> None:
-    a.put(terminating="a", local=True)
+    a.put_service(terminating="a", local=True)
     assert not a.handovers.waiting
-    a.put(ready="cd", terminating="ab", local=True)
-    assert targets(a.settle().tested) == "c"
+    a.put_service(ready="cd", terminating="ab", local=True)
+    assert targets(a.run_tests().tested) == "c"
 
 
 def test_a_node_that_fails_its_test_is_passed_over_reported_and_tried_again(a: NodeA) -> None:
-    a.put(ready="b")
+    a.put_service(ready="b")
     a.cordon()
-    review = a.settle(failing="b", seconds=0.1)
+    review = a.run_tests(failing="b", seconds=0.1)
     assert (targets(review.tested), review.failed, review.successors) == ("c", [], {VIP: "c"})
-    assert a.settle(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
-    assert a.settle(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
+    assert a.run_tests(failing="b", seconds=FAILURES_TO_REPORT).failed == [TO_B]
+    assert a.run_tests(seconds=RETEST_INTERVAL)[:3] == ([TO_B], [], [])
 
 
 def test_a_passed_test_does_not_count_for_ever(a: NodeA) -> None:
-    a.put(ready="b")
-    a.settle()
-    assert a.settle(failing="b", seconds=RETEST_INTERVAL).tested == []
+    a.put_service(ready="b")
+    a.run_tests()
+    assert a.run_tests(failing="b", seconds=RETEST_INTERVAL).tested == []
 
 
 def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
-    a.put(ready="abc")
+    a.put_service(ready="abc")
     a.cordon()
-    a.settle(failing="b")
-    a.put(ready="bc", terminating="a")
+    a.run_tests(failing="b")
+    a.put_service(ready="bc", terminating="a")
     assert targets(a.review().to_test) == "b"
-    a.settle()
-    a.put(ready="b")
+    a.run_tests()
+    a.put_service(ready="b")
     assert a.review()[:2] == ([TO_B], [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:
-    a.put(ready="c", is_pinned=True)
+    a.put_service(ready="c", is_pinned=True)
     a.cordon()
     assert a.review().successors == {VIP: "c"}
 
@@ -191,17 +193,17 @@ def passes(a: NodeA, **outcome: int) -> bool:
 
 
 def test_a_target_must_accept_a_connection_unless_no_pod_is_ready(a: NodeA) -> None:
-    a.put(ready="b", tcp_ports=(80, 443))
+    a.put_service(ready="b", tcp_ports=(80, 443))
     assert [passes(a, accepted=1), passes(a, refused=3), passes(a)] == [True, False, False]
-    a.put(terminating="a")
+    a.put_service(terminating="a")
     assert [passes(a, refused=3), passes(a), passes(a, sent=0)] == [True, False, True]
 
 
 @pytest.mark.parametrize("untestable", [{"tcp_ports": ()}, {"has_source_ranges": True}], ids=str)
 def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a: NodeA, untestable) -> None:
-    a.put(ready="b", **untestable)
+    a.put_service(ready="b", **untestable)
     assert passes(a)
-    a.put("other", "10.20.30.2", ready="c")
+    a.put_service("other", "10.20.30.2", ready="c")
     assert [passes(a), passes(a, refused=3)] == [False, True]
 
 
@@ -213,7 +215,7 @@ def test_another_service_tests_the_target_of_one_to_which_no_node_can_connect(a:
 async def test_a_target_is_not_blamed_for_a_port_that_is_closed_through_this_node_too(
     a: NodeA, monkeypatch: pytest.MonkeyPatch, local: bool, own_outcome, may_move: bool
 ) -> None:
-    a.put(ready="b", local=local)
+    a.put_service(ready="b", local=local)
     test = choose_test(a.handovers.plan, [a.handovers.plan.services[WEB]], "b")
     refusals = [replace_field(each, sent=3, refused=3) for each in test.targets]
     context = MagicMock(send_test_syns=AsyncMock(return_value=refusals))

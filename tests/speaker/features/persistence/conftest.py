@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.speaker.features.persistence.nodes import running_cluster
-from tests.speaker.features.persistence.played import PlayedLan, open_played_nodes
+from tests.speaker.features.persistence.offline_lan import OfflineLan, open_offline_nodes
 
 
 @pytest.fixture(scope="module")
@@ -23,14 +23,14 @@ def cluster(lan_of_nodes):
 
 
 @pytest.fixture(scope="session")
-def played_nodes():
+def offline_nodes():
     """Shared by all files, because the verifier takes a second for them."""
-    with open_played_nodes() as nodes:
+    with open_offline_nodes() as nodes:
         yield nodes
 
 
 @pytest.fixture
-def played(played_nodes):
-    made = PlayedLan(played_nodes)
+def lan(offline_nodes):
+    made = OfflineLan(offline_nodes)
     made.reset()
     return made

@@ -13,7 +13,7 @@ from lab.host import netns
 from speaker.features.persistence.kernel.attachments import Attachments
 from speaker.installation import Installation
 from speaker.ipc.messages import LanLink
-from tests.speaker.features.persistence.programs import IDLE_VIPS, NODES, PORT, VIPS, Loaded
+from tests.speaker.features.persistence.programs import IDLE_VIPS, NODES, PORT, VIPS, LoadedProgram
 from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
 
@@ -37,11 +37,11 @@ def wait_for_one(socks):
     return readable[0]
 
 
-def ask(connections):
-    return [each.ask() for each in connections]
+def serving_nodes(connections):
+    return [each.serving_node() for each in connections]
 
 
-def follow(wire, packet, to="a"):
+def trace_search(wire, packet, to="a"):
     """Send a stray segment, wait until a kernel resets it, and return the frames between the nodes."""
     wire.send(packet, to)
     ports = PORT.to_bytes(2) + packet.sport.to_bytes(2)
@@ -49,7 +49,7 @@ def follow(wire, packet, to="a"):
     return wire.hops(packet)
 
 
-class Node(Loaded):
+class Node(LoadedProgram):
     def __init__(self, station):
         self.station = station
         mac = bytes.fromhex(station.mac().replace(":", ""))
@@ -73,7 +73,7 @@ class Connection:
         self.client, self.server, self.node = client, server, node
         self.port = client.getsockname()[1]
 
-    def ask(self):
+    def serving_node(self):
         """Send a byte.  Return the node that gets it, or "reset"."""
         self.client.send(b"?")
         if wait_for_one([self.client, self.server]) is self.client:
@@ -139,7 +139,7 @@ class Cluster:
         listener = wait_for_one(self._listeners)
         return Connection(client, self.stack.enter_context(listener.accept()[0]), self._listeners[listener])
 
-    def stream(self, vip):
+    def udp_flow(self, vip):
         """Return a function that sends a datagram from one port, and returns the node that gets it."""
         sock = self.stack.enter_context(open_socket(self.client, vip, socket.SOCK_DGRAM))
 
@@ -149,7 +149,7 @@ class Cluster:
 
         return send
 
-    def open_stream(self, vip):
+    def udp_socket(self, vip):
         sock = self.stack.enter_context(open_socket(self.client, vip, socket.SOCK_DGRAM))
         sock.connect((vip, PORT))
         return sock

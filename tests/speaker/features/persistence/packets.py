@@ -15,26 +15,26 @@ PORTS = itertools.count(1100)
 """Source ports that no test has used yet."""
 
 
-def to(vip, ttl=64):
+def ip_to(vip, ttl=64):
     ttl = int(ttl)
     return IPv6(src="fd77::1", dst=vip, hlim=ttl) if ":" in vip else IP(src="10.77.0.1", dst=vip, ttl=ttl)
 
 
-def back(vip, ttl=64):
-    header = to(vip, ttl)
+def ip_from(vip, ttl=64):
+    header = ip_to(vip, ttl)
     header.src, header.dst = header.dst, header.src
     return header
 
 
-def stray(vip, flags="A", ttl=64, port=None):
+def stray_segment(vip, flags="A", ttl=64, port=None):
     """Return a segment of a connection that no node has."""
-    return to(vip, ttl) / TCP(sport=port or next(PORTS), dport=PORT, flags=flags, seq=5, ack=7)
+    return ip_to(vip, ttl) / TCP(sport=port or next(PORTS), dport=PORT, flags=flags, seq=5, ack=7)
 
 
 def too_big(vip, port):
     """Return the error with which a router says that a packet of a connection is too large."""
     error = ICMPv6PacketTooBig(mtu=1400) if ":" in vip else ICMP(type=3, code=4, nexthopmtu=1400)
-    return to(vip) / error / bytes(back(vip) / TCP(sport=PORT, dport=port))
+    return ip_to(vip) / error / bytes(ip_from(vip) / TCP(sport=PORT, dport=port))
 
 
 def echo(vip, number=1, *, reply=False):

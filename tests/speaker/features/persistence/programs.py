@@ -30,7 +30,7 @@ EXTRA_TIME = 3600
 _FILLED = ("connections", "streams", "clients", "recent", "fragments", "unclaimed", "spares", "overflow")
 
 
-class Loaded:
+class LoadedProgram:
     """`mac` and `link` belong to the node's only LAN interface."""
 
     def __init__(self, name, link, sizes=SMALL, pin_dir=NO_BPFFS):
@@ -39,7 +39,7 @@ class Loaded:
         self.program = PersistenceProgram(self.descriptors)
         self.tables = FlowTables(self.program.maps, pin_dir, sizes.overflow, sizes.streams)
         self.settings = make_settings(name, 5, spreads=False)
-        self.kept = ServiceFacts()
+        self.services = ServiceFacts()
         self._shares = {}
 
     def close(self):
@@ -61,33 +61,33 @@ class Loaded:
 
     def start(self, others):
         self.settings = make_settings(self.name, 5, spreads=False)
-        self.choose(mode=Mode.ACTIVE, extra_time=EXTRA_TIME, speaker_until=1 << 62)
+        self.configure(mode=Mode.ACTIVE, extra_time=EXTRA_TIME, speaker_until=1 << 62)
         self.program.maps["lease"].put(bytes(4), (1 << 62).to_bytes(8, "little"))
         udp_ports = {Port(vip, "UDP", port): PortFlag(0) for vip in VIPS for port in (PORT, PORT + 1)}
-        self.kept = ServiceFacts(dict.fromkeys(VIPS + IDLE_VIPS, VipFlag(0)), udp_ports)
+        self.services = ServiceFacts(dict.fromkeys(VIPS + IDLE_VIPS, VipFlag(0)), udp_ports)
         self.program.write({"links": contents.list_links([self.link])})
         self.write_vips()
         self.write_shares({})
-        self.know(others)
+        self.set_peers(others)
 
-    def choose(self, **settings):
+    def configure(self, **settings):
         self.settings = self.settings._replace(**settings)
         self.program.write_settings(self.settings)
 
     def write_vips(self, former="", settled=(), announced=None, scope=None):
         owners = dict.fromkeys(VIPS, node_id(former)) if former else {}
-        inputs = contents.VipInputs(self.kept.vips, owners, set(settled), announced, scope)
+        inputs = contents.VipInputs(self.services.vips, owners, set(settled), announced, scope)
         self.program.write({"vips": contents.list_vips(inputs)})
 
     def write_shares(self, wanted):
         tables = shares.Tables()
         entries = tables.list_entries(wanted)
-        inputs = contents.PortInputs(self.kept.ports, wanted, tables.of_ports, egress_ports={})
+        inputs = contents.PortInputs(self.services.ports, wanted, tables.of_ports, egress_ports={})
         self.program.write({**entries, "ports": contents.list_ports(inputs)})
-        self.choose(spreads=bool(wanted))
+        self.configure(spreads=bool(wanted))
         self._shares = wanted
 
-    def share(self, weights, *, sticky=False, more=None):
+    def set_shares(self, weights, *, sticky=False, more=None):
         """Spread two Services, on `PORT` and the next one.  `more`: other weights for the second."""
         ports = {PORT: weights, PORT + 1: more or weights}
         self.write_shares(
@@ -100,10 +100,12 @@ class Loaded:
         )
 
     def lose_pods(self):
-        self.kept.ports |= {Port(vip, kind, PORT): PortFlag.GONE for vip in VIPS for kind in ("TCP", "UDP")}
+        self.services.ports |= {
+            Port(vip, kind, PORT): PortFlag.GONE for vip in VIPS for kind in ("TCP", "UDP")
+        }
         self.write_shares(self._shares)
 
-    def know(self, others, silent=(), ready=NODES, *, confirm=False, first=()):
+    def set_peers(self, others, silent=(), ready=NODES, *, confirm=False, first=()):
         """Write the entries that `Paths` makes if these nodes have answered its tests.
 
         `confirm`: they know the signal CONFIRM.  `first`: the nodes that a search asks first, in this order.
@@ -127,7 +129,7 @@ class Loaded:
             paths.prefer([node_id(name)], -at)
         paths.set_members(members(silent), macs, 1.0)
         self.program.write(paths.list_entries())
-        self.choose(takes_new=self.name in ready)
+        self.configure(takes_new=self.name in ready)
 
     @property
     def counters(self):

@@ -15,7 +15,7 @@ from speaker.features.persistence.kernel.attachments import Attachments, Positio
 from speaker.features.persistence.kernel.state_file import State, StateFile, read
 from speaker.installation import Installation
 from speaker.ipc.messages import LanLink
-from tests.speaker.features.persistence.programs import Loaded
+from tests.speaker.features.persistence.programs import LoadedProgram
 from tests.speaker.lan import lan
 
 pytestmark = pytest.mark.root
@@ -27,7 +27,9 @@ HOOKS = [Tcx, ClassicTc] if has_tcx() else [ClassicTc]
 def copies():
     """The programs of three loads: for a speaker, for another one, and to play a network plugin."""
     with ExitStack() as stack:
-        made = [stack.enter_context(closing(Loaded("a", LanLink(1, "lo", bytes(6))))) for _ in range(3)]
+        made = [
+            stack.enter_context(closing(LoadedProgram("a", LanLink(1, "lo", bytes(6))))) for _ in range(3)
+        ]
         yield [each.program.copies for each in made]
 
 

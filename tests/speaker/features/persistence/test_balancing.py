@@ -19,8 +19,8 @@ from speaker.features.persistence.kernel.shares import Port
 from speaker.features.persistence.paths import Probe
 from speaker.features.persistence.probes import ProbeSocket
 from speaker.ipc.messages import InterfaceAddress
-from tests.speaker.features.persistence.nodes import ask, follow, wait_for_one
-from tests.speaker.features.persistence.packets import both_versions, stray, too_big
+from tests.speaker.features.persistence.nodes import serving_nodes, trace_search, wait_for_one
+from tests.speaker.features.persistence.packets import both_versions, stray_segment, too_big
 from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
 from tests.tools.waiting import eventually
 
@@ -28,9 +28,9 @@ pytestmark = pytest.mark.root
 ALL = dict.fromkeys(NODES, 1)
 
 
-def share(cluster, weights, **more):
+def set_shares(cluster, weights, **more):
     for node in cluster.nodes.values():
-        node.share(weights, **more)
+        node.set_shares(weights, **more)
 
 
 def nodes_of(connections):
@@ -38,9 +38,9 @@ def nodes_of(connections):
 
 
 def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster):
-    share(cluster, {"a": 1, "b": 1, "c": 6})
+    set_shares(cluster, {"a": 1, "b": 1, "c": 6})
     opened = [each for port in range(2000, 2100) for each in cluster.connect(source=port)]
-    served = Counter(ask(opened))
+    served = Counter(serving_nodes(opened))
     assert served["c"] > 2 * max(served["a"], served["b"]) > 0
     owner = cluster["a"]
     assert (owner.count("mine"), owner.count("moved")) == (served["a"], 0)
@@ -51,7 +51,7 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
 
 def test_a_flow_gets_the_node_that_the_nftables_rules_of_400494e_gave_it(cluster):
     """Otherwise each connection would need a search while versions mix, and clients would lose their pod."""
-    share(cluster, ALL)
+    set_shares(cluster, ALL)
     found = [
         "".join(cluster.connect(1, [vip], source=port)[0].node for port in range(3000, 3024)) for vip in VIPS
     ]
@@ -59,7 +59,7 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_400494e_gave_it(cluster
     sticky = []
     for vip, weight in itertools.product(VIPS, range(1, 13)):
         cluster["a"].reset(cluster.nodes.values())
-        cluster["a"].share({"a": weight, "b": 13 - weight, "c": 6}, sticky=True)
+        cluster["a"].set_shares({"a": weight, "b": 13 - weight, "c": 6}, sticky=True)
         sticky += nodes_of(cluster.connect(1, [vip]))
     assert "".join(sticky) == "bbbbbbbbbaaa" + "bbbbbbbccccc"
 
@@ -67,14 +67,16 @@ def test_a_flow_gets_the_node_that_the_nftables_rules_of_400494e_gave_it(cluster
 def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
     monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)
     many = shares.weigh({f"other-{number}": 1 for number in range(100)})
-    share(cluster, {"b": 1, "c": 1})
+    set_shares(cluster, {"b": 1, "c": 1})
     wanted = {Port(vip, "TCP", PORT): shares.Share(shares.weigh({"b": 1, "c": 1})) for vip in VIPS}
     wanted[Port(VIPS[0], "TCP", 1)] = shares.Share(many)
     cluster["a"].write_shares(wanted)
     tables = shares.Tables()
     tables.list_entries(wanted)
     assert {table.rows for table in tables.of_ports.values()} == {1024, 256}
-    assert set(ask([each for port in range(2000, 2030) for each in cluster.connect(source=port)])) == {
+    assert set(
+        serving_nodes([each for port in range(2000, 2030) for each in cluster.connect(source=port)])
+    ) == {
         "b",
         "c",
     }
@@ -84,54 +86,54 @@ def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(clust
     rng, opened = random.Random(1), []
     for _ in range(12):
         for node in cluster.nodes.values():
-            node.share(dict.fromkeys(rng.sample(NODES, rng.randint(0, 3)), 1))
+            node.set_shares(dict.fromkeys(rng.sample(NODES, rng.randint(0, 3)), 1))
         cluster.move(rng.choice(NODES))
         opened += cluster.connect(2)
-        assert ask(opened) == nodes_of(opened)
+        assert serving_nodes(opened) == nodes_of(opened)
     assert set(nodes_of(opened)) == set(NODES)
 
 
 def test_connections_stay_when_spreading_is_turned_on_and_off(cluster):
     opened = cluster.connect(3)
-    share(cluster, {"b": 1, "c": 1})
+    set_shares(cluster, {"b": 1, "c": 1})
     opened += cluster.connect(3)
-    assert ask(opened) == nodes_of(opened)
+    assert serving_nodes(opened) == nodes_of(opened)
     for node in cluster.nodes.values():
         node.write_shares({})
-    assert ask(opened) == nodes_of(opened)
+    assert serving_nodes(opened) == nodes_of(opened)
     assert nodes_of(cluster.connect()) == ["a", "a"]
 
 
 @pytest.mark.parametrize("sticky", [False, True])
 @pytest.mark.parametrize("why", [{"silent": "b"}, {"ready": "ac"}])
 def test_a_node_that_is_not_ready_keeps_open_connections_but_gets_no_new_ones(cluster, sticky, why):
-    share(cluster, {"b": 1}, sticky=sticky)
+    set_shares(cluster, {"b": 1}, sticky=sticky)
     opened = cluster.connect(3)
-    share(cluster, {"b": 1, "c": 1}, sticky=sticky)
-    cluster["a"].know(cluster.nodes.values(), **why)
-    assert ask(opened) == ["b"] * 6
+    set_shares(cluster, {"b": 1, "c": 1}, sticky=sticky)
+    cluster["a"].set_peers(cluster.nodes.values(), **why)
+    assert serving_nodes(opened) == ["b"] * 6
     assert set(nodes_of(cluster.connect(15))) == {"c"}
 
 
 def test_if_no_node_of_a_share_is_ready_the_owner_serves(cluster):
-    share(cluster, {"b": 1, "c": 1})
-    cluster["a"].know(cluster.nodes.values(), ready="")
-    assert set(ask(cluster.connect(5))) == {"a"}
+    set_shares(cluster, {"b": 1, "c": 1})
+    cluster["a"].set_peers(cluster.nodes.values(), ready="")
+    assert set(serving_nodes(cluster.connect(5))) == {"a"}
 
 
 def test_a_client_with_affinity_stays_with_its_node_while_that_has_a_share(cluster):
-    share(cluster, {"b": 1}, sticky=True)
+    set_shares(cluster, {"b": 1}, sticky=True)
     opened = cluster.connect(3)
-    share(cluster, {"a": 500, "b": 1, "c": 500}, sticky=True)
+    set_shares(cluster, {"a": 500, "b": 1, "c": 500}, sticky=True)
     assert set(nodes_of(cluster.connect(10))) == {"b"}
-    share(cluster, {"c": 1}, sticky=True)
+    set_shares(cluster, {"c": 1}, sticky=True)
     assert set(nodes_of(cluster.connect(3))) == {"c"}
-    assert ask(opened) == ["b"] * 6
+    assert serving_nodes(opened) == ["b"] * 6
 
 
 @both_versions
 def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip):
-    share(cluster, ALL, sticky=True)
+    set_shares(cluster, ALL, sticky=True)
     found = set()
     for name in NODES:
         cluster.move(name)
@@ -140,72 +142,72 @@ def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip)
 
 
 def test_services_that_share_an_address_have_their_own_nodes(cluster):
-    share(cluster, {"b": 1}, more={"c": 1})
+    set_shares(cluster, {"b": 1}, more={"c": 1})
     assert nodes_of(cluster.connect() + cluster.connect(port=PORT + 1)) == ["b", "b", "c", "c"]
 
 
 @both_versions
 def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip):
     for guess in "bc":
-        share(cluster, {guess: 1})
+        set_shares(cluster, {guess: 1})
         with cluster.watch() as wire:
-            hops = follow(wire, stray(vip))
+            hops = trace_search(wire, stray_segment(vip))
         assert ("a", guess, Signal.TAKE) in hops
         assert 7 <= len(hops) <= 9
 
 
 @both_versions
 def test_a_udp_flow_stays_when_shares_and_owner_change(cluster, vip):
-    share(cluster, {"b": 1})
-    send = cluster.stream(vip)
+    set_shares(cluster, {"b": 1})
+    send = cluster.udp_flow(vip)
     assert send() == "b"
-    share(cluster, {"c": 1})
+    set_shares(cluster, {"c": 1})
     for name in "acb":
         cluster.move(name)
-        assert [send(), send(5000), cluster.stream(vip)()] == ["b", "b", "c"]
+        assert [send(), send(5000), cluster.udp_flow(vip)()] == ["b", "b", "c"]
 
 
 @both_versions
 def test_a_udp_flow_does_not_wait_for_a_silent_node(cluster, vip):
-    share(cluster, {"b": 1})
-    send = cluster.stream(vip)
+    set_shares(cluster, {"b": 1})
+    send = cluster.udp_flow(vip)
     assert send() == "b"
-    share(cluster, {"c": 1})
+    set_shares(cluster, {"c": 1})
     assert send() == "b"
-    cluster["a"].know(cluster.nodes.values(), silent="b")
+    cluster["a"].set_peers(cluster.nodes.values(), silent="b")
     with cluster.silence("b"):
         assert send() == "c"
 
 
 @both_versions
 def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
-    share(cluster, {"b": 1})
-    send = cluster.stream(vip)
+    set_shares(cluster, {"b": 1})
+    send = cluster.udp_flow(vip)
     assert send() == "b"
-    share(cluster, {"c": 1})
+    set_shares(cluster, {"c": 1})
     cluster["b"].lose_pods()
     assert send() == "c"
 
 
 def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster):
-    share(cluster, {"b": 1})
-    cluster["a"].choose(udp_port=limit_rate(1 / 86400, 6))
+    set_shares(cluster, {"b": 1})
+    cluster["a"].configure(udp_port=limit_rate(1 / 86400, 6))
     opened = cluster.connect()
-    assert {cluster.stream(VIPS[0])() for _ in range(30)} == {"b"}
+    assert {cluster.udp_flow(VIPS[0])() for _ in range(30)} == {"b"}
     assert cluster["a"].counters.questions == 6
-    share(cluster, {"c": 1})
-    assert ask(opened) == ["b", "b"]
+    set_shares(cluster, {"c": 1})
+    assert serving_nodes(opened) == ["b", "b"]
 
 
 @both_versions
 def test_all_fragments_of_a_datagram_reach_one_node(cluster, vip):
-    share(cluster, {"b": 1, "c": 1})
-    assert {cluster.stream(vip)(5000) for _ in range(40)} == {"b", "c"}
+    set_shares(cluster, {"b": 1, "c": 1})
+    assert {cluster.udp_flow(vip)(5000) for _ in range(40)} == {"b", "c"}
 
 
 @both_versions
 def test_an_icmp_error_follows_the_shares(cluster, vip):
-    share(cluster, {"b": 1, "c": 1})
+    set_shares(cluster, {"b": 1, "c": 1})
     with cluster.watch() as wire:
         for opened in cluster.connect(6, [vip]):
             error = too_big(vip, opened.port)
@@ -218,7 +220,7 @@ def test_an_icmp_error_follows_the_shares(cluster, vip):
 @pytest.mark.parametrize("vip", [None, *VIPS])
 def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip):
     """The switch drops frames of node b with a foreign source address."""
-    share(cluster, ALL)
+    set_shares(cluster, ALL)
     node, port = cluster["a"], vip and Port(vip, "TCP", PORT)
     own = [InterfaceAddress(address, "eth0") for address in (node.station.ipv4, node.station.ipv6)]
     guard = f'iifname "b-eth0" ip saddr != {cluster["b"].station.ipv4} drop; '
@@ -264,7 +266,7 @@ def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(
     """Each connected socket counts by itself, so a busy client uses the same number for several flows."""
     with cluster.watch() as wire:
         for port, name in enumerate("babcaa", 3000):
-            share(cluster, {name: 1})
+            set_shares(cluster, {name: 1})
             for part in fragment(
                 IP(src="10.77.0.1", dst=VIPS[0], id=7) / UDP(sport=port, dport=PORT) / bytes(3000)
             ):

@@ -20,15 +20,15 @@ from speaker.features.persistence.kernel.layout import (
     Vip,
 )
 from speaker.features.persistence.kernel.node_ids import NO_NODE, node_id
-from tests.speaker.features.persistence.packets import stray, to, too_big
-from tests.speaker.features.persistence.played import (
+from tests.speaker.features.persistence.offline_lan import (
     CLIENT_MAC,
     MACS,
     NO_INTERFACE,
-    PlayedLan,
+    OfflineLan,
     make_frame,
-    open_played_nodes,
+    open_offline_nodes,
 )
+from tests.speaker.features.persistence.packets import ip_to, stray_segment, too_big
 from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
 
 pytestmark = pytest.mark.root
@@ -42,9 +42,9 @@ macs = st.sampled_from([*MACS.values(), CLIENT_MAC])
 
 
 @pytest.fixture(scope="module")
-def played_nodes():
+def offline_nodes():
     """Not the shared ones, because these tests fill the maps with random entries."""
-    with open_played_nodes() as nodes:
+    with open_offline_nodes() as nodes:
         yield nodes
 
 
@@ -74,7 +74,7 @@ def maps(draw):
 def make_packet(kind, vip, ttl):
     if kind == "error":
         return too_big(vip, 9)
-    return to(vip, ttl) / UDP(sport=9, dport=PORT) if kind == "UDP" else stray(vip, kind, ttl, 9)
+    return ip_to(vip, ttl) / UDP(sport=9, dport=PORT) if kind == "UDP" else stray_segment(vip, kind, ttl, 9)
 
 
 packets = st.tuples(
@@ -90,27 +90,27 @@ REPEATING = {"orders": {number(NO_INTERFACE): Order(b"".join(IDS[:3] * 21)).pack
 @settings(max_examples=80, suppress_health_check=[HealthCheck.too_slow])
 @given(st.tuples(maps(), maps(), maps()), st.lists(packets, min_size=1, max_size=6))
 @example((REPEATING,) * 3, [("A", VIPS[0], 64, "a", CLIENT_MAC)])
-def test_the_frames_for_one_packet_are_bounded_whatever_the_maps_contain(played_nodes, contents, sent):
-    lan = PlayedLan(played_nodes)
+def test_the_frames_for_one_packet_are_bounded_whatever_the_maps_contain(offline_nodes, contents, sent):
+    lan = OfflineLan(offline_nodes)
     lan.reset()
-    for node, entries in zip(played_nodes, contents, strict=True):
+    for node, entries in zip(offline_nodes, contents, strict=True):
         node.program.write(entries)
     for kind, vip, ttl, receiver, sender in sent:
-        way = lan.follow(make_frame(make_packet(kind, vip, ttl), MACS[receiver], sender))
-        assert len(way.hops) <= MOST_FRAMES
+        trace = lan.deliver(make_frame(make_packet(kind, vip, ttl), MACS[receiver], sender))
+        assert len(trace.hops) <= MOST_FRAMES
         # No list here has more than three nodes that exist.
-        assert len(way.hops) <= 2 * (2 * len(NODES) + 1) + 1
+        assert len(trace.hops) <= 2 * (2 * len(NODES) + 1) + 1
 
 
 @pytest.mark.parametrize("vip", VIPS)
-def test_a_search_ends_at_a_booting_node_that_routes_the_frame_back(played_nodes, vip):
+def test_a_search_ends_at_a_booting_node_that_routes_the_frame_back(offline_nodes, vip):
     """Its kernel lowers the TTL by one, which turns ASK_LAST into NO."""
-    lan = PlayedLan(played_nodes)
+    lan = OfflineLan(offline_nodes)
     lan.reset()
-    lan["a"].know(played_nodes, silent="c")
-    segment = stray(vip)
+    lan["a"].set_peers(offline_nodes, silent="c")
+    segment = stray_segment(vip)
     for _ in range(2):
-        way = lan.send(segment, "a", booting="c")
-        assert (way.end, way.hops[-1]) == ("dropped", ("c", Signal.ASK_LAST))
+        trace = lan.send(segment, "a", booting="c")
+        assert (trace.ends_at, trace.hops[-1]) == ("dropped", ("c", Signal.ASK_LAST))
 
-    assert lan.send(segment, "a").end == "a", "its program runs now, and does not have the connection"
+    assert lan.send(segment, "a").ends_at == "a", "its program runs now, and does not have the connection"

@@ -12,8 +12,8 @@ from speaker.features.persistence import spares
 from speaker.features.persistence.kernel.layout import Signal
 from speaker.features.persistence.kernel.node_ids import node_id
 from tests.speaker.features.persistence.nodes import wait_for_one
-from tests.speaker.features.persistence.packets import both_versions, stray, to
-from tests.speaker.features.persistence.played import MACS, PlayedConnection, make_frame, read_ttl
+from tests.speaker.features.persistence.offline_lan import MACS, OfflineConnection, make_frame, read_ttl
+from tests.speaker.features.persistence.packets import both_versions, ip_to, stray_segment
 from tests.speaker.features.persistence.programs import PORT, VIPS
 from tests.tools.waiting import wait_until
 
@@ -23,138 +23,138 @@ LARGE = bytes(1000)
 # ------------------------------------------------------------------------------------------------- TCP
 
 
-def arrange(played, first, silent=""):
-    played["a"].know(played.nodes.values(), silent, first=first)
+def set_search_order(lan, first, silent=""):
+    lan["a"].set_peers(lan.nodes.values(), silent, first=first)
 
 
-def catch_question(played, connection, paused):
+def catch_search(lan, connection, paused):
     """Let a paused node get the search for a connection.  Return the frame that waits there."""
-    way = connection.send(silent=paused)
-    assert way.hops[-1] == (paused, Signal.ASK_LAST)
-    return way.frame
+    trace = connection.send(silent=paused)
+    assert trace.hops[-1] == (paused, Signal.ASK_LAST)
+    return trace.frame
 
 
 @both_versions
 @pytest.mark.parametrize("silent", ["b", ""], ids=["it is silent", "the order has changed"])
-def test_a_late_no_does_not_end_a_search_whose_list_has_changed(played, vip, silent):
-    connection = played.connect(vip, "c")
-    arrange(played, "bc")
-    question = catch_question(played, connection, "b")
-    arrange(played, "cb", silent)
-    assert played.follow(question).end != "a"
-    assert connection.send().end == "c"
+def test_a_late_no_does_not_end_a_search_whose_list_has_changed(lan, vip, silent):
+    connection = lan.connect(vip, "c")
+    set_search_order(lan, "bc")
+    waiting_frame = catch_search(lan, connection, "b")
+    set_search_order(lan, "cb", silent)
+    assert lan.deliver(waiting_frame).ends_at != "a"
+    assert connection.send().ends_at == "c"
 
 
-def test_a_late_no_does_not_end_a_search_that_a_later_packet_has_finished(played):
-    connection = played.connect(VIPS[0], "c")
-    arrange(played, "bc")
-    question = catch_question(played, connection, "b")
-    arrange(played, "bc", silent="b")
-    assert connection.send(silent="b").end == "c", "the connection does not wait for a bystander"
-    assert played.follow(question).end != "a"
-    assert connection.send().end == "c"
+def test_a_late_no_does_not_end_a_search_that_a_later_packet_has_finished(lan):
+    connection = lan.connect(VIPS[0], "c")
+    set_search_order(lan, "bc")
+    waiting_frame = catch_search(lan, connection, "b")
+    set_search_order(lan, "bc", silent="b")
+    assert connection.send(silent="b").ends_at == "c", "the connection does not wait for a bystander"
+    assert lan.deliver(waiting_frame).ends_at != "a"
+    assert connection.send().ends_at == "c"
 
 
-def test_a_connection_that_no_node_has_is_reset_after_a_late_no(played):
-    packet = stray(VIPS[0])
-    arrange(played, "bc")
-    question = played.send(packet, silent="b").frame
-    arrange(played, "cb")
-    assert [played.follow(question).end, played.send(packet).end] == ["dropped", "a"]
+def test_a_connection_that_no_node_has_is_reset_after_a_late_no(lan):
+    packet = stray_segment(VIPS[0])
+    set_search_order(lan, "bc")
+    waiting_frame = lan.send(packet, silent="b").frame
+    set_search_order(lan, "cb")
+    assert [lan.deliver(waiting_frame).ends_at, lan.send(packet).ends_at] == ["dropped", "a"]
 
 
-def test_a_connection_of_a_silent_node_is_searched_for_once(played):
-    connection = played.connect(VIPS[0], "b")
-    arrange(played, "bc")
-    assert connection.send().end == "b"
-    arrange(played, "bc", silent="b")
+def test_a_connection_of_a_silent_node_is_searched_for_once(lan):
+    connection = lan.connect(VIPS[0], "b")
+    set_search_order(lan, "bc")
+    assert connection.send().ends_at == "b"
+    set_search_order(lan, "bc", silent="b")
     assert [len(connection.send(silent="b").hops) for _ in range(3)] == [3, 1, 1]
 
 
 @both_versions
-def test_a_search_passes_a_node_that_swallows_a_large_segment(played, vip):
-    connection = played.connect(vip, "c")
-    arrange(played, "bc")
-    assert [connection.send(data=LARGE, silent="b").end for _ in range(3)] == ["lost", "lost", "c"]
+def test_a_search_passes_a_node_that_swallows_a_large_segment(lan, vip):
+    connection = lan.connect(vip, "c")
+    set_search_order(lan, "bc")
+    assert [connection.send(data=LARGE, silent="b").ends_at for _ in range(3)] == ["lost", "lost", "c"]
     assert connection.send(data=LARGE, offset=1000, silent="b").hops == [("c", Signal.ASK)]
 
 
-def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(played):
-    packet = stray(VIPS[0]) / LARGE
-    arrange(played, "bc")
-    assert {played.send(packet, silent="b").end for _ in range(9)} == {"lost"}
-    played["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
-    assert played.send(packet, silent="b").end == "a"
+def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(lan):
+    packet = stray_segment(VIPS[0]) / LARGE
+    set_search_order(lan, "bc")
+    assert {lan.send(packet, silent="b").ends_at for _ in range(9)} == {"lost"}
+    lan["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
+    assert lan.send(packet, silent="b").ends_at == "a"
 
 
-def test_repeats_for_a_silent_node_do_not_count_as_swallowed(played):
+def test_repeats_for_a_silent_node_do_not_count_as_swallowed(lan):
     """Node c is cut off, and the owner notices that late.  When c is back, the client waits long."""
-    connection = played.connect(VIPS[0], "c")
-    arrange(played, "cb")
-    assert {connection.send(data=LARGE, silent="bc").end for _ in range(7)} == {"lost"}
-    arrange(played, "cb", silent="bc")
-    assert connection.send(data=LARGE, silent="bc").end == "lost"
-    played["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
-    arrange(played, "cb")
-    assert connection.send(data=LARGE).end == "c"
+    connection = lan.connect(VIPS[0], "c")
+    set_search_order(lan, "cb")
+    assert {connection.send(data=LARGE, silent="bc").ends_at for _ in range(7)} == {"lost"}
+    set_search_order(lan, "cb", silent="bc")
+    assert connection.send(data=LARGE, silent="bc").ends_at == "lost"
+    lan["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
+    set_search_order(lan, "cb")
+    assert connection.send(data=LARGE).ends_at == "c"
 
 
 @pytest.mark.parametrize("answers", [False, True])
-def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played, answers):
+def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(lan, answers):
     """The client has repeated its SYN, and node c has accepted that one."""
-    connection = played.connect(VIPS[0], "c")
-    assert connection.send("S", "b", offset=-1).end == "b"
+    connection = lan.connect(VIPS[0], "c")
+    assert connection.send("S", "b", offset=-1).ends_at == "b"
     if answers:
         connection.node = "b"
-        connection.answer("SA")
-    arrange(played, "bc")
-    assert connection.send(offset=100).end == "dropped"
-    played["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
-    assert connection.send(offset=100).end == "c"
+        connection.reply("SA")
+    set_search_order(lan, "bc")
+    assert connection.send(offset=100).ends_at == "dropped"
+    lan["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
+    assert connection.send(offset=100).ends_at == "c"
 
 
-def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_on(played):
+def test_a_node_whose_syn_ack_the_client_has_not_accepted_passes_the_connection_on(lan):
     """Both b and c have replied to a SYN.  The client's first segment acknowledges the SYN-ACK of c."""
-    connection = played.connect(VIPS[0], "c")
-    assert connection.send("S", "b", offset=-1).end == "b"
+    connection = lan.connect(VIPS[0], "c")
+    assert connection.send("S", "b", offset=-1).ends_at == "b"
     connection.node = "b"
-    connection.answer("SA", sequence=2_000_000_000)
-    arrange(played, "bc")
-    assert connection.send().end == "c"
+    connection.reply("SA", sequence=2_000_000_000)
+    set_search_order(lan, "bc")
+    assert connection.send().ends_at == "c"
 
 
-def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(played):
-    connection = PlayedConnection(played, VIPS[0], 9)
+def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(lan):
+    connection = OfflineConnection(lan, VIPS[0], 9)
     connection.send("S", offset=-1)
-    assert [connection.send(offset=offset).end for offset in (100, 0, 100)] == ["dropped", "a", "a"]
+    assert [connection.send(offset=offset).ends_at for offset in (100, 0, 100)] == ["dropped", "a", "a"]
 
 
-def test_the_data_in_a_syn_is_no_gap(played):
-    connection = PlayedConnection(played, VIPS[0], 9)
+def test_the_data_in_a_syn_is_no_gap(lan):
+    connection = OfflineConnection(lan, VIPS[0], 9)
     connection.send("S", offset=-1, data=bytes(100))
-    assert connection.send(offset=100).end == "a"
+    assert connection.send(offset=100).ends_at == "a"
 
 
-def test_repeated_keepalives_cause_no_search(played):
-    connection = played.connect(VIPS[0], "c")
+def test_repeated_keepalives_cause_no_search(lan):
+    connection = lan.connect(VIPS[0], "c")
     connection.send(data=b"?", offset=-1)
     assert {len(connection.send(data=b"?", offset=-1).hops) for _ in range(9)} == {1}
 
 
 @pytest.mark.parametrize("listens", [False, True])
-def test_a_no_goes_to_an_address_at_which_the_sender_receives(played, listens):
+def test_a_no_goes_to_an_address_at_which_the_sender_receives(lan, listens):
     """A bond in the mode balance-tlb sends from its second port, but accepts nothing there."""
     second = b"\x02port2"
-    members = played["b"].program.maps["members"].read() | {second: node_id("a")}
-    played["b"].program.write({"members": members, "listening": {second: b""} if listens else {}})
-    _, frame, _ = played["b"].receive(make_frame(stray(VIPS[0], ttl=Signal.ASK), MACS["b"], second))
+    members = lan["b"].program.maps["members"].read() | {second: node_id("a")}
+    lan["b"].program.write({"members": members, "listening": {second: b""} if listens else {}})
+    _, frame, _ = lan["b"].receive(make_frame(stray_segment(VIPS[0], ttl=Signal.ASK), MACS["b"], second))
     assert (frame[:6], read_ttl(frame)) == (second if listens else MACS["a"], Signal.NO)
 
 
 # ------------------------------------------------------------------------------------------------- UDP
 
 
-class Holder:
+class Spares:
     """Does the speaker's work with the spares of node a, when a test says so."""
 
     def __init__(self, cluster):
@@ -164,7 +164,7 @@ class Holder:
     def close(self):
         self.sock.close()
 
-    def give_back(self):
+    def resend(self):
         wait_for_one([self.sock])
         held = spares.receive(self.sock)
         self.node.inside(lambda: spares.give_back(self.sock, held, {self.node.link.index}))
@@ -172,82 +172,82 @@ class Holder:
 
     def assert_nothing_else_arrives(self, vip):
         """Send a datagram of another size, which takes the same ways.  It must be the next to arrive."""
-        assert self.cluster.stream(vip)(77) == "a"
+        assert self.cluster.udp_flow(vip)(77) == "a"
         assert not self.cluster.has_datagram()
 
 
 @pytest.fixture
-def holder(cluster):
-    cluster["a"].know(cluster.nodes.values(), confirm=True, first="bc")
-    with closing(Holder(cluster)) as made:
+def spares_of_a(cluster):
+    cluster["a"].set_peers(cluster.nodes.values(), confirm=True, first="bc")
+    with closing(Spares(cluster)) as made:
         yield made
 
 
 @both_versions
 @pytest.mark.parametrize("size", [0, 10, 1400])
 @pytest.mark.parametrize("lossy", ["b", "c"])
-def test_a_new_flow_survives_a_node_that_loses_its_datagram(cluster, holder, vip, size, lossy):
-    sock = cluster.open_stream(vip)
+def test_a_new_flow_survives_a_node_that_loses_its_datagram(cluster, spares_of_a, vip, size, lossy):
+    sock = cluster.udp_socket(vip)
     with cluster.silence(lossy):
         sock.send(bytes(size))
-        assert holder.give_back() == 1
+        assert spares_of_a.resend() == 1
         assert cluster.receive(size) == "a"
     assert cluster["a"].counters.rescued == 1
 
 
 @both_versions
-def test_a_datagram_survives_if_all_other_nodes_lose_it(cluster, holder, vip):
-    sock = cluster.open_stream(vip)
+def test_a_datagram_survives_if_all_other_nodes_lose_it(cluster, spares_of_a, vip):
+    sock = cluster.udp_socket(vip)
     with cluster.silence("bc"):
         sock.send(b"?")
-        assert (holder.give_back(), holder.give_back()) == (1, 1)
+        assert (spares_of_a.resend(), spares_of_a.resend()) == (1, 1)
         assert cluster.receive(1) == "a"
 
 
 @both_versions
-def test_a_flow_leaves_a_node_that_has_swallowed_it_while_there_were_no_spares(cluster, holder, vip):
-    sock = cluster.open_stream(vip)
+def test_a_flow_leaves_a_node_that_has_swallowed_it_while_there_were_no_spares(cluster, spares_of_a, vip):
+    sock = cluster.udp_socket(vip)
     with cluster.silence("b"):
-        cluster["a"].choose(speaker_until=0)
+        cluster["a"].configure(speaker_until=0)
         sock.send(b"lost")
         wait_until(lambda: cluster["a"].read("streams"))
-        cluster["a"].choose(speaker_until=1 << 62)
+        cluster["a"].configure(speaker_until=1 << 62)
         sock.send(b"?")
-        assert holder.give_back() == 1
+        assert spares_of_a.resend() == 1
         assert cluster.receive(1) == "a"
 
 
 @both_versions
-def test_each_datagram_of_a_burst_has_its_own_spare(cluster, holder, vip):
-    sock = cluster.open_stream(vip)
+def test_each_datagram_of_a_burst_has_its_own_spare(cluster, spares_of_a, vip):
+    sock = cluster.udp_socket(vip)
     with cluster.silence("b"):
         sock.send(b"A")
     sock.send(b"AAAA")
     assert cluster.receive(4) == "a"
-    holder.give_back()
+    spares_of_a.resend()
     assert cluster.receive(1) == "a"
-    holder.assert_nothing_else_arrives(vip)
+    spares_of_a.assert_nothing_else_arrives(vip)
 
 
 @both_versions
-def test_a_moved_flow_finds_its_node_behind_one_that_loses_the_datagram(cluster, holder, vip):
+def test_a_moved_flow_finds_its_node_behind_one_that_loses_the_datagram(cluster, spares_of_a, vip):
     cluster.move("c")
-    sock = cluster.open_stream(vip)
+    sock = cluster.udp_socket(vip)
     sock.send(b"?")
     assert cluster.receive(1) == "c"
     cluster.move("a")
     with cluster.silence("b"):
         sock.send(b"??")
-        holder.give_back()
+        spares_of_a.resend()
         assert cluster.receive(2) == "c"
         wait_until(lambda: [flow.node for flow in cluster["a"].read("streams").values()] == [node_id("c")])
         sock.send(b"???")
         assert cluster.receive(3) == "c"
 
 
-def test_a_late_spare_follows_the_flow_that_a_later_datagram_has_found(cluster, holder):
-    cluster["a"].know(cluster.nodes.values(), confirm=True, first="cb")
-    sock = cluster.open_stream(VIPS[0])
+def test_a_late_spare_follows_the_flow_that_a_later_datagram_has_found(cluster, spares_of_a):
+    cluster["a"].set_peers(cluster.nodes.values(), confirm=True, first="cb")
+    sock = cluster.udp_socket(VIPS[0])
     with cluster.silence("b"):
         sock.send(b"?")
     for owner in "ca":
@@ -255,57 +255,57 @@ def test_a_late_spare_follows_the_flow_that_a_later_datagram_has_found(cluster, 
         sock.send(b"??")
         assert cluster.receive(2) == "c"
     wait_until(lambda: cluster["a"].read("streams"))
-    holder.give_back()
+    spares_of_a.resend()
     assert cluster.receive(1) == "c"
 
 
 @both_versions
 @pytest.mark.parametrize("server", ["a", "b", "c"])
-def test_a_spare_is_dropped_if_the_search_has_ended(cluster, holder, vip, server):
+def test_a_spare_is_dropped_if_the_search_has_ended(cluster, spares_of_a, vip, server):
     cluster.move(server)
-    send = cluster.stream(vip)
+    send = cluster.udp_flow(vip)
     assert send() == server
     cluster.move("a")
     assert send(11) == server
     wait_until(lambda: cluster["a"].read("streams"))
-    holder.give_back()
-    holder.assert_nothing_else_arrives(vip)
+    spares_of_a.resend()
+    spares_of_a.assert_nothing_else_arrives(vip)
     assert cluster["a"].counters.rescued == 0
 
 
 @both_versions
-def test_the_late_no_of_a_paused_node_delivers_no_second_datagram(cluster, holder, vip):
+def test_the_late_no_of_a_paused_node_delivers_no_second_datagram(cluster, spares_of_a, vip):
     datagram = UDP(sport=9, dport=PORT) / b"?"
     with cluster.watch() as wire:
         with cluster.silence("b"):
-            wire.send(to(vip) / datagram)
-            holder.give_back()
+            wire.send(ip_to(vip) / datagram)
+            spares_of_a.resend()
             assert cluster.receive(1) == "a"
-        wire.send(to(vip, Signal.NO_LAST) / datagram, source=cluster["b"].mac)
-    holder.assert_nothing_else_arrives(vip)
+        wire.send(ip_to(vip, Signal.NO_LAST) / datagram, source=cluster["b"].mac)
+    spares_of_a.assert_nothing_else_arrives(vip)
 
 
-def test_a_forged_yes_or_spare_has_no_effect(cluster, holder):
+def test_a_forged_yes_or_spare_has_no_effect(cluster, spares_of_a):
     datagram = UDP(sport=9, dport=PORT) / b"?"
     with cluster.watch() as wire:
-        wire.send(to(VIPS[0], Signal.TESTED) / datagram, source=cluster["b"].mac)
-        wire.send(to(VIPS[0], Signal.NO_LAST) / datagram, source=cluster["a"].mac)
-    holder.assert_nothing_else_arrives(VIPS[0])
+        wire.send(ip_to(VIPS[0], Signal.TESTED) / datagram, source=cluster["b"].mac)
+        wire.send(ip_to(VIPS[0], Signal.NO_LAST) / datagram, source=cluster["a"].mac)
+    spares_of_a.assert_nothing_else_arrives(VIPS[0])
     assert len(cluster["a"].read("streams")) == 1
 
 
 @pytest.mark.parametrize("why", ["an earlier release", "no speaker"])
-def test_without_a_yes_or_a_speaker_there_is_no_spare(cluster, holder, why):
+def test_without_a_yes_or_a_speaker_there_is_no_spare(cluster, spares_of_a, why):
     if why == "no speaker":
-        cluster["a"].choose(speaker_until=0)
+        cluster["a"].configure(speaker_until=0)
     else:
-        cluster["a"].know(cluster.nodes.values(), confirm=False)
+        cluster["a"].set_peers(cluster.nodes.values(), confirm=False)
     cluster.move("c")
-    send = cluster.stream(VIPS[0])
+    send = cluster.udp_flow(VIPS[0])
     assert send() == "c"
     cluster.move("a")
     assert [send(), send()] == ["c", "c"]
-    assert not select.select([holder.sock], [], [], 0)[0]
+    assert not select.select([spares_of_a.sock], [], [], 0)[0]
 
 
 def test_a_short_frame_is_no_spare():

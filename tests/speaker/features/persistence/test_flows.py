@@ -14,8 +14,13 @@ from speaker.features.persistence.kernel.layout import Peer, PeerKey, Signal
 from speaker.features.persistence.kernel.memory import Sizes
 from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.program import limit_rate
-from tests.speaker.features.persistence.packets import PORTS, back, both_versions, stray, to
-from tests.speaker.features.persistence.played import NO_INTERFACE, PlayedConnection, PlayedLan, PlayedNode
+from tests.speaker.features.persistence.offline_lan import (
+    NO_INTERFACE,
+    OfflineConnection,
+    OfflineLan,
+    OfflineNode,
+)
+from tests.speaker.features.persistence.packets import PORTS, both_versions, ip_from, ip_to, stray_segment
 from tests.speaker.features.persistence.programs import EXTRA_TIME, PORT, VIPS
 
 pytestmark = pytest.mark.root
@@ -23,7 +28,7 @@ VIP = VIPS[0]
 MIB = 1 << 20
 
 
-def count(node):
+def count_open(node):
     return sum(node.tables.count().values())
 
 
@@ -39,169 +44,173 @@ def check_lifetime(node, table, seconds, event):
 @pytest.mark.parametrize(
     "ends", ["client FIN, server FIN", "server FIN, client FIN", "client RST", "server RST"]
 )
-def test_an_ended_connection_leaves_the_table_at_once(played, vip, ends):
-    opened = played.connect(vip)
-    assert played["a"].tables.count() == {address_key(vip): 1}
+def test_an_ended_connection_leaves_the_table_at_once(lan, vip, ends):
+    opened = lan.connect(vip)
+    assert lan["a"].tables.count() == {address_key(vip): 1}
     for side, flag in map(str.split, ends.split(", ")):
-        (opened.send if side == "client" else opened.answer)(flag[0] + "A")
-    assert played["a"].read("connections") == {}
+        (opened.send if side == "client" else opened.reply)(flag[0] + "A")
+    assert lan["a"].read("connections") == {}
     if "FIN" in ends:
-        assert opened.send("A", "b").end == "a", "the last ACK"
-        opened.answer("A")
-        assert played["a"].read("connections") == {}
+        assert opened.send("A", "b").ends_at == "a", "the last ACK"
+        opened.reply("A")
+        assert lan["a"].read("connections") == {}
 
 
-def test_a_half_closed_connection_lasts_as_long_as_in_conntrack(played):
-    opened = played.connect(VIP)
-    check_lifetime(played["a"], "connections", 86400, opened.send)
-    check_lifetime(played["a"], "connections", 3600, lambda: opened.send("FA"))
-    assert count(played["a"]) == 1, "the download goes on"
+def test_a_half_closed_connection_lasts_as_long_as_in_conntrack(lan):
+    opened = lan.connect(VIP)
+    check_lifetime(lan["a"], "connections", 86400, opened.send)
+    check_lifetime(lan["a"], "connections", 3600, lambda: opened.send("FA"))
+    assert count_open(lan["a"]) == 1, "the download goes on"
 
 
-def test_a_drain_does_not_wait_for_a_connection_that_the_server_has_closed(played):
-    played.connect(VIP).answer("FA")
-    assert (played["a"].count("mine"), count(played["a"])) == (1, 0)
+def test_a_drain_does_not_wait_for_a_connection_that_the_server_has_closed(lan):
+    lan.connect(VIP).reply("FA")
+    assert (lan["a"].count("mine"), count_open(lan["a"])) == (1, 0)
 
 
-def test_the_packets_of_the_client_are_enough(played):
-    opened = played.connect(VIP, sees_server=False)
-    assert opened.send("A", "b", offset=1 << 30).end == "a"
-    check_lifetime(played["a"], "connections", 120 + EXTRA_TIME, lambda: opened.send("FA", offset=1 << 30))
-    assert count(played["a"]) == 0
+def test_the_packets_of_the_client_are_enough(lan):
+    opened = lan.connect(VIP, sees_server=False)
+    assert opened.send("A", "b", offset=1 << 30).ends_at == "a"
+    check_lifetime(lan["a"], "connections", 120 + EXTRA_TIME, lambda: opened.send("FA", offset=1 << 30))
+    assert count_open(lan["a"]) == 0
 
 
-def test_a_late_packet_of_the_server_revives_no_connection(played):
-    opened = played.connect(VIP)
+def test_a_late_packet_of_the_server_revives_no_connection(lan):
+    opened = lan.connect(VIP)
     opened.send("R")
-    opened.answer("A")
+    opened.reply("A")
     opened.send("R")
-    assert played["a"].read("connections") == played["a"].read("recent") == {}
+    assert lan["a"].read("connections") == lan["a"].read("recent") == {}
 
 
-def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(played):
-    played["a"].know(played.nodes.values(), silent="c")
-    assert played.send(stray(VIP), silent="c").end == "lost"
-    played["a"].change_flows("connections", lambda flow: flow._replace(expires=0))
-    played["a"].choose(handshakes=limit_rate(1 / 86400, 5))
+def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(lan):
+    lan["a"].set_peers(lan.nodes.values(), silent="c")
+    assert lan.send(stray_segment(VIP), silent="c").ends_at == "lost"
+    lan["a"].change_flows("connections", lambda flow: flow._replace(expires=0))
+    lan["a"].configure(handshakes=limit_rate(1 / 86400, 5))
     for _ in range(20):
-        played.send(stray(VIP, "S"))
-    assert played["a"].count("mine") == 0 < played["a"].counters.opening_full
-    assert played.send(stray(VIP), silent="c").end == "a"
+        lan.send(stray_segment(VIP, "S"))
+    assert lan["a"].count("mine") == 0 < lan["a"].counters.opening_full
+    assert lan.send(stray_segment(VIP), silent="c").ends_at == "a"
 
 
 @both_versions
-def test_a_connection_that_a_pod_opens_from_its_vip_does_not_wait_for_a_silent_node(played, vip):
-    played["a"].know(played.nodes.values(), silent="c")
-    opened = PlayedConnection(played, vip, next(PORTS))
-    played["a"].transmit(back(vip) / TCP(sport=PORT, dport=opened.port, flags="S"))
+def test_a_connection_that_a_pod_opens_from_its_vip_does_not_wait_for_a_silent_node(lan, vip):
+    lan["a"].set_peers(lan.nodes.values(), silent="c")
+    opened = OfflineConnection(lan, vip, next(PORTS))
+    lan["a"].transmit(ip_from(vip) / TCP(sport=PORT, dport=opened.port, flags="S"))
     assert [opened.send(flags, silent="c")[:2] for flags in ("SA", "A")] == [("a", [])] * 2
-    assert opened.send("A", "b").end == "a"
+    assert opened.send("A", "b").ends_at == "a"
 
 
-def test_a_packet_that_the_node_only_passes_on_is_no_flow_of_its_own(played):
-    played["a"].transmit(back(VIP, Signal.ASK) / TCP(sport=PORT, dport=9, flags="A"))
-    assert played["a"].read("recent") == {}
+def test_a_packet_that_the_node_only_passes_on_is_no_flow_of_its_own(lan):
+    lan["a"].transmit(ip_from(VIP, Signal.ASK) / TCP(sport=PORT, dport=9, flags="A"))
+    assert lan["a"].read("recent") == {}
 
 
-def test_a_node_without_the_pod_has_its_flows_no_longer(played):
-    opened, datagram = played.connect(VIP), to(VIP) / UDP(sport=9, dport=PORT)
-    played.send(datagram)
-    assert [opened.send("A", "b").end, played.send(datagram, "b").end] == ["a", "a"]
-    played["a"].lose_pods()
-    assert [opened.send("A", "b").end, played.send(datagram, "b").end] == ["b", "b"]
-    assert count(played["a"]) == 0
+def test_a_node_without_the_pod_has_its_flows_no_longer(lan):
+    opened, datagram = lan.connect(VIP), ip_to(VIP) / UDP(sport=9, dport=PORT)
+    lan.send(datagram)
+    assert [opened.send("A", "b").ends_at, lan.send(datagram, "b").ends_at] == ["a", "a"]
+    lan["a"].lose_pods()
+    assert [opened.send("A", "b").ends_at, lan.send(datagram, "b").ends_at] == ["b", "b"]
+    assert count_open(lan["a"]) == 0
 
 
 @pytest.mark.parametrize("pod_returns", [False, True])
-def test_a_connection_ends_if_its_pod_does_not_answer_for_longer_than_the_wait(played, pod_returns):
-    opened = played.connect(VIP)
+def test_a_connection_ends_if_its_pod_does_not_answer_for_longer_than_the_wait(lan, pod_returns):
+    opened = lan.connect(VIP)
 
     def repeat(seconds_later):
-        played["a"].change_flows(
+        lan["a"].change_flows(
             "connections", lambda flow: flow._replace(since=max(0, flow.since - seconds_later))
         )
-        return opened.send("PA", "b", data=b"?").end
+        return opened.send("PA", "b", data=b"?").ends_at
 
     assert [repeat(seconds) for seconds in (0, 0, 0, 6)] == ["a"] * 4
     if pod_returns:
-        opened.answer("A")
+        opened.reply("A")
     assert repeat(6) == ("a" if pod_returns else "b")
-    assert count(played["a"]) == pod_returns
+    assert count_open(lan["a"]) == pod_returns
 
 
-def test_packets_without_new_data_never_count_as_unanswered(played):
-    opened = played.connect(VIP)
+def test_packets_without_new_data_never_count_as_unanswered(lan):
+    opened = lan.connect(VIP)
     for offset, data in [(0, b""), (-1, b"k")] * 6:  # ACKs, and the keepalives of Windows
-        played["a"].change_flows("connections", lambda flow: flow._replace(since=0))
-        assert opened.send("A", "b", offset=offset, data=data).end == "a"
+        lan["a"].change_flows("connections", lambda flow: flow._replace(since=0))
+        assert opened.send("A", "b", offset=offset, data=data).ends_at == "a"
 
 
-def test_a_udp_flow_lasts_longer_when_it_has_shown_to_be_a_stream(played):
+def test_a_udp_flow_lasts_longer_when_it_has_shown_to_be_a_stream(lan):
     def send():
-        played.send(to(VIP) / UDP(sport=9, dport=PORT))
+        lan.send(ip_to(VIP) / UDP(sport=9, dport=PORT))
 
-    check_lifetime(played["a"], "streams", 30 + EXTRA_TIME, send)
-    played["a"].change_flows("streams", lambda flow: flow._replace(since=flow.since - 2))
-    check_lifetime(played["a"], "streams", 120 + EXTRA_TIME, send)
+    check_lifetime(lan["a"], "streams", 30 + EXTRA_TIME, send)
+    lan["a"].change_flows("streams", lambda flow: flow._replace(since=flow.since - 2))
+    check_lifetime(lan["a"], "streams", 120 + EXTRA_TIME, send)
 
 
-def test_an_expired_flow_is_not_claimed_and_a_sweep_deletes_it(played):
-    old = played.connect(VIP)
-    played.send(to(VIP) / UDP(sport=9, dport=PORT))
+def test_an_expired_flow_is_not_claimed_and_a_sweep_deletes_it(lan):
+    old = lan.connect(VIP)
+    lan.send(ip_to(VIP) / UDP(sport=9, dport=PORT))
     for table in ("connections", "streams"):
-        played["a"].change_flows(table, lambda flow: flow._replace(expires=1))
-    new = played.connect(VIP)
-    assert [old.send("A", "b").end, new.send("A", "b").end] == ["b", "a"]
-    assert played["a"].tables.sweep() == 1
-    assert (played["a"].count("mine"), played["a"].read("streams")) == (1, {})
+        lan["a"].change_flows(table, lambda flow: flow._replace(expires=1))
+    new = lan.connect(VIP)
+    assert [old.send("A", "b").ends_at, new.send("A", "b").ends_at] == ["b", "a"]
+    assert lan["a"].tables.sweep() == 1
+    assert (lan["a"].count("mine"), lan["a"].read("streams")) == (1, {})
 
 
-def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(played):
-    opened, node = played.connect(VIP), played["b"]
+def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
+    opened, node = lan.connect(VIP), lan["b"]
     key = PeerKey(node_id("a"), NO_INTERFACE).pack()
 
     def repeat(**earlier):
         peer = Peer.unpack(node.program.maps["peers"].get(key))
         node.program.maps["peers"].put(key, peer._replace(**earlier).pack())
-        return opened.send("A", "b", silent="a").end
+        return opened.send("A", "b", silent="a").ends_at
 
-    node.choose(connection_wait=3600)
+    node.configure(connection_wait=3600)
     assert [repeat(last_test=0) for _ in range(4)] == ["lost"] * 4
     assert Peer.unpack(node.program.maps["peers"].get(key)).unanswered == 0, "that is the speaker's job"
-    node.choose(speaker_until=0)
+    node.configure(speaker_until=0)
     assert [repeat(last_test=0) for _ in range(4)] == ["lost"] * 4
-    node.choose(connection_wait=5)
+    node.configure(connection_wait=5)
     assert repeat(first_test=0) == "b"
-    assert played.send(stray(VIP, ttl=Signal.TESTED), "b", "a").end == "dropped"
-    assert played.connect(VIP).send("A", "b").end == "a", "any frame shows that the node lives"
+    assert lan.send(stray_segment(VIP, ttl=Signal.TESTED), "b", "a").ends_at == "dropped"
+    assert lan.connect(VIP).send("A", "b").ends_at == "a", "any frame shows that the node lives"
 
 
-def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(played):
-    with closing(PlayedNode("a", Sizes(4, 8, 4, 4))) as small:
-        lan = PlayedLan([small, played["b"], played["c"]])
-        small.start(lan.nodes.values())
-        small.know(lan.nodes.values(), silent="c")
-        opened = [lan.connect(VIP) for _ in range(10)]
-        assert {each.send(silent="c").end for each in opened} == {"a"}
+def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(lan):
+    with closing(OfflineNode("a", Sizes(4, 8, 4, 4))) as small:
+        small_lan = OfflineLan([small, lan["b"], lan["c"]])
+        small.start(small_lan.nodes.values())
+        small.set_peers(small_lan.nodes.values(), silent="c")
+        opened = [small_lan.connect(VIP) for _ in range(10)]
+        assert {each.send(silent="c").ends_at for each in opened} == {"a"}
         assert small.program.was_full()
         assert small.counters.mine_full > 0
         small.tables.grow()
-        assert {each.send().end for each in opened} == {each.send("A", "b").end for each in opened} == {"a"}
-        assert (count(small), small.tables.sweep(), small.tables.full_size) == (10, 10, 12)
+        assert (
+            {each.send().ends_at for each in opened}
+            == {each.send("A", "b").ends_at for each in opened}
+            == {"a"}
+        )
+        assert (count_open(small), small.tables.sweep(), small.tables.full_size) == (10, 10, 12)
         for each in opened:
             each.send("R")
-        assert count(small) == 0
+        assert count_open(small) == 0
 
 
-def test_a_sweep_adds_the_second_table_of_udp_flows(played, monkeypatch):
+def test_a_sweep_adds_the_second_table_of_udp_flows(lan, monkeypatch):
     monkeypatch.setattr(Sizes, "first_streams", 4)
-    with closing(PlayedNode("a", Sizes(4, 8, 12, 4))) as small:
-        lan = PlayedLan([small, played["b"], played["c"]])
-        small.start(lan.nodes.values())
+    with closing(OfflineNode("a", Sizes(4, 8, 12, 4))) as small:
+        small_lan = OfflineLan([small, lan["b"], lan["c"]])
+        small.start(small_lan.nodes.values())
 
         def send(ports):
             for port in ports:
-                lan.send(to(VIP) / UDP(sport=port, dport=PORT))
+                small_lan.send(ip_to(VIP) / UDP(sport=port, dport=PORT))
             return [len(table.read()) for table in small.tables.streams.parts]
 
         assert send(range(9, 12)) == [3]

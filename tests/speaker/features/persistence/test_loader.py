@@ -19,7 +19,7 @@ from speaker.features.persistence.kernel import layout, loader, memory, pins, sh
 from speaker.features.persistence.kernel.program import PersistenceProgram
 from speaker.ipc.messages import LanLink
 from tests.speaker.features.persistence.bpffs import open_bpffs
-from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, Loaded
+from tests.speaker.features.persistence.programs import NO_BPFFS, SMALL, LoadedProgram
 
 LINK = LanLink(1, "lo", bytes(6))
 ROOT = Path(__file__).parents[4]
@@ -95,10 +95,10 @@ def test_a_missing_library_is_named(monkeypatch):
 
 @pytest.mark.root
 def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now():
-    with open_bpffs() as bpffs, closing(Loaded("a", LINK, pin_dir=bpffs / "crier")) as first:
+    with open_bpffs() as bpffs, closing(LoadedProgram("a", LINK, pin_dir=bpffs / "crier")) as first:
 
         def load_next():
-            with closing(Loaded("a", LINK, pin_dir=bpffs / "crier")) as following:
+            with closing(LoadedProgram("a", LINK, pin_dir=bpffs / "crier")) as following:
                 return following.program.maps["connections"].id
 
         first.program.renew(first.settings, 3600)
@@ -160,7 +160,7 @@ def test_the_planners_know_the_sizes_of_the_maps():
         "senders": steering.MAX_ADDRESSES,
         "untranslated": steering.MAX_PODS,
     }
-    with closing(Loaded("a", LINK)) as loaded:
+    with closing(LoadedProgram("a", LINK)) as loaded:
         assert {name: loaded.program.maps[name].max_entries for name in known} == known
 
 

@@ -47,7 +47,7 @@ from tests.speaker.controlplane.builders import (
     view,
 )
 from tests.speaker.features.persistence.bpffs import open_bpffs
-from tests.speaker.features.persistence.nodes import TRACKING, ask
+from tests.speaker.features.persistence.nodes import TRACKING, serving_nodes
 from tests.speaker.features.persistence.programs import PORT, SMALL, VIPS
 from tests.tools.extended import extended
 from tests.tools.waiting import until
@@ -70,19 +70,19 @@ def make_plan(protocol="TCP"):
 
 class Speaker:
     def __init__(self, cluster, chosen):
-        self.cluster, self.told, self.events = cluster, [], []
+        self.cluster, self.sent, self.events = cluster, [], []
         self.state = DataPlaneState(Hello(1, "a", 0, True, 1))
         self.manager = ProgramManager(
             chosen,
             self.state,
             list_bgp_vips=tuple,
-            send=self.told.append,
+            send=self.sent.append,
             record=self.events.append,
             on_ready=list,
         )
         self.report = Report(chosen, self.state, self.manager)
 
-    def hear(self, message):
+    def receive(self, message):
         self.state.record(message)
         self.manager.update()
 
@@ -91,12 +91,12 @@ class Speaker:
             MemberStatus(name, "", 0, "alive", True, keeps=True, **(own if name == "a" else {}))
             for name in names
         )
-        self.hear(Members(members, False, True, {name: (self.cluster[name].mac,) for name in names}))
+        self.receive(Members(members, False, True, {name: (self.cluster[name].mac,) for name in names}))
 
     async def take_over(self, names="abc"):
         self.join(names)
         await until(lambda: self.manager.program.read_settings().mode == Mode.ACTIVE)
-        assert self.told[-1] == READY
+        assert self.sent[-1] == READY
 
     @property
     def problem(self):
@@ -142,7 +142,7 @@ class Node:
         speaker = Speaker(self.cluster, self.parse(*flags))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(speaker.manager.run)
-            speaker.hear(NodeAddresses((), links=(link or self.link,)))
+            speaker.receive(NodeAddresses((), links=(link or self.link,)))
             if has_plan:
                 speaker.manager.set_plan(make_plan())
             yield speaker
@@ -198,7 +198,7 @@ def hook(request):
 async def test_a_node_attracts_packets_only_when_it_can_ask_the_others(node, cluster):
     async with node.speaker() as speaker:
         await trio.sleep(2.0)
-        assert speaker.told == [WAITING]
+        assert speaker.sent == [WAITING]
         await speaker.take_over()
         assert (speaker.problem, speaker.metric("crier_keep_working")) == ("", {(): 1})
         assert speaker.metric("crier_keep_paths") == {("answers",): 2, ("silent",): 0}
@@ -215,9 +215,9 @@ async def test_a_node_without_a_path_waits_only_for_a_moment_and_says_so(node, c
         async with node.speaker() as speaker:
             speaker.join()
             await trio.sleep(lifecycle.PATH_TEST_TIMEOUT - 0.1)
-            assert speaker.told == [WAITING]
+            assert speaker.sent == [WAITING]
             await trio.sleep(0.3)
-            assert speaker.told[-1] == READY
+            assert speaker.sent[-1] == READY
             await until(lambda: "no test frame returns from b:" in speaker.problem)
             assert speaker.report.describe_persistence().silent == ("b",)
 
@@ -228,7 +228,7 @@ async def test_a_node_gets_shares_only_while_it_can_serve(node, cluster):
         for own, spreads in (({}, True), ({"lacks_kube_proxy": True, "kube_proxy_failed": True}, False)):
             speaker.join(**own)
             await trio.sleep(2.0)
-            assert speaker.told[-1] == ConnectionRules(ready=True, keeps=True, spreads=spreads)
+            assert speaker.sent[-1] == ConnectionRules(ready=True, keeps=True, spreads=spreads)
         assert "kube-proxy does not work" in speaker.report.describe_balancing().problem
 
 
@@ -247,7 +247,7 @@ async def check_upgrade(node, cluster):
         assert await second.manager.count_connections() == dict.fromkeys(VIPS, 2)
         for name in "ba":
             cluster.move(name)
-            assert ask(opened) == ["a"] * 4 + ["c"] * 4
+            assert serving_nodes(opened) == ["a"] * 4 + ["c"] * 4
 
 
 @on_node_a
@@ -283,7 +283,7 @@ async def test_beside_the_tables_of_its_predecessor_a_speaker_adopts_only_the_fl
         assert beside_predecessor[0] == 3
         assert await second.manager.count_connections() == dict.fromkeys(VIPS, 5)
         cluster.move("b")
-        assert ask(opened) == ["a"] * 10
+        assert serving_nodes(opened) == ["a"] * 10
     node.monkeypatch.setattr(leftovers, "remove_programs", remove_programs)
 
 
@@ -295,10 +295,10 @@ async def test_a_new_control_plane_goes_on_with_the_program_also_without_the_api
         opened, before = cluster.connect(), node.list_programs()
     async with node.control_plane(has_plan=False) as second:
         second.join()
-        await until(lambda: second.told[-1] == READY)
+        await until(lambda: second.sent[-1] == READY)
         assert node.list_programs() == before
         cluster.move("b")
-        assert ask(opened) == ["a", "a"]
+        assert serving_nodes(opened) == ["a", "a"]
     for fd in loader.list_inherited(os.environ):
         os.close(fd)
 
@@ -407,7 +407,7 @@ async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has
         await speaker.take_over()
         await trio.sleep(1.0)
         with cluster.silence("bc"):
-            cluster.open_stream(VIPS[0]).send(b"?")
+            cluster.udp_socket(VIPS[0]).send(b"?")
             await until(cluster.has_datagram)
         assert cluster.receive(1) == "a"
         assert speaker.metric("crier_keep_spares_used_total") == {(): 2}
@@ -425,9 +425,9 @@ async def test_a_program_that_is_turned_off_stays_while_connections_need_it(node
         await speaker.take_over()
         for _ in range(3):
             await trio.sleep(15.0)
-            assert ask(opened) == ["a", "a"]
+            assert serving_nodes(opened) == ["a", "a"]
         await trio.sleep(25.0)
-        assert speaker.told[-1] == WITHOUT_KEEPING
+        assert speaker.sent[-1] == WITHOUT_KEEPING
         assert node.list_programs() == node.list_programs(Direction.EGRESS) == []
         assert "clsact" not in node.station.run("tc", "qdisc")
         assert [*node.directory.iterdir(), *node.bpffs.glob("crier*")] == []
@@ -441,7 +441,7 @@ async def test_without_a_program_nothing_waits_and_old_tables_go(node, cluster):
     node.monkeypatch.setenv(loader.VARIABLE, json.dumps("libbpf.so.1 is missing"))
     async with node.control_plane() as speaker:
         await trio.sleep(0.1)
-        assert (speaker.manager.is_ready, speaker.told, speaker.problem) == (
+        assert (speaker.manager.is_ready, speaker.sent, speaker.problem) == (
             True,
             [],
             "libbpf.so.1 is missing",
@@ -483,7 +483,7 @@ async def test_a_program_that_cannot_be_attached_delays_nothing(node, cluster):
     async with node.speaker() as speaker:
         speaker.join()
         await trio.sleep(0.2)
-        assert speaker.told[-1] == WITHOUT_KEEPING
+        assert speaker.sent[-1] == WITHOUT_KEEPING
         assert speaker.problem == "the BPF program cannot be attached to eth0: Operation not supported"
 
 
@@ -493,7 +493,7 @@ async def test_a_node_says_that_it_keeps_connections_only_after_a_test(node, clu
     async with node.speaker() as speaker:
         speaker.join()
         await trio.sleep(lifecycle.START_TIMEOUT + 1.0)
-        assert speaker.told == [WAITING, WITHOUT_KEEPING]
+        assert speaker.sent == [WAITING, WITHOUT_KEEPING]
         assert speaker.problem == "a test frame does not reach the BPF program on eth0"
 
 

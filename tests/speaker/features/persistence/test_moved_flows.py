@@ -10,8 +10,8 @@ from scapy.layers.inet import TCP, UDP
 from lab.host import netns
 from speaker.features.persistence.kernel.keys import address_key
 from speaker.features.persistence.kernel.layout import Signal
-from tests.speaker.features.persistence.nodes import TRACKING, ask, follow, wait_for_one
-from tests.speaker.features.persistence.packets import both_versions, stray, to, too_big
+from tests.speaker.features.persistence.nodes import TRACKING, serving_nodes, trace_search, wait_for_one
+from tests.speaker.features.persistence.packets import both_versions, ip_to, stray_segment, too_big
 from tests.speaker.features.persistence.programs import IDLE_VIPS, NODES, PORT, VIPS
 from tests.tools.waiting import eventually
 
@@ -22,7 +22,7 @@ def test_without_the_program_a_move_resets_connections(cluster):
     opened = cluster.connect()
     cluster["b"].detach()
     cluster.move("b")
-    assert ask(opened) == ["reset"] * 2
+    assert serving_nodes(opened) == ["reset"] * 2
 
 
 def test_connections_stay_with_their_nodes_wherever_the_packets_arrive(cluster):
@@ -32,16 +32,16 @@ def test_connections_stay_with_their_nodes_wherever_the_packets_arrive(cluster):
         opened += cluster.connect(3)
     for name in "abcba":
         cluster.move(name)
-        assert ask(opened) == [name for name in NODES for _ in range(6)]
+        assert serving_nodes(opened) == [name for name in NODES for _ in range(6)]
     assert [cluster[name].count("mine") for name in NODES] == [6, 6, 6], "a node stores only its own"
 
 
 def test_only_the_first_packet_after_a_move_causes_a_search(cluster):
     opened = cluster.connect()
     cluster.move("b")
-    ask(opened)
+    serving_nodes(opened)
     questions = cluster["b"].counters.questions
-    assert ask(opened * 5) == ["a"] * 10
+    assert serving_nodes(opened * 5) == ["a"] * 10
     assert 2 <= cluster["b"].counters.questions == questions
 
 
@@ -67,7 +67,7 @@ def test_a_half_closed_connection_finishes_its_download(cluster):
 @pytest.mark.parametrize("how", ["client closes", "server closes", "client resets", "server resets"])
 def test_an_ended_connection_is_forgotten(cluster, how):
     opened = cluster.connect()
-    assert ask(opened) == ["a", "a"]
+    assert serving_nodes(opened) == ["a", "a"]
     assert cluster["a"].count("mine") == 2
     for each in opened:
         first, second = (each.client, each.server) if "client" in how else (each.server, each.client)
@@ -85,7 +85,7 @@ def test_a_port_that_the_client_uses_again_leads_to_the_new_connection(cluster, 
     """Node a has served the old connection, and b remembers that."""
     (old,) = cluster.connect(vips=[vip])
     cluster.move("b")
-    assert old.ask() == "a"
+    assert old.serving_node() == "a"
     first, second = (old.client, old.server) if ends == "client" else (old.server, old.client)
     old.abort(first)
     wait_for_one([second])
@@ -94,7 +94,7 @@ def test_a_port_that_the_client_uses_again_leads_to_the_new_connection(cluster, 
     (new,) = cluster.connect(vips=[vip], source=old.port)
     for name in "cbac":
         cluster.move(name)
-        assert new.ask() == "c"
+        assert new.serving_node() == "c"
 
 
 def test_connections_wait_for_a_silent_node_and_delay_no_others(cluster):
@@ -102,21 +102,21 @@ def test_connections_wait_for_a_silent_node_and_delay_no_others(cluster):
     cluster.move("c")
     others = cluster.connect()
     cluster.move("b")
-    cluster["b"].know(cluster.nodes.values(), silent="a")
+    cluster["b"].set_peers(cluster.nodes.values(), silent="a")
     with cluster.silence("a"):
         for each in waiting:
             each.client.send(b"?")
-        assert ask(others) == ["c", "c"]
-        assert ask(cluster.connect()) == ["b", "b"]
+        assert serving_nodes(others) == ["c", "c"]
+        assert serving_nodes(cluster.connect()) == ["b", "b"]
     assert [each.server.recv(9) for each in waiting] == [b"?", b"?"]
 
 
 def test_the_connections_of_a_dead_node_are_reset(cluster):
     opened = cluster.connect()
     cluster.move("b")
-    assert ask(opened) == ["a", "a"]
-    cluster["b"].know([cluster["c"]])
-    assert ask(opened) == ["reset", "reset"]
+    assert serving_nodes(opened) == ["a", "a"]
+    cluster["b"].set_peers([cluster["c"]])
+    assert serving_nodes(opened) == ["reset", "reset"]
 
 
 @both_versions
@@ -124,8 +124,8 @@ def test_a_dead_node_that_is_in_all_lists_costs_one_frame(cluster, vip):
     """The switch floods the frames for its address, so all nodes see them."""
     dead = type("Dead", (), {"name": "dead", "mac": b"\x02" + b"\x99" * 5})
     for name in NODES:
-        cluster[name].know([*cluster.nodes.values(), dead], silent=["dead"])
-    packet = stray(vip)
+        cluster[name].set_peers([*cluster.nodes.values(), dead], silent=["dead"])
+    packet = stray_segment(vip)
     with cluster.watch() as wire:
         wire.send(packet)
         for attempt in eventually():
@@ -137,10 +137,10 @@ def test_a_dead_node_that_is_in_all_lists_costs_one_frame(cluster, vip):
 
 @pytest.mark.parametrize("receiver", [b"\x02" + b"\x99" * 5, b"\xff" * 6], ids=["flooded", "broadcast"])
 def test_a_frame_for_another_mac_address_is_not_passed_on(cluster, receiver):
-    flooded = stray(VIPS[0])
+    flooded = stray_segment(VIPS[0])
     with cluster.watch() as wire:
         wire.send(flooded, receiver)
-        follow(wire, stray(VIPS[0]))
+        trace_search(wire, stray_segment(VIPS[0]))
         assert wire.hops(flooded) == []
 
 
@@ -148,13 +148,15 @@ def test_a_frame_for_another_mac_address_is_not_passed_on(cluster, receiver):
 def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
     """Each knows only the next one, and gives it all shares."""
     for name, following in zip("abc", "bca", strict=True):
-        cluster[name].know([cluster[following]])
-        cluster[name].share({following: 1})
+        cluster[name].set_peers([cluster[following]])
+        cluster[name].set_shares({following: 1})
     with cluster.watch() as wire:
         for name in NODES:
-            packet = stray(vip)
+            packet = stray_segment(vip)
             wire.send(packet, name)
-            follow(wire, stray(vip, ttl=1), name)  # no node passes this one on, so it gets a reset
+            trace_search(
+                wire, stray_segment(vip, ttl=1), name
+            )  # no node passes this one on, so it gets a reset
             assert len(wire.hops(packet)) == 1
 
 
@@ -165,10 +167,10 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
 def test_a_frame_with_only_a_priority_is_kept_and_one_of_a_vlan_is_left_to_its_interface(
     cluster, vip, tag, is_kept
 ):
-    tagged = stray(vip)
+    tagged = stray_segment(vip)
     with cluster.watch() as wire:
         wire.send(tagged, tag=b"\x81\0" + tag)
-        follow(wire, stray(vip))
+        trace_search(wire, stray_segment(vip))
         for attempt in eventually():
             with attempt:
                 assert len(wire.hops(tagged)) == (4 if is_kept else 0)
@@ -179,13 +181,13 @@ def test_in_a_large_cluster_the_former_owner_is_asked_although_the_list_lacks_it
     cluster["b"].write_vips(former="a")
     cluster["b"].program.write({"orders": {}})
     cluster.move("b")
-    assert ask(opened) == ["a", "a"]
+    assert serving_nodes(opened) == ["a", "a"]
 
 
 def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_they_end(cluster):
     node = cluster["a"]
     netns.nft(node.station.namespace, TRACKING)
-    opened, send = cluster.connect(2), cluster.stream(VIPS[0])
+    opened, send = cluster.connect(2), cluster.udp_flow(VIPS[0])
     send()
     cluster.start()
     node.detach()  # as for the connections of a pod, whose packets pass no LAN interface
@@ -198,11 +200,11 @@ def test_flows_that_are_older_than_the_program_are_adopted_and_counted_until_the
     netns.nft(node.station.namespace, "delete table inet proxy")
     node.attach()
     cluster.move("b")
-    assert [*ask(opened), send()] == ["a"] * 4
+    assert [*serving_nodes(opened), send()] == ["a"] * 4
 
 
 def test_udp_flows_stay_with_their_node(cluster):
-    streams = [cluster.stream(vip) for vip in VIPS]
+    streams = [cluster.udp_flow(vip) for vip in VIPS]
     for name in NODES:
         cluster.move(name)
         assert [send(size) for send in streams for size in (10, 5000)] == ["a"] * 4
@@ -212,7 +214,7 @@ def test_udp_flows_stay_with_their_node(cluster):
 def test_an_icmp_error_reaches_the_node_of_its_connection(cluster, vip):
     (opened,) = cluster.connect(vips=[vip])
     cluster.move("b")
-    opened.ask()
+    opened.serving_node()
     error = too_big(vip, opened.port)
     with cluster.watch() as wire:
         wire.send(error, "b")
@@ -242,7 +244,7 @@ def test_a_packet_that_no_service_takes_does_not_return_to_the_lan(cluster, rout
     other = vip.replace("201", "202")
     with cluster.watch() as wire:
         for address in (vip, other):
-            wire.send(to(address) / UDP(dport=77) / f"for {address}".encode())
+            wire.send(ip_to(address) / UDP(dport=77) / f"for {address}".encode())
         assert receive_routed(wire, vip).endswith(other.encode())
 
 
@@ -252,7 +254,7 @@ def test_a_node_can_forward_a_port_to_a_vip(cluster, router):
         router.namespace, f"table ip t {{ chain c {{ type nat hook prerouting priority 0; {forward}; }}; }}"
     )
     with cluster.watch() as wire:
-        wire.send(to(router.ipv4) / UDP(dport=78) / b"for the VIP")
+        wire.send(ip_to(router.ipv4) / UDP(dport=78) / b"for the VIP")
         assert receive_routed(wire, IDLE_VIPS[0])[16:20] == socket.inet_aton(IDLE_VIPS[0])
 
 
@@ -262,7 +264,7 @@ def test_a_firewall_can_refuse_a_packet_that_no_service_takes(cluster, router):
         router.namespace, f"table ip t {{ chain c {{ type filter hook forward priority 0; {refuse}; }}; }}"
     )
     with cluster.watch() as wire:
-        wire.send(to(IDLE_VIPS[0]) / TCP(sport=PORT, dport=81))
+        wire.send(ip_to(IDLE_VIPS[0]) / TCP(sport=PORT, dport=81))
         assert TCP(wire.receive(lambda packet: packet[20:22] == (81).to_bytes(2))[20:]).flags == "RA"
 
 
@@ -273,6 +275,6 @@ def test_a_moved_packet_passes_the_firewall_of_the_node_that_serves_it(cluster):
     firewall = f"table inet t {{ chain c {{ type filter hook input priority 0; {refuse}; }}; }}"
     netns.nft(cluster["a"].station.namespace, firewall)
     try:
-        assert ask(opened) == ["reset", "reset"]
+        assert serving_nodes(opened) == ["reset", "reset"]
     finally:
         netns.nft(cluster["a"].station.namespace, "delete table inet t")

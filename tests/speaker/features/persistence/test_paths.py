@@ -51,7 +51,7 @@ class Lan:
         self.paths = Paths("a", WAIT, random.Random(1))
         self.paths.set_links(self.links)
         self.macs = {name: (mac(name),) for name in self.names}
-        self.answering = {(link.index, mac(name)) for link in self.links for name in self.names}
+        self.replying = {(link.index, mac(name)) for link in self.links for name in self.names}
         self.refused, self.sent, self.confirming = set(), [], set()
         self.gossip()
 
@@ -73,15 +73,15 @@ class Lan:
         self.paths.set_members(members, self.macs, self.now, shut_down)
 
     def cut(self, name):
-        self.answering.discard((ETH0.index, mac(name)))
+        self.replying.discard((ETH0.index, mac(name)))
 
     def heal(self, name):
-        self.answering.add((ETH0.index, mac(name)))
+        self.replying.add((ETH0.index, mac(name)))
 
     def run(self, seconds):
         end = self.now + seconds
         while (due := max(self.now, self.paths.next_deadline())) <= end:
-            self.now, before = due, (self.paths.version, self.elements())
+            self.now, before = due, (self.paths.version, self.map_entries())
             tests = self.paths.tick(
                 due, {link.index: self.frames for link in self.paths.find_links_with_silent_paths()}
             )
@@ -90,11 +90,11 @@ class Lan:
             heard = (
                 t
                 for t in tests
-                if (t.link.index, t.mac) in self.answering and (t.mac, t.port) not in self.refused
+                if (t.link.index, t.mac) in self.replying and (t.mac, t.port) not in self.refused
             )
             confirming = {test.number for test in tests if test.mac in self.confirming}
             self.paths.handle_replies([test.number for test in heard], due, confirming)
-            assert self.paths.version != before[0] or self.elements() == before[1]
+            assert self.paths.version != before[0] or self.map_entries() == before[1]
         self.now = end
 
     def measure_death(self, name):
@@ -105,10 +105,10 @@ class Lan:
             self.run(0.05)
         return self.now - begin
 
-    def elements(self):
+    def map_entries(self):
         return self.paths.list_entries() if len(self.names) < 100 else None
 
-    def order(self, link=ETH0):
+    def search_order(self, link=ETH0):
         """Return the MAC addresses in the order of a search."""
         entries = self.paths.list_entries()
         nodes = Order.unpack(entries["orders"][number(link.index)]).nodes
@@ -116,27 +116,27 @@ class Lan:
         peers = [Peer.unpack(entries["peers"][key.pack()]) for key in keys if key.node != NO_NODE]
         return [peer.mac.lstrip(b"_").decode() for peer in peers]
 
-    def among(self, field):
+    def nodes_with(self, field):
         """Return the nodes whose entry has this field set."""
-        peers = self.elements()["peers"]
+        peers = self.map_entries()["peers"]
         entries = {name: peers.get(PeerKey(node_id(name), ETH0.index).pack()) for name in self.names}
         return "".join(
             name for name, entry in entries.items() if entry and getattr(Peer.unpack(entry), field)
         )
 
     def ready(self):
-        return self.among("takes_new")
+        return self.nodes_with("takes_new")
 
 
 def test_a_node_is_asked_only_after_it_has_answered():
     lan = Lan()
     lan.cut("c")
-    assert lan.order() == []
+    assert lan.search_order() == []
     lan.run(1.0)
-    assert (lan.order(), lan.paths.find_unreached_nodes()) == (["b"], ["c"])
+    assert (lan.search_order(), lan.paths.find_unreached_nodes()) == (["b"], ["c"])
     lan.heal("c")
     lan.run(2.0)
-    assert (sorted(lan.order()), lan.paths.find_unreached_nodes()) == (["b", "c"], [])
+    assert (sorted(lan.search_order()), lan.paths.find_unreached_nodes()) == (["b", "c"], [])
 
 
 def test_a_speaker_without_the_program_gets_no_test():
@@ -155,20 +155,20 @@ def test_each_interface_finds_its_own_mac_address_of_a_node():
     )
     lan = Lan(["b"], (ETH0, vlan, second, third))
     lan.macs["b"] = (mac("b1"), mac("b"))
-    lan.answering = {(2, mac("b")), (3, mac("b")), (4, mac("b1"))}
+    lan.replying = {(2, mac("b")), (3, mac("b")), (4, mac("b1"))}
     lan.gossip()
     lan.run(1.0)
-    assert [lan.order(link) for link in lan.links] == [["b"], ["b"], ["b1"], []]
+    assert [lan.search_order(link) for link in lan.links] == [["b"], ["b"], ["b1"], []]
 
 
 def test_a_new_mac_address_replaces_the_old_one():
     lan = Lan(["b"])
     lan.run(1.0)
-    lan.macs["b"], lan.answering = (mac("new"),), {(ETH0.index, mac("new"))}
+    lan.macs["b"], lan.replying = (mac("new"),), {(ETH0.index, mac("new"))}
     lan.gossip()
     lan.run(1.0)
-    assert lan.order() == ["new"]
-    assert list(lan.elements()["members"]) == [mac("new")]
+    assert lan.search_order() == ["new"]
+    assert list(lan.map_entries()["members"]) == [mac("new")]
 
 
 def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
@@ -181,10 +181,10 @@ def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
     lan.cut("c")
     lan.gossip(unreachable="bc")
     lan.run(3 * WAIT)
-    assert sorted(lan.order()) == ["b", "c"]
+    assert sorted(lan.search_order()) == ["b", "c"]
     lan.hears_lan = True
     lan.run(WAIT + 1.0)
-    assert lan.order() == []
+    assert lan.search_order() == []
 
 
 @pytest.mark.parametrize("silent", ["b", "c"])
@@ -196,13 +196,17 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
     other = "bc".replace(silent, "")
     for seconds in (0.0, WAIT - 2 * RETRY_INTERVAL):
         lan.run(seconds)
-        assert (lan.order(), lan.among("answers"), lan.paths.count()) == ([other, silent], other, (1, 1))
+        assert (lan.search_order(), lan.nodes_with("answers"), lan.paths.count()) == (
+            [other, silent],
+            other,
+            (1, 1),
+        )
     lan.run(3 * RETRY_INTERVAL)
-    assert (lan.order(), lan.among("mac")) == ([other], other)
+    assert (lan.search_order(), lan.nodes_with("mac")) == ([other], other)
     lan.heal(silent)
     lan.gossip()
     lan.run(0.0)
-    assert lan.among("answers") == "bc"
+    assert lan.nodes_with("answers") == "bc"
 
 
 def test_a_node_whose_kernel_answers_keeps_its_connections_without_a_speaker():
@@ -213,11 +217,11 @@ def test_a_node_whose_kernel_answers_keeps_its_connections_without_a_speaker():
     lan.names.remove("b")  # gossip forgets it
     lan.gossip()
     lan.run(600.0)
-    assert "b" in lan.order()
-    assert mac("b") in lan.elements()["members"]
+    assert "b" in lan.search_order()
+    assert mac("b") in lan.map_entries()["members"]
     lan.cut("b")
     lan.run(WAIT + 3.0)
-    assert lan.order() == ["c"]
+    assert lan.search_order() == ["c"]
 
 
 def shut_down(name="b", **settings):
@@ -242,7 +246,7 @@ def test_connections_of_a_node_that_has_shut_down_are_reset_within_2_s_of_the_po
         lan.names.remove("b")  # gossip forgets it
         lan.gossip()
         lan.run(delay - 30.0)
-    assert "b" in lan.order()
+    assert "b" in lan.search_order()
     death = lan.measure_death("b")
     assert max(find_reset(tick / 100, death) for tick in range(200)) <= 2.0
 
@@ -256,7 +260,7 @@ def test_a_node_that_has_shut_down_keeps_its_connections_although_it_misses_some
             lan.run(0.01)
         lan.heal("b")
         lan.run(1.0)
-        assert lan.among("answers") == "bc"
+        assert lan.nodes_with("answers") == "bc"
 
 
 def test_a_pause_of_this_process_and_a_lost_test_do_not_end_the_wait_for_a_node_that_shuts_down():
@@ -266,7 +270,7 @@ def test_a_pause_of_this_process_and_a_lost_test_do_not_end_the_wait_for_a_node_
     lan.run(0.15)
     lan.heal("b")
     lan.run(1.0)
-    assert lan.among("answers") == "bc"
+    assert lan.nodes_with("answers") == "bc"
 
 
 @pytest.mark.parametrize("state", [{}, {"away": "b"}])
@@ -284,14 +288,14 @@ def test_after_a_fault_of_the_switch_a_node_that_shuts_down_gets_the_long_wait_o
     """The ports of a switch do not come back at the same moment."""
     lan = shut_down(names=["b"] if sign == "no frame arrives" else ["b", "c"])
     lan.run(1.0)
-    lan.answering, lan.hears_lan = set(), sign != "no frame arrives"
+    lan.replying, lan.hears_lan = set(), sign != "no frame arrives"
     lan.gossip(unreachable="c", shut_down="b")
     lan.run(1.5)
     lan.heal("c")
     lan.hears_lan = True
     lan.gossip(shut_down="b")
     lan.run(WAIT - 2.0)
-    assert "b" in lan.order()
+    assert "b" in lan.search_order()
     lan.heal("b")
     lan.run(1.0)
     assert lan.measure_death("b") < 1.0
@@ -333,22 +337,22 @@ def test_a_pause_of_this_process_declares_no_node_dead():
     lan.heal("b")
     lan.now += 60.0
     lan.run(0.0)
-    assert lan.among("answers") == "bc"
+    assert lan.nodes_with("answers") == "bc"
 
 
 def test_a_node_that_hears_nothing_declares_no_node_dead():
     """It answers for all VIPs when it is back, for a moment, and must not reset their connections."""
     lan = Lan()
     lan.run(1.0)
-    lan.answering, lan.hears_lan = set(), False
+    lan.replying, lan.hears_lan = set(), False
     lan.gossip(unreachable="bc")
     lan.run(600.0)
     lan.heal("c")
     lan.hears_lan = True
     lan.run(WAIT - 3 * RETRY_INTERVAL)
-    assert lan.order() == ["c", "b"]
+    assert lan.search_order() == ["c", "b"]
     lan.run(5 * RETRY_INTERVAL)
-    assert lan.order() == ["c"]
+    assert lan.search_order() == ["c"]
 
 
 def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
@@ -357,7 +361,7 @@ def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
     assert lan.ready() == "bc"
     lan.cut("b")
     lan.run(11.0)
-    assert (lan.ready(), lan.order()) == ("c", ["c", "b"])
+    assert (lan.ready(), lan.search_order()) == ("c", ["c", "b"])
 
 
 def test_a_speaker_that_starts_goes_on_with_the_paths_of_the_last_one():
@@ -370,7 +374,7 @@ def test_a_speaker_that_starts_goes_on_with_the_paths_of_the_last_one():
     new.paths.restore(old.paths.list_known())
     new.paths.set_ports({"b": [WEB], "c": [WEB]})
     new.gossip(away="b")
-    assert new.elements() == old.elements()
+    assert new.map_entries() == old.map_entries()
 
 
 def test_a_node_has_a_share_only_while_it_accepts_a_syn():
@@ -383,7 +387,7 @@ def test_a_node_has_a_share_only_while_it_accepts_a_syn():
     lan.refused = {(mac("b"), WEB)}
     lan.run(5.0)
     assert (lan.paths.find_serving(), lan.ready(), lan.paths.find_refusing()) == ({"c"}, "c", ["b"])
-    assert lan.among("answers") == "bc", "open connections go on"
+    assert lan.nodes_with("answers") == "bc", "open connections go on"
 
 
 def test_one_broken_service_takes_no_share():
@@ -415,7 +419,7 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     assert 1000 <= len(lan.sent) <= 200 * MAX_TEST_RATE
     lan.paths.prefer([node_id("n500")], lan.now)
     lan.gossip(unreachable=["n7"])
-    order = lan.order()
+    order = lan.search_order()
     assert (len(order), order[0], order[-1]) == (MAX_ASKED, "n500", "n7")
 
 
@@ -429,10 +433,10 @@ def test_in_a_large_cluster_tests_and_searches_stay_bounded():
 def test_the_list_has_an_end_whatever_mac_addresses_the_nodes_report(reported):
     lan = Lan(["b", "c", "d"])
     lan.macs = dict(zip(lan.names, map(tuple, reported), strict=True))
-    lan.answering.add((ETH0.index, ETH0.mac))
+    lan.replying.add((ETH0.index, ETH0.mac))
     lan.gossip()
     lan.run(1.0)
-    assert len(lan.order()) <= 3
+    assert len(lan.search_order()) <= 3
 
 
 ETH1 = LanLink(3, "eth1", b"a:eth1")
@@ -445,7 +449,7 @@ def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
     assert ({test.link for test in lan.sent}, lan.paths.find_unreached_nodes()) == ({ETH1}, [])
     lan.paths.use_only(None)
     lan.run(1.0)
-    assert sorted(lan.order(ETH0)) == ["b", "c"]
+    assert sorted(lan.search_order(ETH0)) == ["b", "c"]
 
 
 @pytest.mark.parametrize(
@@ -457,23 +461,23 @@ def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
     lan.gossip()
     lan.run(30.0)
     assert {(test.link, test.mac) for test in lan.sent} == {(ETH0, mac("b")), (ETH0, mac("c"))}
-    assert shared not in lan.elements()["members"]
+    assert shared not in lan.map_entries()["members"]
 
 
 def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
     lan = Lan(["b"])
     lan.macs["b"] += (mac("eth1"), mac("port"))
-    lan.answering.add((ETH0.index, mac("eth1")))
+    lan.replying.add((ETH0.index, mac("eth1")))
     lan.gossip()
     lan.run(1.0)
-    assert (lan.order(), list(lan.elements()["listening"])) == (["b"], [mac("eth1")])
+    assert (lan.search_order(), list(lan.map_entries()["listening"])) == (["b"], [mac("eth1")])
 
 
 def test_datagrams_get_spares_only_if_all_nodes_that_answer_would_say_yes():
     lan = Lan()
 
     def confirms():
-        return Order.unpack(lan.elements()["orders"][number(ETH0.index)]).confirms
+        return Order.unpack(lan.map_entries()["orders"][number(ETH0.index)]).confirms
 
     for knowing, expected in (("b", False), ("bc", True), ("c", False)):
         lan.confirming = {mac(name) for name in knowing}

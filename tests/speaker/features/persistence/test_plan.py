@@ -258,17 +258,17 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
     ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
 )
 def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
-    kept = vips.ServiceReader("a", replies_to_pings=True).read(planned).vips
-    assert (IP in kept, kept.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
+    facts = vips.ServiceReader("a", replies_to_pings=True).read(planned).vips
+    assert (IP in facts, facts.get(IP) is VipFlag.PINGS) == (is_kept, is_pinged)
     assert not any(vips.ServiceReader("a", replies_to_pings=False).read(planned).vips.values())
 
 
 def test_only_the_clients_that_a_service_admits_may_ping_it():
     ranges = ("192.0.2.7/24", "2001:db8::/32", "no range")
     planned = make_plan(endpoint("a"), has_source_ranges=True, source_ranges=ranges)
-    kept = vips.ServiceReader("a", replies_to_pings=True).read(planned)
-    assert kept.vips == {IP: VipFlag.PINGS_OF_SOME}
-    assert [*kept.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
+    facts = vips.ServiceReader("a", replies_to_pings=True).read(planned)
+    assert facts.vips == {IP: VipFlag.PINGS_OF_SOME}
+    assert [*facts.ping_ranges] == [PingRange(248, address_key(IP), address_key("192.0.2.0")).pack()]
 
 
 def test_the_owner_of_a_vip_remembers_the_one_before():

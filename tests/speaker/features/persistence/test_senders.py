@@ -20,9 +20,9 @@ from speaker.features.egress.steering import plan_steering
 from speaker.features.persistence import contents
 from speaker.features.persistence.kernel.keys import PROTOCOLS, address_key
 from speaker.features.persistence.kernel.layout import FlowKey, Signal
-from tests.speaker.features.egress.builders import records
-from tests.speaker.features.persistence.packets import back, both_versions, to
-from tests.speaker.features.persistence.played import DROP, GO_ON, MACS, make_frame
+from tests.speaker.features.egress.builders import leases
+from tests.speaker.features.persistence.offline_lan import DROP, GO_ON, MACS, make_frame
+from tests.speaker.features.persistence.packets import both_versions, ip_from, ip_to
 from tests.speaker.features.persistence.programs import PORT, VIPS
 
 pytestmark = pytest.mark.root
@@ -38,42 +38,42 @@ def claim(*ports, rest=False):
 
 def steer(nodes, **texts):
     addresses, claims = [parse_address(vip) for vip in VIPS], PublishedClaims()
-    claims.update(records(**texts))
+    claims.update(leases(**texts))
     ports = frozenset({ServicePort("TCP", PORT), ServicePort("UDP", PORT)})
     sources = Sources((), dict.fromkeys(addresses, ports), dict.fromkeys(addresses, frozenset({PORT})))
     steering = plan_steering(sources, claims, set(), map(parse_address, PODS.values() if texts else ()))
     for node in nodes:
         entries = {"senders": steering.senders, "untranslated": steering.untranslated}
-        inputs = contents.PortInputs(node.kept.ports, balanced={}, tables={}, egress_ports=steering.ports)
+        inputs = contents.PortInputs(node.services.ports, balanced={}, tables={}, egress_ports=steering.ports)
         node.program.write(entries | {"ports": contents.list_ports(inputs)})
 
 
 @pytest.fixture
-def lan(played):
-    steer(played.nodes.values(), b=claim(OF_B), c=claim(OF_C, PORT))
-    yield played
-    steer(played.nodes.values())
+def lan(lan):
+    steer(lan.nodes.values(), b=claim(OF_B), c=claim(OF_C, PORT))
+    yield lan
+    steer(lan.nodes.values())
 
 
-def list_answers(vip, port):
+def list_replies(vip, port):
     is_ipv6 = ":" in vip
     ping = ICMPv6EchoRequest(id=port) if is_ipv6 else ICMP(id=port)
     error = ICMPv6DestUnreach() if is_ipv6 else ICMP(type=3, code=3)
     return [
-        to(vip) / TCP(sport=25, dport=port, flags="SA"),
-        to(vip) / TCP(sport=25, dport=port, flags="A"),
-        to(vip) / UDP(sport=53, dport=port),
-        to(vip) / (ICMPv6EchoReply(id=port) if is_ipv6 else ICMP(type=0, id=port)),
-        *(to(vip) / error / bytes(back(vip) / sent) for sent in (UDP(sport=port, dport=53), ping)),
+        ip_to(vip) / TCP(sport=25, dport=port, flags="SA"),
+        ip_to(vip) / TCP(sport=25, dport=port, flags="A"),
+        ip_to(vip) / UDP(sport=53, dport=port),
+        ip_to(vip) / (ICMPv6EchoReply(id=port) if is_ipv6 else ICMP(type=0, id=port)),
+        *(ip_to(vip) / error / bytes(ip_from(vip) / sent) for sent in (UDP(sport=port, dport=53), ping)),
     ]
 
 
 @both_versions
 def test_each_answer_goes_to_the_node_of_its_port_without_a_search(lan, vip):
     for node, port in (("b", OF_B), ("c", OF_C + 255)):
-        for answer in list_answers(vip, port):
-            assert lan.send(answer)[:2] == (node, [(node, Signal.TAKE)]), answer.summary()
-            assert lan.send(answer, node)[:2] == (node, [])
+        for reply in list_replies(vip, port):
+            assert lan.send(reply)[:2] == (node, [(node, Signal.TAKE)]), reply.summary()
+            assert lan.send(reply, node)[:2] == (node, [])
     assert not any(
         node.read(name) for node in lan.nodes.values() for name in ("connections", "streams", "recent")
     )
@@ -81,69 +81,69 @@ def test_each_answer_goes_to_the_node_of_its_port_without_a_search(lan, vip):
 
 @both_versions
 def test_all_fragments_of_an_answer_follow_the_first(lan, vip):
-    for whole in list_answers(vip, OF_C)[2:4]:
+    for whole in list_replies(vip, OF_C)[2:4]:
         if ":" in vip:
             pieces = fragment6(
-                to(vip) / IPv6ExtHdrFragment(id=whole.payload.name == "UDP") / whole.payload / bytes(3000),
+                ip_to(vip) / IPv6ExtHdrFragment(id=whole.payload.name == "UDP") / whole.payload / bytes(3000),
                 1280,
             )
         else:
             pieces = fragment(whole / bytes(3000), 1200)
-        assert [lan.send(each).end for each in pieces] == ["c"] * 3
+        assert [lan.send(each).ends_at for each in pieces] == ["c"] * 3
 
 
 @both_versions
 def test_clients_of_the_service_stay_with_the_owner(lan, vip):
     assert lan.connect(vip).node == "a"
-    assert lan.send(to(vip) / UDP(sport=7, dport=PORT)).end == "a"
+    assert lan.send(ip_to(vip) / UDP(sport=7, dport=PORT)).ends_at == "a"
 
 
 @both_versions
 def test_a_flow_from_the_udp_port_of_the_service_outlasts_a_second_node(lan, vip):
-    datagram = to(vip) / UDP(sport=PORT, dport=PORT)
+    datagram = ip_to(vip) / UDP(sport=PORT, dport=PORT)
     steer(lan.nodes.values(), c=claim(rest=True))
-    assert lan.send(datagram).end == lan.send(to(vip) / UDP(dport=51820)).end == "c"
+    assert lan.send(datagram).ends_at == lan.send(ip_to(vip) / UDP(dport=51820)).ends_at == "c"
     assert lan.connect(vip).node == "a"
     steer(lan.nodes.values(), b=claim(OF_B), c=claim(PORT))
-    assert lan.send(datagram).end == "c"
+    assert lan.send(datagram).ends_at == "c"
 
 
 @both_versions
 def test_an_answer_that_came_before_the_claim_does_not_tie_its_flow_to_the_owner(lan, vip):
-    segment = to(vip) / TCP(sport=25, dport=0x4000, flags="A")
-    assert [lan.send(segment).end for _ in range(3)] == ["a"] * 3
+    segment = ip_to(vip) / TCP(sport=25, dport=0x4000, flags="A")
+    assert [lan.send(segment).ends_at for _ in range(3)] == ["a"] * 3
     steer(lan.nodes.values(), c=claim(0x4000))
-    assert lan.send(segment).end == "c"
+    assert lan.send(segment).ends_at == "c"
 
 
 @both_versions
 def test_nodes_that_disagree_pass_no_frame_back(lan, vip):
     steer([lan["c"]], b=claim(OF_C))
-    assert lan.send(list_answers(vip, OF_C)[1]).hops == [("c", Signal.TAKE)]
+    assert lan.send(list_replies(vip, OF_C)[1]).hops == [("c", Signal.TAKE)]
 
 
 @both_versions
 def test_an_owner_without_egress_finds_the_node_by_its_search(lan, vip):
     steer([lan["a"]])
-    assert lan.send(list_answers(vip, OF_C)[1]).end == "c"
+    assert lan.send(list_replies(vip, OF_C)[1]).ends_at == "c"
 
 
 @both_versions
 def test_an_answer_that_no_pod_wants_does_not_return_to_the_lan(lan, vip):
-    answer = list_answers(vip, OF_C)[2]
-    assert lan.send(answer, "c").end == "c"
-    assert lan["c"].transmit(to(vip, 63) / answer.payload) == DROP
+    reply = list_replies(vip, OF_C)[2]
+    assert lan.send(reply, "c").ends_at == "c"
+    assert lan["c"].transmit(ip_to(vip, 63) / reply.payload) == DROP
 
 
 @both_versions
 def test_the_flows_of_pods_take_no_entries(lan, vip):
-    assert lan["c"].transmit(back(vip) / TCP(sport=OF_C, dport=25, flags="S")) == GO_ON
+    assert lan["c"].transmit(ip_from(vip) / TCP(sport=OF_C, dport=25, flags="S")) == GO_ON
     assert not lan["c"].read("recent")
 
 
 @both_versions
 def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
-    syn, node = back(vip) / TCP(flags="S"), lan["c"]
+    syn, node = ip_from(vip) / TCP(flags="S"), lan["c"]
     syn.src = PODS[vip]
     node.program.copies[0].egress.run(make_frame(syn, MACS["b"], node.mac))
     assert node.program.take_untranslated() == {}
@@ -155,12 +155,12 @@ def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
 
 @both_versions
 def test_the_program_tells_a_reply_from_an_icmp_error(lan, vip):
-    syn_ack, node = to(vip) / TCP(sport=587, dport=OF_C, flags="SA"), lan["c"]
+    syn_ack, node = ip_to(vip) / TCP(sport=587, dport=OF_C, flags="SA"), lan["c"]
     flow = FlowKey(
         address_key(syn_ack.src), address_key(vip), (587).to_bytes(2), OF_C.to_bytes(2), PROTOCOLS["TCP"]
     )
     error = ICMPv6DestUnreach() if ":" in vip else ICMP(type=3, code=1)
-    node.receive(make_frame(to(vip) / error / back(vip) / TCP(sport=OF_C, dport=587), node.mac))
+    node.receive(make_frame(ip_to(vip) / error / ip_from(vip) / TCP(sport=OF_C, dport=587), node.mac))
     assert node.program.find_reply(flow).is_icmp_error
     node.receive(make_frame(syn_ack, node.mac))
     reply = node.program.find_reply(flow)

@@ -10,8 +10,8 @@ from scapy.layers.inet import TCP, UDP
 
 from speaker.features.persistence.kernel.layout import Flow, FlowFlag
 from speaker.features.persistence.scope import TrafficScope
-from tests.speaker.features.persistence.packets import PORTS, back, both_versions, to
-from tests.speaker.features.persistence.played import CLIENT_MAC, MACS, make_frame
+from tests.speaker.features.persistence.offline_lan import CLIENT_MAC, MACS, make_frame
+from tests.speaker.features.persistence.packets import PORTS, both_versions, ip_from, ip_to
 from tests.speaker.features.persistence.programs import PORT, VIPS
 
 pytestmark = pytest.mark.root
@@ -20,21 +20,21 @@ pytestmark = pytest.mark.root
 class Stream:
     """A UDP flow that node b serves."""
 
-    def __init__(self, played, vip, *, is_answered=True):
-        self.played, self.vip, self.port = played, vip, next(PORTS)
+    def __init__(self, lan, vip, *, is_answered=True):
+        self.lan, self.vip, self.port = lan, vip, next(PORTS)
         assert self.send("b") == "b"
         if is_answered:
-            self.answer()
+            self.reply()
 
     def send(self, owner="a"):
-        return self.played.send(to(self.vip) / UDP(sport=self.port, dport=PORT), owner).end
+        return self.lan.send(ip_to(self.vip) / UDP(sport=self.port, dport=PORT), owner).ends_at
 
-    def answer(self):
-        self.played["b"].transmit(back(self.vip) / UDP(sport=PORT, dport=self.port))
+    def reply(self):
+        self.lan["b"].transmit(ip_from(self.vip) / UDP(sport=PORT, dport=self.port))
 
     def wait(self, seconds):
         """Move the times in the flow's entry into the past."""
-        self.played["b"].change_flows(
+        self.lan["b"].change_flows(
             "streams",
             lambda flow: flow._replace(
                 expires=max(0, flow.expires - seconds), next_byte=max(0, flow.next_byte - seconds)
@@ -50,21 +50,21 @@ class Stream:
 
 
 @both_versions
-def test_a_moved_flow_leaves_a_node_that_has_stopped_answering(played, vip):
-    stream = Stream(played, vip)
+def test_a_moved_flow_leaves_a_node_that_has_stopped_answering(lan, vip):
+    stream = Stream(lan, vip)
     assert stream.try_for(2) == "b"
     assert stream.try_for(4) == "a"
 
 
-def test_a_flow_that_is_answered_stays(played):
-    stream = Stream(played, VIPS[0])
+def test_a_flow_that_is_answered_stays(lan):
+    stream = Stream(lan, VIPS[0])
     for _ in range(5):
         assert stream.try_for(2) == "b"
-        stream.answer()
+        stream.reply()
 
 
-def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(played):
-    stream = Stream(played, VIPS[0])
+def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(lan):
+    stream = Stream(lan, VIPS[0])
     stream.send()
     stream.wait(25)
     assert {stream.send() for _ in range(9)} == {"b"}
@@ -72,32 +72,32 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(played):
 
 @pytest.mark.parametrize("answers", ["never", "rarely"])
 @pytest.mark.parametrize(("drained", "end"), [((), "b"), (VIPS[1:], "b"), (VIPS[:1], "a"), (["*"], "a")])
-def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(played, answers, drained, end):
-    played.connect(VIPS[0], "b")  # the program sees the answers of other flows
-    stream = Stream(played, VIPS[0], is_answered=False)
-    played["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
+def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(lan, answers, drained, end):
+    lan.connect(VIPS[0], "b")  # the program sees the answers of other flows
+    stream = Stream(lan, VIPS[0], is_answered=False)
+    lan["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
     if answers == "rarely":
-        stream.answer()
+        stream.reply()
     assert stream.try_for(9) == end
 
 
 @pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
-def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(played, seen):
+def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(lan, seen):
     for sees_server in seen:
-        played.connect(VIPS[0], "b", sees_server=sees_server)
-    stream = Stream(played, VIPS[0], is_answered=False)
-    played["b"].write_vips(scope=TrafficScope(drained=frozenset("*")))
+        lan.connect(VIPS[0], "b", sees_server=sees_server)
+    stream = Stream(lan, VIPS[0], is_answered=False)
+    lan["b"].write_vips(scope=TrafficScope(drained=frozenset("*")))
     assert stream.try_for(9) == "b"
 
 
 @pytest.mark.parametrize("rounds", [2000, 30_000])
 @pytest.mark.variants
-def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(played, rounds):
-    connection, node = played.connect(VIPS[0]), played["a"]
+def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(lan, rounds):
+    connection, node = lan.connect(VIPS[0]), lan["a"]
     ingress, egress = node.program.copies[0]
-    ack = make_frame(to(VIPS[0]) / connection.segment(), MACS["a"])
-    fin = make_frame(back(VIPS[0]) / TCP(sport=PORT, dport=connection.port, flags="F"), CLIENT_MAC)
+    ack = make_frame(ip_to(VIPS[0]) / connection.segment(), MACS["a"])
+    fin = make_frame(ip_from(VIPS[0]) / TCP(sport=PORT, dport=connection.port, flags="F"), CLIENT_MAC)
     table, is_done = node.program.maps["connections"], threading.Event()
     ((key, fresh),) = table.read().items()
     cpus = sorted(os.sched_getaffinity(0))

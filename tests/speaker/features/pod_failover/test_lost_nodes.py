@@ -28,7 +28,7 @@ def probes(core: LostNodes, now: float) -> list[str]:
     return [probe.node for probe in core.due(now)]
 
 
-def proven() -> LostNodes:
+def after_first_reply() -> LostNodes:
     """Return the state after the node `b` has answered once."""
     core = LostNodes("a")
     core.update([member("a"), member("b")], ["a", "b"], 0.0)
@@ -38,15 +38,15 @@ def proven() -> LostNodes:
     return core
 
 
-def lose(core: LostNodes, now: float = 1.0) -> Probe:
+def lose_speaker_b(core: LostNodes, now: float = 1.0) -> Probe:
     core.update([member("b", reachable=False)], ["a", "b"], now)
     (probe,) = core.due(now)
     return probe
 
 
 def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
-    core = proven()
-    core.handle_result(lose(core), ConnectResult.TIMEOUT, 1.2, TIME)
+    core = after_first_reply()
+    core.handle_result(lose_speaker_b(core), ConnectResult.TIMEOUT, 1.2, TIME)
     assert core.down == {"b": TIME}
     core.update([], ["a", "b"], 100.0)
     assert core.down == {"b": TIME}, "gossip has forgotten the member"
@@ -55,8 +55,8 @@ def test_a_silent_node_is_down_until_gossip_reaches_it() -> None:
 
 
 def test_a_deleted_node_is_not_reported() -> None:
-    core = proven()
-    core.handle_result(lose(core), ConnectResult.TIMEOUT, 1.2, TIME)
+    core = after_first_reply()
+    core.handle_result(lose_speaker_b(core), ConnectResult.TIMEOUT, 1.2, TIME)
     core.update([], ["a"], 2.0)
     assert core.down == {}
 
@@ -73,15 +73,15 @@ def test_a_node_whose_port_never_answered_is_not_reported() -> None:
 
 
 def test_a_new_address_must_answer_first() -> None:
-    core = proven()
+    core = after_first_reply()
     core.update([member("b", reachable=False, address="192.0.2.9")], ["a", "b"], 1.0)
     assert probes(core, 1e6) == []
 
 
 def test_a_node_without_a_speaker_is_asked_again() -> None:
     """The node may lose power while its speaker restarts."""
-    core = proven()
-    probe, now, count = lose(core), 1.0, 1
+    core = after_first_reply()
+    probe, now, count = lose_speaker_b(core), 1.0, 1
     while now < 1.0 + FAST_PERIOD:  # the kernel of a failing node may answer a little longer than its speaker
         core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
         assert core.next_deadline() == now + FAST_INTERVAL
@@ -98,8 +98,8 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
 
 def test_a_stopped_speaker_gets_few_connections() -> None:
     """It accepts none, so that each one stays in its queue."""
-    core = proven()
-    probe, now, count = lose(core), 1.0, 1
+    core = after_first_reply()
+    probe, now, count = lose_speaker_b(core), 1.0, 1
     while now < 600:
         core.handle_result(probe, ConnectResult.ACCEPTED, now, TIME)
         now = core.next_deadline()
@@ -112,16 +112,16 @@ def test_a_stopped_speaker_gets_few_connections() -> None:
 
 
 def test_silence_while_the_speaker_returned_does_not_count() -> None:
-    core = proven()
-    probe = lose(core)
+    core = after_first_reply()
+    probe = lose_speaker_b(core)
     core.update([member("b")], ["a", "b"], 1.1)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
     assert (core.down, core.next_deadline()) == ({}, inf)
 
 
 def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
-    core = proven()
-    probe = lose(core)
+    core = after_first_reply()
+    probe = lose_speaker_b(core)
     core.update([member("b")], ["a", "b"], 1.1)
     core.update([member("b", reachable=False)], ["a", "b"], 1.15)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
@@ -130,15 +130,15 @@ def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
 
 
 def test_an_answer_about_a_forgotten_member_is_ignored() -> None:
-    core = proven()
-    probe = lose(core)
+    core = after_first_reply()
+    probe = lose_speaker_b(core)
     core.update([], ["a", "b"], 1.1)
     core.handle_result(probe, ConnectResult.TIMEOUT, 1.2, TIME)
     assert core.down == {}
 
 
 def test_few_questions_at_a_time_and_lost_speakers_first() -> None:
-    core = proven()
+    core = after_first_reply()
     many = [member(f"n{number}") for number in range(100)]
     names = ["b", *(other.name for other in many)]
     core.update([member("b", reachable=False), *many], names, 1.0)

@@ -55,7 +55,7 @@ async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> Non
         MemberStatus("iris1", HERE, 1, "alive", True),
         MemberStatus("iris2", HERE, port, "alive", reachable),
     )
-    await speaker.dataplane.tell(Members(members, True))
+    await speaker.dataplane.send(Members(members, True))
 
 
 async def wait_for_first_answer(speaker: Speaker) -> None:
@@ -68,7 +68,7 @@ async def wait_for_report(cluster: Cluster, *down: str) -> None:
     """Wait until the speaker's Lease names exactly these nodes."""
 
     async def look() -> list[str] | None:
-        lease = await cluster.found(resources.LEASES, f"{PREFIX}iris1", SPACE)
+        lease = await cluster.get_object(resources.LEASES, f"{PREFIX}iris1", SPACE)
         if lease is None:
             return None
         return [entry.partition("=")[0] for entry in lease["metadata"]["annotations"][ANNOTATION].split(",")]
@@ -97,26 +97,26 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
     chosen = choose_nodes("iris1", names) or frozenset()
     lost = min(chosen)
 
-    async def tell(reached: frozenset[str]) -> None:
+    async def report_reachable(reached: frozenset[str]) -> None:
         members = (MemberStatus(name, HERE, port, "alive", name in reached) for name in sorted(names))
-        await speaker.dataplane.tell(Members(tuple(members), True))
+        await speaker.dataplane.send(Members(tuple(members), True))
 
     async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
         await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
         writer = speaker.find_feature(PodFailover).writer
         writer._list_speakers = lambda: names
         await until(lambda: lost in speaker.program.watches.nodes.objects)
-        await tell(names)  # the kernel refuses the connections, which is an answer
+        await report_reachable(names)  # the kernel refuses the connections, which is an answer
         await until(
             lambda: {name for name, node in writer._lost._nodes.items() if node.has_replied} == chosen
         )
         assert writer._lost._nodes.keys() == chosen
         with listening(port, silent=True):
-            await tell(names - {lost})
+            await report_reachable(names - {lost})
             await wait_for_report(cluster, lost)
         lease = await cluster.api.get(resources.LEASES, f"{PREFIX}iris1", namespace=SPACE)
         assert NodeReport.decode(lease).is_chosen
-        await tell(names)
+        await report_reachable(names)
         await wait_for_report(cluster)
 
 
@@ -137,11 +137,11 @@ async def test_the_node_owns_the_report() -> None:
     """Kubernetes deletes both together.  If the node is created again, the speaker reports again."""
 
     async def find_owners() -> list[str]:
-        lease = await cluster.found(resources.LEASES, f"{PREFIX}iris1", SPACE)
+        lease = await cluster.get_object(resources.LEASES, f"{PREFIX}iris1", SPACE)
         return [owner["uid"] for owner in lease["metadata"]["ownerReferences"]] if lease else []
 
     async def find_uid() -> str:
-        node = await cluster.found(resources.NODES, "iris1")
+        node = await cluster.get_object(resources.NODES, "iris1")
         assert node is not None
         return str(node["metadata"]["uid"])
 

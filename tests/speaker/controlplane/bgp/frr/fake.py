@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from speaker.controlplane.bgp.frr.changes import BGPD, Block
 
-Told = dict[tuple[str, str], dict[str, tuple[str, ...]]]
+RoutesByNeighbor = dict[tuple[str, str], dict[str, tuple[str, ...]]]
 """The `set` lines of each prefix, by VRF and neighbor."""
 
 
@@ -27,7 +27,7 @@ class FakeBgpd:
         self.maps: dict[str, dict[int, tuple[str, list[str]]]] = {}
         self.routers: dict[str, _Router] = {}
 
-    def take(self, block: Block) -> None:
+    def apply(self, block: Block) -> None:
         """Apply a command.  Raises ValueError, KeyError or AssertionError for an unknown one."""
         assert block.daemon == BGPD
         match [path.split() for path in block.path]:
@@ -85,7 +85,7 @@ class FakeBgpd:
             case _:
                 router.lines.append(line)
 
-    def running(self) -> str:
+    def running_config(self) -> str:
         text = ["frr version 8.4.4", "!", *self.lines]
         for vrf, router in self.routers.items():
             text.append(f"router bgp {router.asn}{f' vrf {vrf}' if vrf else ''}")
@@ -102,8 +102,8 @@ class FakeBgpd:
                 text += [f"route-map {name} {action} {number}", *(f" {line}" for line in lines), "exit", "!"]
         return "\n".join(text)
 
-    def announced_routes(self) -> Told:
-        found: Told = {}
+    def announced_routes(self) -> RoutesByNeighbor:
+        found: RoutesByNeighbor = {}
         for vrf, router in self.routers.items():
             for name, said in router.neighbors.items():
                 routes = found[vrf, name] = {}

@@ -37,7 +37,7 @@ class Speaker(FrrDaemons):
         self.processes[daemon].kill()
         self.processes[daemon].wait()
 
-    def lead_vtysh_here(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def install_vtysh(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         """Create a `vtysh` in `directory` that connects to these daemons."""
         wrapper = directory / "vtysh"
         directory.mkdir()
@@ -51,10 +51,10 @@ class Speaker(FrrDaemons):
         return FrrPaths(run_dir=self.run_dir, config_file=self._rig.workdir / "frr.conf")
 
     def show(self, command: str) -> str:
-        without_password = subprocess.run(
+        done = subprocess.run(
             ["vtysh", "-N", self.host, "-c", command], capture_output=True, text=True, check=True
         )
-        return without_password.stdout
+        return done.stdout
 
 
 def peer(name: str = "tor", address: str = "10.9.0.1", **more: Any) -> BgpPeer:
@@ -70,7 +70,7 @@ def paths(*prefixes: str, path: RoutePath | None = None) -> dict[Prefix, RoutePa
 
 
 def apply(
-    routers: FrrBackend,
+    backend: FrrBackend,
     peers: Sequence[BgpPeer],
     routes: dict[Prefix, RoutePath] | dict[str, dict[Prefix, RoutePath]] | None = None,
 ) -> None:
@@ -79,8 +79,8 @@ def apply(
     for each in peers:
         named = routes is not None and any(isinstance(key, str) for key in routes)
         announced_routes[each.name] = (routes or {}).get(each.name, {}) if named else routes or {}  # type: ignore[call-overload]
-    routers.apply(peers, announced_routes, NODE)
+    backend.apply(peers, announced_routes, NODE)
 
 
-def session(routers: FrrBackend, name: str = "tor") -> SessionView:
-    return next(view for view in routers.sessions() if view.peer == name)
+def session(backend: FrrBackend, name: str = "tor") -> SessionView:
+    return next(view for view in backend.sessions() if view.peer == name)

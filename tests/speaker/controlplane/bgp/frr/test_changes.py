@@ -27,7 +27,7 @@ from speaker.controlplane.bgp.frr.changes import (
 )
 from speaker.controlplane.bgp.frr.render import Neighbor, profile_lines, render, without_password
 from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, parse_bgpd
-from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd, Told
+from tests.speaker.controlplane.bgp.frr.fake import FakeBgpd, RoutesByNeighbor
 
 NODE = Node(name="iris1", internal_ips=("10.9.0.2",))
 PLAIN = [
@@ -325,7 +325,7 @@ steps = st.tuples(
 )
 
 
-def meant(peers: list[BgpPeer], routes: dict[str, dict[Prefix, Path]]) -> Told:
+def expected_routes(peers: list[BgpPeer], routes: dict[str, dict[Prefix, Path]]) -> RoutesByNeighbor:
     return {
         (each.vrf, str(each.address)): {
             str(prefix): tuple(sorted(set_lines(path)))
@@ -342,23 +342,25 @@ def test_no_router_gets_wrong_routes_during_a_change(
     history: list[tuple[list[BgpPeer], dict[str, dict[Prefix, Path]], int, str]],
 ) -> None:
     bgpd, running = FakeBgpd(), RunningConfig()
-    before: Told = {}
+    before: RoutesByNeighbor = {}
     for peers, routes, asn, how in history:
         peers = [replace(each, my_asn=asn) if not each.vrf else each for each in peers]
         if how == "restart":
             bgpd, before = FakeBgpd(), {}
         if how != "remember":
-            running = parse_bgpd(bgpd.running())
+            running = parse_bgpd(bgpd.running_config())
         wanted = build_config(render(peers, NODE), routes)
-        after = meant(peers, routes)
+        after = expected_routes(peers, routes)
         for block in changes(running, wanted):
-            bgpd.take(block)
-            for who, announced_routes in bgpd.announced_routes().items():
+            bgpd.apply(block)
+            for neighbor_key, announced_routes in bgpd.announced_routes().items():
                 for prefix, said in announced_routes.items():
-                    allowed = [each[who].get(prefix) for each in (before, after) if who in each]
-                    assert said in allowed, (who, prefix, said, allowed)
+                    allowed = [
+                        each[neighbor_key].get(prefix) for each in (before, after) if neighbor_key in each
+                    ]
+                    assert said in allowed, (neighbor_key, prefix, said, allowed)
         assert bgpd.announced_routes() == after
         running = after_changes(running, wanted)
         assert changes(running, wanted) == []
-        assert changes(parse_bgpd(bgpd.running()), wanted) == []
+        assert changes(parse_bgpd(bgpd.running_config()), wanted) == []
         before = after

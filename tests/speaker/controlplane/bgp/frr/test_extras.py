@@ -142,47 +142,47 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(
 ) -> None:
     """FRR accepts routes as long as the text allows it.  The session and Crier's own lines do not change."""
     with rig(tmp_path) as lan:
-        router, us = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)
+        router, node_frr = Frr(lan, 1, peers=ANNOUNCES), Speaker(lan)
         text = ""
-        routers = FrrBackend(us.paths, extra_lines=lambda: text)
-        nursery.start_soon(routers.run)
+        backend = FrrBackend(node_frr.paths, extra_lines=lambda: text)
+        nursery.start_soon(backend.run)
         peers, routes = [peer()], paths("203.0.113.9/32")
 
         def taken() -> set[str]:
-            without_password = us.show("show bgp ipv4 unicast")
-            return {net for net in ("198.51.98.0/24", "198.51.99.0/24") if net in without_password}
+            table = node_frr.show("show bgp ipv4 unicast")
+            return {net for net in ("198.51.98.0/24", "198.51.99.0/24") if net in table}
 
         def configuration() -> str:
-            return us.show("show running-config")
+            return node_frr.show("show running-config")
 
-        apply(routers, peers, routes)
+        apply(backend, peers, routes)
         await until(lambda: router.prefixes() >= {"203.0.113.9/32"})
-        await until(lambda: session(routers).state == "Established")
-        before, since = await until(configuration), session(routers).since
+        await until(lambda: session(backend).state == "Established")
+        before, since = await until(configuration), session(backend).since
         assert taken() == set()
 
         text = THEIRS
-        apply(routers, peers, routes)
+        apply(backend, peers, routes)
         await until(lambda: taken() == {"198.51.99.0/24"})
         await until(lambda: "neighbor 10.9.0.77 remote-as 65077" in configuration())
-        us.kill("bgpd")
-        us.start("bgpd")
-        await until(lambda: session(routers).state == "Established" and session(routers).since != since)
+        node_frr.kill("bgpd")
+        node_frr.start("bgpd")
+        await until(lambda: session(backend).state == "Established" and session(backend).since != since)
         await until(lambda: taken() == {"198.51.99.0/24"})
-        since = session(routers).since
+        since = session(backend).since
 
         text = f"{THEIRS} neighbor 10.9.0.1 makes no sense\n"
-        apply(routers, peers, routes)
-        why = await until(lambda: session(routers).last_error)
+        apply(backend, peers, routes)
+        why = await until(lambda: session(backend).last_error)
         assert why == "bgpextras: FRR refuses 'neighbor 10.9.0.1 makes no sense': no daemon knows it"
         assert taken() == {"198.51.99.0/24"}
 
         text = ""
-        apply(routers, peers, routes)
+        apply(backend, peers, routes)
         await until(lambda: configuration() == before)
         await until(lambda: taken() == set())
-        await until(lambda: session(routers).last_error == "")
-        assert session(routers).since == since
+        await until(lambda: session(backend).last_error == "")
+        assert session(backend).since == since
         assert router.prefixes() >= {"203.0.113.9/32"}
         nursery.cancel_scope.cancel()
 
@@ -193,17 +193,17 @@ async def test_without_sockets_it_is_in_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     with rig(tmp_path) as lan:
-        bird, us = Bird(lan, 1), Speaker(lan)
-        us.lead_vtysh_here(tmp_path / "bin", monkeypatch)
+        bird, node_frr = Bird(lan, 1), Speaker(lan)
+        node_frr.install_vtysh(tmp_path / "bin", monkeypatch)
         text = "router bgp 65001\n neighbor 10.9.0.1 advertisement-interval 3\n"
         where = FrrPaths(tmp_path / "nowhere", tmp_path / "frr.conf", tmp_path / "pid")
-        routers = FrrBackend(where, debounce=0.1, extra_lines=lambda: text)
-        nursery.start_soon(routers.run)
-        apply(routers, [peer()], paths("203.0.113.9/32"))
+        backend = FrrBackend(where, debounce=0.1, extra_lines=lambda: text)
+        nursery.start_soon(backend.run)
+        apply(backend, [peer()], paths("203.0.113.9/32"))
         await until(lambda: bird.count() == 1)
-        await until(lambda: "advertisement-interval 3" in us.show("show running-config"))
+        await until(lambda: "advertisement-interval 3" in node_frr.show("show running-config"))
         text = ""
-        apply(routers, [peer()], paths("203.0.113.9/32"))
-        await until(lambda: "advertisement-interval 3" not in us.show("show running-config"))
+        apply(backend, [peer()], paths("203.0.113.9/32"))
+        await until(lambda: "advertisement-interval 3" not in node_frr.show("show running-config"))
         assert bird.count() == 1
         nursery.cancel_scope.cancel()

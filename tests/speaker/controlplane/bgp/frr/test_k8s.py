@@ -143,7 +143,7 @@ class Cluster(lab.Cluster):
     """The API, with the writes of FRR-K8s and of other clients."""
 
     async def configuration(self) -> dict[str, Any] | None:
-        return await self.found(FRR_CONFIGURATIONS, NAME, SPACE)
+        return await self.get_object(FRR_CONFIGURATIONS, NAME, SPACE)
 
     async def neighbors(self) -> list[str]:
         found = await self.configuration()
@@ -154,7 +154,7 @@ class Cluster(lab.Cluster):
         """Wait until the FRRConfiguration has these neighbors."""
         await until(self.neighbors, lambda found: found == list(addresses))
 
-    async def say(self, name: str, **status: str) -> None:
+    async def report_session(self, name: str, **status: str) -> None:
         labels = {document.NODE_LABEL: "node-2"}
         with suppress(AlreadyExists):
             await self.make(BGP_SESSION_STATES, name, SPACE, metadata={"labels": labels})
@@ -171,31 +171,31 @@ async def cluster() -> AsyncIterator[Cluster]:
         yield found
 
 
-def view(routers: FrrK8sBackend, name: str = "tor") -> SessionView:
-    return next(each for each in routers.sessions() if each.peer == name)
+def view(backend: FrrK8sBackend, name: str = "tor") -> SessionView:
+    return next(each for each in backend.sessions() if each.peer == name)
 
 
-async def soon(routers: FrrK8sBackend, name: str, **fields: Any) -> None:
-    await until(lambda: all(getattr(view(routers, name), key) == value for key, value in fields.items()))
+async def wait_for_session(backend: FrrK8sBackend, name: str, **fields: Any) -> None:
+    await until(lambda: all(getattr(view(backend, name), key) == value for key, value in fields.items()))
 
 
 async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: trio.Nursery) -> None:
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
-    nursery.start_soon(routers.run)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(backend.run)
     first, second = peer("tor"), peer("two", "10.9.0.3")
-    routers.apply([first], {"tor": paths("203.0.113.9/32")}, NODE)
+    backend.apply([first], {"tor": paths("203.0.113.9/32")}, NODE)
     await cluster.wait_for_neighbors("10.9.0.1")
     made = await cluster.configuration()
     assert made is not None
     assert made["spec"]["bgp"]["routers"][0]["prefixes"] == ["203.0.113.9/32"]
 
-    routers.apply([first, second], {}, NODE)
+    backend.apply([first, second], {}, NODE)
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
-    restored_lines = await cluster.configuration()
-    assert restored_lines is not None
-    assert restored_lines["metadata"]["uid"] == made["metadata"]["uid"]
+    updated = await cluster.configuration()
+    assert updated is not None
+    assert updated["metadata"]["uid"] == made["metadata"]["uid"]
     await trio.sleep(0.7)
-    assert (await cluster.configuration() or {})["metadata"]["resourceVersion"] == restored_lines["metadata"][
+    assert (await cluster.configuration() or {})["metadata"]["resourceVersion"] == updated["metadata"][
         "resourceVersion"
     ], "defaults the API adds are no reason to write again"
 
@@ -205,7 +205,7 @@ async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: tr
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
     nursery.cancel_scope.cancel()
     with trio.CancelScope(shield=True):
-        await routers.close()
+        await backend.close()
         assert await cluster.configuration() is None
 
 
@@ -213,14 +213,14 @@ async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: tr
 async def test_peers_with_graceful_restart_outlive_the_speaker_unless_its_node_leaves(
     cluster: Cluster, nursery: trio.Nursery, is_leaving: bool
 ) -> None:
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
-    nursery.start_soon(routers.run)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(backend.run)
     peers = [peer("tor", graceful_restart=True), peer("two", "10.9.0.3")]
     routes = {"tor": paths("203.0.113.9/32")}
-    routers.apply(peers, routes, NODE)
+    backend.apply(peers, routes, NODE)
     await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
-    routers.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))
-    await routers.close()
+    backend.apply(peers, routes, dataclasses.replace(NODE, leaving=is_leaving))
+    await backend.close()
     await FrrK8sBackend(cluster.api, "node-2", SPACE).close()  # a successor that ends before its first plan
     left = await cluster.configuration()
     assert (left is None) == is_leaving
@@ -230,10 +230,10 @@ async def test_peers_with_graceful_restart_outlive_the_speaker_unless_its_node_l
 
 
 async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nursery: trio.Nursery) -> None:
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
-    nursery.start_soon(routers.run)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(backend.run)
     labels = {document.HOSTNAME: "worker"}
-    routers.apply([peer()], {}, dataclasses.replace(NODE, labels=labels))
+    backend.apply([peer()], {}, dataclasses.replace(NODE, labels=labels))
     await cluster.wait_for_neighbors("10.9.0.1")
     assert (await cluster.configuration() or {})["spec"]["nodeSelector"] == {"matchLabels": labels}
 
@@ -241,9 +241,9 @@ async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nu
 async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(
     cluster: Cluster, nursery: trio.Nursery
 ) -> None:
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, own_namespace="other", secret_passthrough=True)
-    nursery.start_soon(routers.run)
-    routers.apply([peer(password_secret="tor-password")], {}, NODE)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, own_namespace="other", secret_passthrough=True)
+    nursery.start_soon(backend.run)
+    backend.apply([peer(password_secret="tor-password")], {}, NODE)
     await cluster.wait_for_neighbors("10.9.0.1")
     made = await cluster.configuration()
     assert made is not None
@@ -257,35 +257,35 @@ async def test_a_write_under_way_does_not_outlive_the_speaker(
     """Otherwise FRR-K8s would keep the sessions of a speaker that has left."""
     faults = cluster.faults
     faults.set(FaultRule(verb="create", resource="frrconfigurations.frrk8s.metallb.io", latency=0.2))
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
-    nursery.start_soon(routers.run)
-    routers.apply([peer("tor")], {}, NODE)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(backend.run)
+    backend.apply([peer("tor")], {}, NODE)
     await until(lambda: faults.counted.get("create frrconfigurations.frrk8s.metallb.io"))
-    await routers.close()
+    await backend.close()
     await at_rest([cluster.api])
     assert await cluster.configuration() is None
 
 
 async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nursery: trio.Nursery) -> None:
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05, wall=lambda: 1000.0)
-    nursery.start_soon(routers.run)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05, wall=lambda: 1000.0)
+    nursery.start_soon(backend.run)
     peers = [
         peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),
         peer("six", "fd09::1", bfd=BfdProfile(name="b")),
         peer("tor"),
     ]
-    routers.apply(peers, {"tor": paths("203.0.113.9/32")}, NODE)
+    backend.apply(peers, {"tor": paths("203.0.113.9/32")}, NODE)
     await cluster.wait_for_neighbors("fd09::1", "10.9.0.1")
-    assert "has not reported this session yet" in view(routers).last_error
-    assert "another AS number than spec.myASN" in view(routers, "bad").last_error
-    await cluster.say("one", peer="10.9.0.1", vrf="", bgpStatus="Established", bfdStatus="N/A")
-    await cluster.say(
+    assert "has not reported this session yet" in view(backend).last_error
+    assert "another AS number than spec.myASN" in view(backend, "bad").last_error
+    await cluster.report_session("one", peer="10.9.0.1", vrf="", bgpStatus="Established", bfdStatus="N/A")
+    await cluster.report_session(
         "two", peer="fd09-0000-0000-0000-0000-0000-0000-0001", bgpStatus="Active", bfdStatus="down"
     )
-    await soon(routers, "tor", state="Established", sent=1, bfd="", last_error="", since=1000.0)
-    await soon(routers, "six", state="Active", sent=0, bfd="Down", last_error="")
-    await cluster.say("two", bgpStatus="Established", bfdStatus="up")
-    await soon(routers, "six", state="Established", bfd="Up")
+    await wait_for_session(backend, "tor", state="Established", sent=1, bfd="", last_error="", since=1000.0)
+    await wait_for_session(backend, "six", state="Active", sent=0, bfd="Down", last_error="")
+    await cluster.report_session("two", bgpStatus="Established", bfdStatus="up")
+    await wait_for_session(backend, "six", state="Established", bfd="Up")
 
 
 async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(
@@ -303,31 +303,33 @@ async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(
         return await request(self, method, path, body=body, **more)
 
     monkeypatch.setattr(Api, "_request", as_stored)
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
-    nursery.start_soon(routers.run)
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(backend.run)
     longer = paths("203.0.113.9/32", path=RoutePath(prepend=3))
-    routers.apply([peer("own", "10.9.0.7", local_asn=65009), peer("tor")], {"tor": longer}, NODE)
+    backend.apply([peer("own", "10.9.0.7", local_asn=65009), peer("tor")], {"tor": longer}, NODE)
     await cluster.wait_for_neighbors("10.9.0.1")
-    assert "update it to 0.0.24 or newer" in view(routers, "own").last_error
-    await cluster.say("one", peer="10.9.0.1", vrf="", bgpStatus="Established")
-    await soon(routers, "tor", last_error="asPathPrepend has no effect: update FRR-K8s to 0.0.27 or newer")
+    assert "update it to 0.0.24 or newer" in view(backend, "own").last_error
+    await cluster.report_session("one", peer="10.9.0.1", vrf="", bgpStatus="Established")
+    await wait_for_session(
+        backend, "tor", last_error="asPathPrepend has no effect: update FRR-K8s to 0.0.27 or newer"
+    )
 
 
 async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nursery) -> None:
     status = {"lastConversionResult": "failed: peer\n x", "runningConfig": "password geheim"}
     await cluster.make(FRR_NODE_STATES, "node-2", status=status)
-    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
-    nursery.start_soon(routers.run)
-    routers.apply([peer()], {}, NODE)
-    await soon(routers, "tor", last_error="FRR-K8s: failed: peer x")
+    backend = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(backend.run)
+    backend.apply([peer()], {}, NODE)
+    await wait_for_session(backend, "tor", last_error="FRR-K8s: failed: peer x")
 
 
 async def test_without_frr_k8s(nursery: trio.Nursery) -> None:
     """The sessions report that the kinds do not exist."""
     async with open_embedded(metallb_crds=False) as server:
         api = Cluster(server).api
-        routers = FrrK8sBackend(api, "node-2", SPACE)
-        nursery.start_soon(routers.run)
-        routers.apply([peer()], {}, NODE)
-        await until(lambda: "FRRConfigurations cannot be read" in view(routers).last_error)
+        backend = FrrK8sBackend(api, "node-2", SPACE)
+        nursery.start_soon(backend.run)
+        backend.apply([peer()], {}, NODE)
+        await until(lambda: "FRRConfigurations cannot be read" in view(backend).last_error)
         nursery.cancel_scope.cancel()

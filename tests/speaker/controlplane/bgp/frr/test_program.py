@@ -41,8 +41,8 @@ async def cluster() -> AsyncIterator[Cluster]:
 @pytest.mark.system
 async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: Path) -> None:
     with rig(tmp_path) as lan:
-        bird, us = Bird(lan, 1), frr.Speaker(lan)
-        async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={us.run_dir}") as speaker:
+        bird, node_frr = Bird(lan, 1), frr.Speaker(lan)
+        async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={node_frr.run_dir}") as speaker:
             await until(lambda: bird.count() == 1)
             routes = bird.routes()
             assert "10.20.30.1/32" in routes
@@ -57,9 +57,9 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
             lines = {"extras": "ip prefix-list theirs seq 5 permit 10.0.0.0/8\n"}
             await cluster.make(resources.CONFIG_MAPS, "other", SPACE, data={"extras": "nonsense"})
             await cluster.make(resources.CONFIG_MAPS, "bgpextras", SPACE, data=lines)
-            await until(lambda: "theirs seq 5 permit 10.0.0.0/8" in us.show("show running-config"))
+            await until(lambda: "theirs seq 5 permit 10.0.0.0/8" in node_frr.show("show running-config"))
             await cluster.api.delete(resources.CONFIG_MAPS, "bgpextras", namespace=SPACE)
-            await until(lambda: "theirs" not in us.show("show running-config"))
+            await until(lambda: "theirs" not in node_frr.show("show running-config"))
             await cluster.api.delete(resources.SERVICES, "web", namespace="default")
             await until(lambda: bird.count() == 0)
 
@@ -68,11 +68,11 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
 @pytest.mark.system
 async def test_frr_sends_each_new_med(cluster: Cluster, tmp_path: Path) -> None:
     with rig(tmp_path) as lan:
-        bird, us = Bird(lan, 1), frr.Speaker(lan)
-        async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={us.run_dir}") as speaker:
+        bird, node_frr = Bird(lan, 1), frr.Speaker(lan)
+        async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={node_frr.run_dir}") as speaker:
             await until(lambda: bird.count() == 1)
             # Delay FRR's own timer, so that only the speaker's commands make it send the routes again.
-            us.show("configure\nbgp route-map delay-timer 600")
+            node_frr.show("configure\nbgp route-map delay-timer 600")
             for meds, wanted in (({"tor": 5000}, 5000), ({"tor": 4999}, 4999), ({}, 0)):
                 speaker.program.bgp.backend.set_meds(meds)
                 await until(bird.routes, lambda routes, med=wanted: f"BGP.med: {med}\n" in routes)
@@ -83,12 +83,12 @@ async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
         await cluster.api.create(CRDS, crd)
 
     async def prefixes() -> list[Any]:
-        found = await cluster.found(FRR_CONFIGURATIONS, "metallb-iris1", SPACE)
+        found = await cluster.get_object(FRR_CONFIGURATIONS, "metallb-iris1", SPACE)
         return [each["prefixes"] for each in found["spec"]["bgp"]["routers"]] if found else []
 
     async with running(cluster, "--bgp-type=frr-k8s") as speaker:
         await until(prefixes, lambda found: found == [["10.20.30.1/32"]])
-        found = await cluster.found(FRR_CONFIGURATIONS, "metallb-iris1", SPACE)
+        found = await cluster.get_object(FRR_CONFIGURATIONS, "metallb-iris1", SPACE)
         assert found is not None
         (neighbor,) = found["spec"]["bgp"]["routers"][0]["neighbors"]
         assert neighbor["toAdvertise"]["withCommunity"] == [

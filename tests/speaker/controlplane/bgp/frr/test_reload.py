@@ -26,32 +26,32 @@ def frr(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FrrPaths:
     return FrrPaths(tmp_path / "run", etc / "frr.conf", etc / "reloader.pid")
 
 
-async def wait_for_error(routers: FrrBackend, text: str) -> None:
-    await until(lambda: text in session(routers).last_error)
+async def wait_for_error(backend: FrrBackend, text: str) -> None:
+    await until(lambda: text in session(backend).last_error)
 
 
 async def test_the_reloader(frr: FrrPaths, nursery: trio.Nursery) -> None:
     """The reloader gets a signal for each change, and the sessions report its error."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
-        routers = FrrBackend(frr, debounce=0.01)
-        nursery.start_soon(routers.run)
-        apply(routers, [peer(password=PASSWORD)], paths("203.0.113.9/32"))
+        backend = FrrBackend(frr, debounce=0.01)
+        nursery.start_soon(backend.run)
+        apply(backend, [peer(password=PASSWORD)], paths("203.0.113.9/32"))
         with trio.fail_after(PATIENCE):
             await anext(hangups)
-        await wait_for_error(routers, "is configured by")
+        await wait_for_error(backend, "is configured by")
         text = frr.config_file.read_text()
         assert "neighbor 10.9.0.1 password geheim" in text
         assert "network 203.0.113.9/32" in text
         assert stat.S_IMODE(frr.config_file.stat().st_mode) == 0o600
-        apply(routers, [peer(password=PASSWORD)], paths("203.0.113.10/32"))
+        apply(backend, [peer(password=PASSWORD)], paths("203.0.113.10/32"))
         with trio.fail_after(PATIENCE):
             await anext(hangups)
         text = frr.config_file.read_text()
         assert "network 203.0.113.10/32" in text
         assert "203.0.113.9/32" not in text
         (frr.config_file.parent / ".status").write_text("1795444598 failure\n")
-        await wait_for_error(routers, "FRR's reloader could not apply the configuration")
+        await wait_for_error(backend, "FRR's reloader could not apply the configuration")
 
 
 async def test_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
@@ -60,22 +60,22 @@ async def test_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
     record = frr.config_file.with_name("seen")
     vtysh.write_text(f'#!/bin/sh\nexec /bin/cp "$2" {record}\n')
     vtysh.chmod(0o755)
-    routers = FrrBackend(frr, debounce=0.01)
-    nursery.start_soon(routers.run)
-    apply(routers, [peer(password=PASSWORD)], paths("203.0.113.9/32"))
-    await wait_for_error(routers, "is configured by")
+    backend = FrrBackend(frr, debounce=0.01)
+    nursery.start_soon(backend.run)
+    apply(backend, [peer(password=PASSWORD)], paths("203.0.113.9/32"))
+    await wait_for_error(backend, "is configured by")
     assert "neighbor 10.9.0.1 remote-as 65000" in record.read_text()
     record.unlink()
-    apply(routers, [peer(password=PASSWORD)], paths("203.0.113.10/32"))
+    apply(backend, [peer(password=PASSWORD)], paths("203.0.113.10/32"))
     await until(lambda: record.exists() and record.read_text().endswith("\n"))
     text = record.read_text()
     assert "  no network 203.0.113.9/32 route-map" in text
     assert "remote-as" not in text
 
     vtysh.write_text("#!/bin/sh\necho 'line 12: % Unknown command: neighbor x password geheim' >&2\nexit 2\n")
-    apply(routers, [peer(password=PASSWORD)], {})
-    await wait_for_error(routers, "vtysh ended with 2; invalid lines: 12")
-    assert "geheim" not in session(routers).last_error
+    apply(backend, [peer(password=PASSWORD)], {})
+    await wait_for_error(backend, "vtysh ended with 2; invalid lines: 12")
+    assert "geheim" not in session(backend).last_error
 
 
 async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(
@@ -84,27 +84,27 @@ async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(
     """Otherwise they would stay in FRR for good after their removal."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
-        routers = FrrBackend(frr, extra_lines=lambda: "ip prefix-list mine permit 192.0.2.0/24\n")
-        nursery.start_soon(routers.run)
-        apply(routers, [peer()], {})
+        backend = FrrBackend(frr, extra_lines=lambda: "ip prefix-list mine permit 192.0.2.0/24\n")
+        nursery.start_soon(backend.run)
+        apply(backend, [peer()], {})
         with trio.fail_after(PATIENCE):
             await anext(hangups)
-        await wait_for_error(routers, "is configured by")
-        assert [line.text for line in routers._extras._sent] == ["ip prefix-list mine permit 192.0.2.0/24"]
+        await wait_for_error(backend, "is configured by")
+        assert [line.text for line in backend._extras._sent] == ["ip prefix-list mine permit 192.0.2.0/24"]
 
 
 async def test_without_reloader_and_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
-    routers = FrrBackend(frr)
-    nursery.start_soon(routers.run)
-    apply(routers, [peer()], {})
-    await wait_for_error(routers, "there is neither an FRR socket, nor")
-    assert session(routers).state == "Idle"
+    backend = FrrBackend(frr)
+    nursery.start_soon(backend.run)
+    apply(backend, [peer()], {})
+    await wait_for_error(backend, "there is neither an FRR socket, nor")
+    assert session(backend).state == "Idle"
 
 
 @pytest.mark.parametrize("text", ["", "x", "0", "-1", "99999999999"])
 async def test_an_invalid_process_id_file(frr: FrrPaths, text: str, nursery: trio.Nursery) -> None:
     frr.reloader_pid_file.write_text(text)
-    routers = FrrBackend(frr)
-    nursery.start_soon(routers.run)
-    apply(routers, [peer()], {})
-    await wait_for_error(routers, "reloader.pid: it has no process id")
+    backend = FrrBackend(frr)
+    nursery.start_soon(backend.run)
+    apply(backend, [peer()], {})
+    await wait_for_error(backend, "reloader.pid: it has no process id")

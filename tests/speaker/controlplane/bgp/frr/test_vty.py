@@ -80,7 +80,7 @@ class Daemon:
         await self._manager.__aexit__(None, None, None)
 
 
-async def obliging(stream: trio.SocketStream) -> None:
+async def echo_commands(stream: trio.SocketStream) -> None:
     """Answer with the command itself, in pieces like FRR.  Commands that begin with "no" are unknown."""
     rest = b""
     async for data in stream:
@@ -90,7 +90,7 @@ async def obliging(stream: trio.SocketStream) -> None:
 
 
 async def test_many_commands_and_their_answers(tmp_path: Path) -> None:
-    async with Daemon(tmp_path, obliging) as path:
+    async with Daemon(tmp_path, echo_commands) as path:
         vty = await Vty.open(path)
         commands = [f"{'no ' if number % 3 == 0 else ''}network {number}" for number in range(2000)]
         responses = await vty.execute_many(commands)
@@ -102,7 +102,7 @@ async def test_many_commands_and_their_answers(tmp_path: Path) -> None:
         await vty.aclose()
 
 
-async def busy(stream: trio.SocketStream) -> None:
+async def like_mgmtd(stream: trio.SocketStream) -> None:
     """Answer like mgmtd: commands that arrive together with another one are lost."""
     async for data in stream:
         first, _, _ = data.partition(b"\0")
@@ -110,7 +110,7 @@ async def busy(stream: trio.SocketStream) -> None:
 
 
 async def test_mgmtd_gets_one_command_after_the_other(tmp_path: Path) -> None:
-    async with Daemon(tmp_path, busy, "mgmtd") as path:
+    async with Daemon(tmp_path, like_mgmtd, "mgmtd") as path:
         vty = await Vty.open(path)
         commands = ["end", "configure terminal", "ip prefix-list ours permit 10.20.0.0/16"]
         with trio.fail_after(TIMEOUT / 2):
@@ -122,12 +122,12 @@ async def silent(stream: trio.SocketStream) -> None:
     await trio.sleep_forever()
 
 
-async def gone(stream: trio.SocketStream) -> None:
+async def closes(stream: trio.SocketStream) -> None:
     await stream.receive_some()
     await stream.aclose()
 
 
-async def talkative(stream: trio.SocketStream) -> None:
+async def replies_twice(stream: trio.SocketStream) -> None:
     await stream.receive_some()
     await stream.send_all(b"\0\0\0\0" * 2)
     await trio.sleep_forever()
@@ -142,8 +142,8 @@ async def garbled(stream: trio.SocketStream) -> None:
 @pytest.mark.parametrize(
     ("serve", "why"),
     [
-        (gone, "bgpd: the daemon closed the connection"),
-        (talkative, "bgpd: 2 answers to 1 commands"),
+        (closes, "bgpd: the daemon closed the connection"),
+        (replies_twice, "bgpd: 2 answers to 1 commands"),
         (garbled, "bgpd: zero bytes in the middle"),
     ],
 )
@@ -182,35 +182,37 @@ NEIGHBOR = {
 }
 
 
-def seen(**more: Any) -> NeighborState:
+def neighbor_state(**more: Any) -> NeighborState:
     text = json.dumps({"default": {"vrfId": 0, "vrfName": "default", "10.9.0.1": NEIGHBOR | more}})
     return state.decode_neighbors(text)["", "10.9.0.1"]
 
 
 def test_a_session() -> None:
-    found = seen()
+    found = neighbor_state()
     assert (found.state, found.established_at, found.error, found.sent) == ("Established", 1795444598, "", 7)
     assert (found.counters["updates_total"], found.counters["total_received"]) == (169, 7)
-    assert seen(bgpState="Clearing").state == "Idle"
-    assert seen(bgpState="Active").established_at is None
+    assert neighbor_state(bgpState="Clearing").state == "Idle"
+    assert neighbor_state(bgpState="Active").established_at is None
 
 
 def test_why_a_session_ended() -> None:
-    said = {
+    fields = {
         "connectionsDropped": 1,
         "lastResetDueTo": "BGP Notification received",
         "lastNotificationReason": "Cease/Administrative Shutdown",
         "lastShutdownDescription": "bye\n\x1b[31m!!",
     }
-    assert seen(**said).error == ("BGP Notification received: Cease/Administrative Shutdown: bye  [31m!!")
-    assert seen(bgpState="Idle", lastResetDueTo="Waiting for Peer IPv6 LLA").error == (
+    assert neighbor_state(**fields).error == (
+        "BGP Notification received: Cease/Administrative Shutdown: bye  [31m!!"
+    )
+    assert neighbor_state(bgpState="Idle", lastResetDueTo="Waiting for Peer IPv6 LLA").error == (
         "Waiting for Peer IPv6 LLA"
     )
-    assert seen(bgpState="Active").error == "", "it never was up, and nothing is wrong yet"
+    assert neighbor_state(bgpState="Active").error == "", "it never was up, and nothing is wrong yet"
 
 
 def test_a_notification_from_the_router_is_explained() -> None:
-    error = seen(
+    error = neighbor_state(
         localAs=65001,
         connectionsDropped=1,
         lastResetDueTo="BGP Notification received",

@@ -16,13 +16,13 @@ from speaker.settings import ConflictPolicy
 
 VIP = "192.0.2.1"
 MAC = "02:00:00:00:00:99"
-OTHER_HOST, SPEAKER_B, UNKNOWN = Sender(MAC), Sender(MAC, "b"), Sender(MAC, certain=False)
-SENDERS = (OTHER_HOST, SPEAKER_B, UNKNOWN)
-OLDER = ABILITIES & ~Ability.KEEPS_RECORDS
+OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER = Sender(MAC), Sender(MAC, "b"), Sender(MAC, certain=False)
+SENDERS = (OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER)
+OLDER_RELEASE = ABILITIES & ~Ability.KEEPS_RECORDS
 """The abilities of speakers that keep no records, but answer questions."""
 
 
-def desired(
+def desired_state(
     *candidates: str,
     interfaces: tuple[str, ...] | None = None,
     tiers: tuple[int, ...] = (),
@@ -77,23 +77,23 @@ def joined_speaker(
     ownership.handle_gossip_start(now - 1.0)
     set_reachable(ownership, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
     ownership.handle_first_contact(now - 1.0)
-    apply_state(ownership, desired(*(candidates or (me,)), tiers=tiers), now)
+    apply_state(ownership, desired_state(*(candidates or (me,)), tiers=tiers), now)
     return ownership
 
 
 def receive_record_from(ownership: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
     """Let `Ownership` learn that another speaker answers for the VIP."""
-    before = record(ownership, address) or NO_RECORD
+    before = record_of(ownership, address) or NO_RECORD
     after = Record(before.version + 1, speaker, speaker)
     return ownership.handle_records([(address, after)], now, speaker)
 
 
-def record(ownership: Ownership, address: str = VIP) -> Record | None:
+def record_of(ownership: Ownership, address: str = VIP) -> Record | None:
     vip = ownership.vip(address)
     return vip.record if vip is not None else None
 
 
-def acts(effects: Iterable[Effect]) -> list[Effect]:
+def actions(effects: Iterable[Effect]) -> list[Effect]:
     """Leave out the reported events, the records, the ARP requests that only speakers of MetalLB need, and
     the gratuitous ARP that follows each takeover.
     """
@@ -106,12 +106,12 @@ def record_receivers(effects: Iterable[Effect]) -> list[str | None]:
     return [effect.speaker for effect in effects if isinstance(effect, SendRecord)]
 
 
-def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:
+def events(effects: Iterable[Effect]) -> list[tuple[str, str]]:
     """Return the name and the MAC address of each reported event."""
     return [(effect.what, effect.mac) for effect in effects if isinstance(effect, ReportEvent)]
 
 
-def phase(ownership: Ownership, address: str = VIP) -> type:
+def phase_of(ownership: Ownership, address: str = VIP) -> type:
     vip = ownership.vip(address)
     assert vip is not None
     return type(vip.phase)

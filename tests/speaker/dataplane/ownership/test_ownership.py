@@ -38,21 +38,21 @@ from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import (
+from tests.speaker.ownership_helpers import (
     MAC,
-    OLDER,
+    OLDER_RELEASE,
     OTHER_HOST,
     SENDERS,
     SPEAKER_B,
-    UNKNOWN,
+    UNKNOWN_SENDER,
     VIP,
-    acts,
+    actions,
     apply_state,
-    desired,
+    desired_state,
     joined_speaker,
-    phase,
+    phase_of,
     receive_record_from,
-    record,
+    record_of,
     set_reachable,
 )
 
@@ -74,12 +74,12 @@ def until_idle(ownership: Ownership, now: float) -> list[Effect]:
 
 def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
     ownership = Ownership("a", has_gossip=False)
-    assert apply_state(ownership, desired("a", "b"), 0.0) == [
+    assert apply_state(ownership, desired_state("a", "b"), 0.0) == [
         StartResponding(VIP, None),
         AnnounceTakeover(VIP),
         ReportEvent("took_over", VIP, "the eligible nodes changed"),
     ]
-    assert apply_state(ownership, desired("a", "b", generation=2), 1.0) == []
+    assert apply_state(ownership, desired_state("a", "b", generation=2), 1.0) == []
 
 
 def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> None:
@@ -87,33 +87,33 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
 
     def start() -> Ownership:
         ownership = Ownership("a", has_gossip=True)
-        apply_state(ownership, desired("a"), 0.0)
+        apply_state(ownership, desired_state("a"), 0.0)
         ownership.handle_gossip_start(0.0)
         set_reachable(ownership, {"b", "c"}, 0.1)
         ownership.wait_for_bpf_program(0.1)
-        assert acts(ownership.tick(5.0)) == []
+        assert actions(ownership.tick(5.0)) == []
         return ownership
 
-    assert acts(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
-    assert acts(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
+    assert actions(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
+    assert actions(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
     after_failure = start()
-    assert acts(set_reachable(after_failure, {"b"}, 6.0)) == []
-    assert acts(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(after_failure, {"b"}, 6.0)) == []
+    assert actions(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
     assert after_failure.next_deadline() > 6.0
 
 
 def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
     ownership = Ownership("a", has_gossip=True)
-    assert apply_state(ownership, desired("a"), 0.0) == []
+    assert apply_state(ownership, desired_state("a"), 0.0) == []
     assert ownership.tick(100.0) == [], "gossip is not open yet"
     ownership.handle_gossip_start(100.0)
     assert ownership.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
     assert ownership.next_deadline() == 100.0 + JOIN_TIMEOUT
-    assert acts(ownership.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
+    assert actions(ownership.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
     joined = Ownership("a", has_gossip=True)
-    apply_state(joined, desired("a"), 0.0)
+    apply_state(joined, desired_state("a"), 0.0)
     joined.handle_gossip_start(0.0)
-    assert acts(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
+    assert actions(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
     assert joined.handle_first_contact(0.3) == []
 
 
@@ -158,7 +158,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 def handing_over(abilities: Ability = ABILITIES) -> Ownership:
     """Return `Ownership` of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
     ownership = joined_speaker("a", "b", "a")
-    assert acts(set_reachable(ownership, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
+    assert actions(set_reachable(ownership, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
     return ownership
 
 
@@ -167,16 +167,16 @@ def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
     assert ownership.is_responding
     effects = receive_record_from(ownership, "b", 1.2)
     assert effects[:2] == [StopResponding(VIP), ReportEvent("handed_over", VIP, "b answers")]
-    assert acts(until_idle(ownership, 1.2)) == []
+    assert actions(until_idle(ownership, 1.2)) == []
 
 
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
-    ownership = handing_over(OLDER)
+    ownership = handing_over(OLDER_RELEASE)
     assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
     set_reachable(ownership, set(), 1.2)
     assert ownership.handle_reply([VIP], "b", 1.3, responds=True) == []
-    assert phase(ownership) is Owned
-    assert StopResponding(VIP) in handing_over(OLDER).handle_reply([VIP], "b", 1.1, responds=True)
+    assert phase_of(ownership) is Owned
+    assert StopResponding(VIP) in handing_over(OLDER_RELEASE).handle_reply([VIP], "b", 1.1, responds=True)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
@@ -191,8 +191,8 @@ def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) ->
 
 def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answer() -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"], abilities=Ability(0))
-    assert acts(apply_state(ownership, desired("b", "a"), 1.0)) == HANDS_OVER
-    assert acts(ownership.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
+    assert actions(apply_state(ownership, desired_state("b", "a"), 1.0)) == HANDS_OVER
+    assert actions(ownership.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
     assert ownership.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
 
 
@@ -210,42 +210,42 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
     for _ in range(100):
         assert UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline())
     assert now > 1.0 + RETURN_TIMEOUT
-    assert acts(ownership.leave(now)) == HANDS_OVER, "a speaker that stops waits no longer than a second"
+    assert actions(ownership.leave(now)) == HANDS_OVER, "a speaker that stops waits no longer than a second"
     assert ownership.tick(now + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
 
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     ownership = handing_over()
     effects = set_reachable(ownership, set(), 1.1)
-    assert acts(effects) == [StartResponding(VIP, None)]
+    assert actions(effects) == [StartResponding(VIP, None)]
     assert AnnounceTakeover(VIP) in effects
-    assert acts(until_idle(ownership, 1.1)) == []
+    assert actions(until_idle(ownership, 1.1)) == []
 
 
 def test_a_hand_over_goes_on_with_another_new_owner() -> None:
     ownership = joined_speaker("a", "b", "c", "a")
     set_reachable(ownership, {"b", "c"}, 1.0)
-    assert acts(set_reachable(ownership, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
-    assert acts(receive_record_from(ownership, "c", 1.6)) == [StopResponding(VIP)]
+    assert actions(set_reachable(ownership, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
+    assert actions(receive_record_from(ownership, "c", 1.6)) == [StopResponding(VIP)]
 
 
 def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"])
-    assert acts(ownership.leave(1.0)) == HANDS_OVER
+    assert actions(ownership.leave(1.0)) == HANDS_OVER
     assert ownership.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
     assert ownership.is_responding is False
     alone = joined_speaker("a", "a", "b")
-    assert acts(alone.leave(1.0)) == [StopResponding(VIP)]
-    assert acts(set_reachable(alone, {"b"}, 1.1)) == []
+    assert actions(alone.leave(1.0)) == [StopResponding(VIP)]
+    assert actions(set_reachable(alone, {"b"}, 1.1)) == []
     without_gossip = Ownership("a", has_gossip=False)
-    apply_state(without_gossip, desired("a", "b"), 0.0)
-    assert acts(without_gossip.leave(1.0)) == [StopResponding(VIP)]
+    apply_state(without_gossip, desired_state("a", "b"), 0.0)
+    assert actions(without_gossip.leave(1.0)) == [StopResponding(VIP)]
 
 
 def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
     for sender, ends in (
         (Sender(MAC, "b"), True),
-        (UNKNOWN, True),
+        (UNKNOWN_SENDER, True),
         (Sender(MAC, "c"), False),
         (OTHER_HOST, False),
     ):
@@ -265,12 +265,12 @@ def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan()
 def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
     """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
     ownership = joined_speaker("a", "a", "b")
-    assert acts(ownership.leave(1.0, node_stays=True)) == [StopGratuitous(VIP)]
+    assert actions(ownership.leave(1.0, node_stays=True)) == [StopGratuitous(VIP)]
     assert SendRecord(VIP, "b") in set_reachable(ownership, {"b"}, 1.5)
-    assert acts(ownership.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
+    assert actions(ownership.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
     ownership = joined_speaker("a", "a", "b")
     ownership.leave(1.0, node_stays=True)
-    assert acts(ownership.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
+    assert actions(ownership.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
 
 
 # -------------------------------------------------------------------------------------------- desired state
@@ -279,13 +279,13 @@ def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
 @pytest.mark.parametrize("candidates", [("b",), ("z",)], ids=["a live one", "a dead one"])
 def test_other_candidates_in_the_desired_state(candidates: tuple[str, ...]) -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"])
-    effects = acts(apply_state(ownership, desired(*candidates), 1.0))
+    effects = actions(apply_state(ownership, desired_state(*candidates), 1.0))
     assert effects == (HANDS_OVER if candidates == ("b",) else [StopResponding(VIP)])
 
 
 def test_a_vip_that_is_removed_is_silent_at_once() -> None:
     ownership = handing_over()
-    assert acts(apply_state(ownership, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
+    assert actions(apply_state(ownership, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
     assert ownership.vip(VIP) is None
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.2) == []
     assert ownership.next_deadline() == float("inf")
@@ -294,16 +294,16 @@ def test_a_vip_that_is_removed_is_silent_at_once() -> None:
 def test_a_change_of_interfaces_is_passed_on() -> None:
     ownership = joined_speaker("a")
     eth1 = [StartResponding(VIP, frozenset({"eth1"}))]
-    assert acts(apply_state(ownership, desired("a", interfaces=("eth1",)), 1.0)) == eth1
+    assert actions(apply_state(ownership, desired_state("a", interfaces=("eth1",)), 1.0)) == eth1
 
 
 def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     """Their candidates can differ, but only one node can answer."""
     ownership = joined_speaker("a", "a", others=["b"])
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
-    assert acts(apply_state(ownership, both, 1.0)) == HANDS_OVER
+    assert actions(apply_state(ownership, both, 1.0)) == HANDS_OVER
     effects = set_reachable(ownership, set(), 2.0)
-    assert acts(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert actions(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert AnnounceTakeover(VIP) in effects
 
 
@@ -316,14 +316,14 @@ def test_a_vip_that_an_interface_of_the_node_has_is_left_to_the_kernel() -> None
         StopResponding(VIP),
         ReportEvent("withdrew", VIP, "interface eth0 has the address"),
     ]
-    assert apply_state(ownership, desired("a", interfaces=("eth1",), generation=2), 2.0) == []
-    assert acts(ownership.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert apply_state(ownership, desired_state("a", interfaces=("eth1",), generation=2), 2.0) == []
+    assert actions(ownership.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
 
 
 def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
     ownership = joined_speaker("a", "b")
     ownership.update_node_addresses({VIP: "eth0"}, 1.0)
-    assert apply_state(ownership, desired("a"), 2.0) == []
+    assert apply_state(ownership, desired_state("a"), 2.0) == []
     assert not ownership.is_responding
 
 
@@ -333,24 +333,27 @@ def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
     ownership = joined_speaker("b", "a", "b", others={"a"})
     assert set_reachable(ownership, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
-    assert acts(set_reachable(ownership, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
-    assert acts(set_reachable(ownership, {"a"}, 3.0, {})) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
+    assert actions(set_reachable(ownership, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"a"}, 3.0, {})) == [
+        StopGratuitous(VIP),
+        QuerySuccessor(VIP, "a"),
+    ]
 
 
 @pytest.mark.parametrize("others", [{"b"}, set()])
 def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
     ownership = joined_speaker("a", "a", "b", others={"b"})
     effects = set_reachable(ownership, others, 1.0, {"a": {0}})
-    assert acts(effects) == [StopResponding(VIP)]
+    assert actions(effects) == [StopResponding(VIP)]
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert acts(set_reachable(ownership, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
     ownership = Ownership("a", has_gossip=False)
-    apply_state(ownership, desired("a", "b"), 0.0)
+    apply_state(ownership, desired_state("a", "b"), 0.0)
     assert set_reachable(ownership, set(), 1.0, {"a": {0}}) == []
-    assert phase(ownership) is Owned
+    assert phase_of(ownership) is Owned
 
 
 @given(
@@ -401,4 +404,4 @@ def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() 
     ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     ownership.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
-    assert record(ownership) == Record(7, "a", "")
+    assert record_of(ownership) == Record(7, "a", "")

@@ -13,14 +13,14 @@ from functools import partial
 import pytest
 
 from memberlist import Unreachable
-from tests.speaker.dataplane.ownership.kills import AWAY, KNOWN, PATIENCE, seeds
+from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, EXTRA_DETECTION_TIME, seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
-JUDGED = 0.04
+ARP_PING_TIME = 0.04
 """Seconds that the questions to a node's kernel take after its speaker was found unreachable."""
-SILENT = 0.16
+STAND_IN_DETECTION_TIME = 0.16
 """Seconds until the stand-in finds out that a node died that had lived without its speaker."""
-SHARED = 1.1
+MAX_OVERLAP = 1.1
 """Seconds for which the old and the new owner may both answer during a hand-over."""
 
 
@@ -32,13 +32,13 @@ class Story:
     powered_off: list[float] = field(default_factory=list)
 
 
-def tell(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: float = 0.0) -> Story:
+def play_faults(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: float = 0.0) -> Story:
     """Simulate four accidents of random kinds, each with a return of the speaker."""
     rng = random.Random(f"living nodes {seed} {size} {power} {loss} {lateness}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
     lan.network.loss = loss
     lan.run(5.0)
-    for record in (lan.outages, lan.moves, lan.shared):
+    for record in (lan.outages, lan.moves, lan.overlaps):
         record.clear()
     story = Story(lan)
     for _ in range(4):
@@ -54,7 +54,7 @@ def tell(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: floa
         if "power off" in what:
             story.powered_off.append(lan.now)
             lan.power_off(victim)
-        lan.run(rng.choice(AWAY))
+        lan.run(rng.choice(DOWNTIMES))
         lan.start(victim)
         lan.run(rng.choice((2.0, 8.0, 20.0)))
     return story
@@ -66,17 +66,19 @@ def check_end(lan: SpeakerSimulation) -> None:
     lan.run(40.0)
     for vip in lan.state.vips:
         assert lan.owners(vip.address) == {vip.candidates[0]}, f"seed {lan.seed}"
-        assert lan.answering(vip.address) == [vip.candidates[0]], f"seed {lan.seed}"
+        assert lan.responders(vip.address) == [vip.candidates[0]], f"seed {lan.seed}"
 
 
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -> None:
-    story = tell(seed, size, power=False)
+    story = play_faults(seed, size, power=False)
     assert story.lan.moves == [], f"seed {seed}"
     for address, since, until in story.lan.outages:
         assert since in story.killed, f"seed {seed}: {address} at {since:.3f}, a stop causes no outage"
-        assert until - since < KNOWN + PATIENCE + JUDGED, f"seed {seed}: {address} at {since:.3f}"
+        assert until - since < DETECTION_TIME + EXTRA_DETECTION_TIME + ARP_PING_TIME, (
+            f"seed {seed}: {address} at {since:.3f}"
+        )
     check_end(story.lan)
 
 
@@ -127,14 +129,20 @@ def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, 
 @pytest.mark.parametrize(("loss", "lateness"), [(0.0, 0.0), (0.02, 0.0), (0.0, 0.05)])
 @pytest.mark.variants
 def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lateness: float) -> None:
-    story = tell(seed, 3, power=True, loss=loss, lateness=lateness)
+    story = play_faults(seed, 3, power=True, loss=loss, lateness=lateness)
     accidents = (*story.killed, *story.powered_off)
-    bound = KNOWN + PATIENCE + max(JUDGED, SILENT) + 8 * lateness + (0.1 if loss else 0.0)
+    bound = (
+        DETECTION_TIME
+        + EXTRA_DETECTION_TIME
+        + max(ARP_PING_TIME, STAND_IN_DETECTION_TIME)
+        + 8 * lateness
+        + (0.1 if loss else 0.0)
+    )
     for address, since, until in story.lan.outages:
         assert since in accidents, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
         assert until - since < bound, f"seed {seed}: {address} at {since:.3f}"
-    for address, since, until in story.lan.shared:
-        assert until - since < SHARED, f"seed {seed}: two nodes have {address} at {since:.3f}"
+    for address, since, until in story.lan.overlaps:
+        assert until - since < MAX_OVERLAP, f"seed {seed}: two nodes have {address} at {since:.3f}"
     check_end(story.lan)
 
 
@@ -200,7 +208,7 @@ def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(
     lan.crash(owner)
     lan.run(2.0)
     lan.moves.clear()
-    (stand_in,) = lan.answering(lan.state.vips[0].address)
+    (stand_in,) = lan.responders(lan.state.vips[0].address)
     end(lan, stand_in)
     lan.run(later)
     lan.start(starting)

@@ -21,25 +21,25 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply_state, joined_speaker, receive_record_from, set_reachable
+from tests.speaker.ownership_helpers import apply_state, joined_speaker, receive_record_from, set_reachable
 from tests.tools.extended import extended
 
-MANY = 0
+VIP_COUNT = 0
 """The number of VIPs.  The fixture below sets it for each test."""
 
 
 @pytest.fixture(autouse=True, params=[1000, extended(10_000)])
 def _with_many_vips(request, monkeypatch):
-    monkeypatch.setitem(globals(), "MANY", request.param)
+    monkeypatch.setitem(globals(), "VIP_COUNT", request.param)
 
 
 def address(number: int) -> str:
     return f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
 
 
-def plan(*candidates: str, generation: int = 1, count: int | None = None) -> DesiredState:
+def many_vips(*candidates: str, generation: int = 1, count: int | None = None) -> DesiredState:
     return DesiredState(
-        generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count or MANY))
+        generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count or VIP_COUNT))
     )
 
 
@@ -48,14 +48,14 @@ def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, {other}, 0.0, speakers={})
     ownership.handle_first_contact(0.0)
-    apply_state(ownership, plan(*candidates), 0.0)
-    drain(ownership, 0.0)
+    apply_state(ownership, many_vips(*candidates), 0.0)
+    run_due_work(ownership, 0.0)
     return ownership
 
 
-def drain(ownership: Ownership, now: float) -> list[Effect]:
+def run_due_work(ownership: Ownership, now: float) -> list[Effect]:
     """Do everything that is due, and check that each call does only a limited part of it."""
-    found: list[Effect] = []
+    all_effects: list[Effect] = []
     while ownership.next_deadline() <= now:
         effects = ownership.tick(now)
         assert (
@@ -65,8 +65,8 @@ def drain(ownership: Ownership, now: float) -> list[Effect]:
             )
             <= 2 * BATCH_SIZE
         )
-        found += effects
-    return found
+        all_effects += effects
+    return all_effects
 
 
 def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
@@ -74,15 +74,15 @@ def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
     assert not ownership.is_responding
     first = [e.address for e in set_reachable(ownership, set(), 1.0) if isinstance(e, StartResponding)]
     assert len(first) == BATCH_SIZE
-    rest = [e.address for e in drain(ownership, 1.0) if isinstance(e, StartResponding)]
-    assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
+    rest = [e.address for e in run_due_work(ownership, 1.0) if isinstance(e, StartResponding)]
+    assert sorted(first + rest) == sorted(address(n) for n in range(VIP_COUNT))
 
 
 def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
-    own = plan("b", "a", count=MANY // 2).vips
-    apply_state(ownership, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
-    drain(ownership, 1.0)
+    own = many_vips("b", "a", count=VIP_COUNT // 2).vips
+    apply_state(ownership, DesiredState(2, own + many_vips("a", "b").vips[len(own) :]), 1.0)
+    run_due_work(ownership, 1.0)
     assert sum(map(ownership.owns, ownership.addresses())) == len(own)
     assert sum(isinstance(e, StartResponding) for e in set_reachable(ownership, set(), 2.0)) == BATCH_SIZE
 
@@ -90,33 +90,38 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
 def test_many_new_vips_are_applied_in_slices() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert (
-        len([e for e in apply_state(ownership, plan("a"), 0.0) if isinstance(e, StartResponding)])
+        len([e for e in apply_state(ownership, many_vips("a"), 0.0) if isinstance(e, StartResponding)])
         == BATCH_SIZE
     )
     assert ownership.busy
-    assert sum(isinstance(e, StartResponding) for e in drain(ownership, 0.0)) == MANY - BATCH_SIZE
+    assert sum(isinstance(e, StartResponding) for e in run_due_work(ownership, 0.0)) == VIP_COUNT - BATCH_SIZE
     assert not ownership.changing
-    assert apply_state(ownership, plan("a", generation=2), 1.0) == [], "the same again"
+    assert apply_state(ownership, many_vips("a", generation=2), 1.0) == [], "the same again"
     assert not ownership.busy
 
 
 def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
-    apply_state(ownership, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
-    apply_state(ownership, plan("a", "b", "c", generation=3), 1.0)
+    apply_state(
+        ownership, DesiredState(2, (*many_vips("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0
+    )
+    apply_state(ownership, many_vips("a", "b", "c", generation=3), 1.0)
     effects = set_reachable(ownership, set(), 1.0)
     assert sum(isinstance(e, StartResponding) for e in effects) == BATCH_SIZE
-    drain(ownership, 1.0)
-    assert all(ownership.owns(address(n)) for n in range(MANY))
+    run_due_work(ownership, 1.0)
+    assert all(ownership.owns(address(n)) for n in range(VIP_COUNT))
     assert ownership.vip("192.0.2.1") is None
 
 
 def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
     ownership = cluster_of_two("a", "b", "a", "b")
-    effects = [*ownership.leave(1.0), *drain(ownership, 1.0)]
-    assert sum(isinstance(e, StopGratuitous) for e in effects) == MANY
+    effects = [*ownership.leave(1.0), *run_due_work(ownership, 1.0)]
+    assert sum(isinstance(e, StopGratuitous) for e in effects) == VIP_COUNT
     assert ownership.is_responding
-    assert sum(isinstance(e, StopResponding) for e in drain(ownership, 1.0 + HANDOVER_TIMEOUT)) == MANY
+    assert (
+        sum(isinstance(e, StopResponding) for e in run_due_work(ownership, 1.0 + HANDOVER_TIMEOUT))
+        == VIP_COUNT
+    )
     assert not ownership.is_responding
 
 
@@ -125,20 +130,20 @@ def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
     ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
-    apply_state(ownership, plan("b", "a", generation=2, count=len(addresses)), 0.0)
-    drain(ownership, 0.0)
+    apply_state(ownership, many_vips("b", "a", generation=2, count=len(addresses)), 0.0)
+    run_due_work(ownership, 0.0)
     ownership.handle_query(addresses[-1:], "a", 1.0, wants_to_start=False)
     ownership.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
     assert not [
-        effect for effect in drain(ownership, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
+        effect for effect in run_due_work(ownership, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
     ]
 
 
 def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
     ownership = cluster_of_two("b", "a", "b", "a")
     set_reachable(ownership, {"a"}, 0.5)  # a speaker that keeps records
-    apply_state(ownership, plan("a", "b", generation=2), 1.0)
-    last = address(MANY - 1)
+    apply_state(ownership, many_vips("a", "b", generation=2), 1.0)
+    last = address(VIP_COUNT - 1)
     assert ownership.owns(last), "its turn has not come yet"
     effects = receive_record_from(ownership, "a", 1.0, last)
     assert StopResponding(last) in effects
@@ -150,8 +155,8 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
     """Compare an announcer that gets inputs between slices with one that finishes everything first."""
     rng = random.Random(seed)
     count = 5 * BATCH_SIZE
-    hurried, patient = (Ownership("a", has_gossip=True) for _ in range(2))
-    for ownership in (hurried, patient):
+    interrupted, uninterrupted = (Ownership("a", has_gossip=True) for _ in range(2))
+    for ownership in (interrupted, uninterrupted):
         ownership.handle_gossip_start(0.0)
         ownership.handle_first_contact(0.0)
     now = 0.0
@@ -160,27 +165,27 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
         names = ["a", "b", "c"]
         rng.shuffle(names)
         if rng.random() < 0.5:
-            news = plan(*names, generation=generation, count=rng.randrange(count))
-            apply_state(hurried, news, now)
-            apply_state(patient, news, now)
+            news = many_vips(*names, generation=generation, count=rng.randrange(count))
+            apply_state(interrupted, news, now)
+            apply_state(uninterrupted, news, now)
         else:
             alive = {name for name in names if rng.random() < 0.6}
-            set_reachable(hurried, alive, now, speakers={})
-            set_reachable(patient, alive, now, speakers={})
-        drain(patient, now)
+            set_reachable(interrupted, alive, now, speakers={})
+            set_reachable(uninterrupted, alive, now, speakers={})
+        run_due_work(uninterrupted, now)
         if rng.random() < 0.5:
-            hurried.tick(now)
-    for ownership in (hurried, patient):
+            interrupted.tick(now)
+    for ownership in (interrupted, uninterrupted):
         while ownership.next_deadline() < float("inf"):
             ownership.tick(max(now, ownership.next_deadline()))
-    assert hurried.addresses() == patient.addresses()
-    for each in hurried.addresses():
-        mine, other = hurried.vip(each), patient.vip(each)
+    assert interrupted.addresses() == uninterrupted.addresses()
+    for each in interrupted.addresses():
+        mine, other = interrupted.vip(each), uninterrupted.vip(each)
         assert mine is not None
         assert other is not None
         assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))
         assert type(mine.phase) in (Idle, Owned)
-    assert hurried.is_responding is any(hurried.owns(each) for each in hurried.addresses())
+    assert interrupted.is_responding is any(interrupted.owns(each) for each in interrupted.addresses())
 
 
 # ----------------------------------------------------------------------------------------- the structures
@@ -188,18 +193,18 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
 
 @given(st.lists(st.tuples(st.sampled_from("abcdef"), st.none() | st.integers(0, 9))), st.integers(0, 9))
 def test_a_timer_queue_has_one_time_for_each_key(steps: list[tuple[str, int | None]], now: int) -> None:
-    agenda, model = TimerQueue(), dict[str, float]()
+    timers, model = TimerQueue(), dict[str, float]()
     for key, at in steps:
         if at is None:
-            agenda.drop(key)
+            timers.drop(key)
             model.pop(key, None)
         else:
-            agenda.set(key, at)
+            timers.set(key, at)
             model[key] = at
-    assert agenda.next() == min(model.values(), default=float("inf"))
+    assert timers.next() == min(model.values(), default=float("inf"))
     due = sorted((at, key) for key, at in model.items() if at <= now)
-    assert [*agenda.due(now, 2), *agenda.due(now, 99)] == [key for _, key in due]
-    assert len(agenda) == len(model) - len(due)
+    assert [*timers.due(now, 2), *timers.due(now, 99)] == [key for _, key in due]
+    assert len(timers) == len(model) - len(due)
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcdef"), st.sampled_from(["put", "pop", "take"]))))

@@ -13,8 +13,8 @@ from scapy.layers.l2 import Ether
 from speaker.features.persistence.kernel.keys import number
 from speaker.features.persistence.kernel.layout import Link
 from speaker.ipc.messages import LanLink
-from tests.speaker.features.persistence.packets import PORTS, back, to
-from tests.speaker.features.persistence.programs import NODES, PORT, SMALL, Loaded
+from tests.speaker.features.persistence.packets import PORTS, ip_from, ip_to
+from tests.speaker.features.persistence.programs import NODES, PORT, SMALL, LoadedProgram
 
 GO_ON, SKIP_PLUGIN, DROP, REDIRECT = -1, 0, 2, 7
 CLIENT_MAC = b"\x02client"[:6]
@@ -26,10 +26,10 @@ MAX_FRAMES = 1000
 _LOOPBACK = 1
 
 
-class Way(NamedTuple):
+class Trace(NamedTuple):
     """The way of a packet."""
 
-    end: str
+    ends_at: str
     """The node whose kernel has got it, "client", "dropped", or "lost" for a MAC address that no host has."""
     hops: list[tuple[str, int]]
     """The receiver and the TTL of each frame that a program has sent."""
@@ -55,7 +55,7 @@ def route_back(frame):
     return bytes(routed)
 
 
-class PlayedNode(Loaded):
+class OfflineNode(LoadedProgram):
     def __init__(self, name, sizes=SMALL):
         super().__init__(name, LanLink(NO_INTERFACE, "eth0", MACS[name]), sizes)
 
@@ -76,12 +76,12 @@ class PlayedNode(Loaded):
 
 
 @contextmanager
-def open_played_nodes():
+def open_offline_nodes():
     with ExitStack() as stack:
-        yield [stack.enter_context(closing(PlayedNode(name))) for name in NODES]
+        yield [stack.enter_context(closing(OfflineNode(name))) for name in NODES]
 
 
-class PlayedLan:
+class OfflineLan:
     def __init__(self, nodes):
         self.nodes = {node.name: node for node in nodes}
 
@@ -92,10 +92,10 @@ class PlayedLan:
         for node in self.nodes.values():
             node.reset(self.nodes.values())
 
-    def send(self, packet, to="a", sender="client", silent="", booting=""):
-        return self.follow(make_frame(packet, MACS[to], MACS.get(sender, CLIENT_MAC)), silent, booting)
+    def send(self, packet, ip_to="a", sender="client", silent="", booting=""):
+        return self.deliver(make_frame(packet, MACS[ip_to], MACS.get(sender, CLIENT_MAC)), silent, booting)
 
-    def follow(self, frame, silent="", booting=""):
+    def deliver(self, frame, silent="", booting=""):
         """`booting`: a node without the program, whose kernel routes each packet back to its sender."""
         hops = []
         while (name := NAMES.get(frame[:6], "lost")) in self.nodes and name not in tuple(silent):
@@ -104,22 +104,22 @@ class PlayedLan:
                 continue
             verdict, frame, _ = self[name].receive(frame)
             if verdict != REDIRECT:
-                return Way({GO_ON: name, DROP: "dropped"}[verdict], hops, frame)
+                return Trace({GO_ON: name, DROP: "dropped"}[verdict], hops, frame)
             hops.append((NAMES.get(frame[:6], "lost"), read_ttl(frame)))
             assert len(hops) < MAX_FRAMES, "a frame circles"
-        return Way("client" if name == "client" else "lost", hops, frame)
+        return Trace("client" if name == "client" else "lost", hops, frame)
 
     def connect(self, vip, node="a", *, sees_server=True, port=None):
         """Return a connection whose handshake has come to a node."""
-        made = PlayedConnection(self, vip, port or next(PORTS))
-        made.node = made.send("S", node, offset=-1).end
+        made = OfflineConnection(self, vip, port or next(PORTS))
+        made.node = made.send("S", node, offset=-1).ends_at
         if sees_server:
-            made.answer("SA")
-        assert made.send("A", node).end == made.node
+            made.reply("SA")
+        assert made.send("A", node).ends_at == made.node
         return made
 
 
-class PlayedConnection:
+class OfflineConnection:
     NEXT_BYTE = 1_000_000_000
 
     def __init__(self, lan, vip, port):
@@ -129,8 +129,8 @@ class PlayedConnection:
         return TCP(sport=self.port, dport=PORT, flags=flags, seq=self.NEXT_BYTE + offset, ack=7)
 
     def send(self, flags="A", node="a", *, offset=0, data=b"", silent=""):
-        return self.lan.send(to(self.vip) / self.segment(flags, offset) / data, node, silent=silent)
+        return self.lan.send(ip_to(self.vip) / self.segment(flags, offset) / data, node, silent=silent)
 
-    def answer(self, flags="A", sequence=6):
+    def reply(self, flags="A", sequence=6):
         segment = TCP(sport=PORT, dport=self.port, flags=flags, seq=sequence, ack=self.NEXT_BYTE)
-        assert self.lan[self.node].transmit(back(self.vip) / segment) == GO_ON
+        assert self.lan[self.node].transmit(ip_from(self.vip) / segment) == GO_ON

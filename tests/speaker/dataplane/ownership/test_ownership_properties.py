@@ -11,7 +11,7 @@ from crier.election.owner import split
 from speaker.dataplane.ownership.all_vips import RECORD_SYNC_TIME, Ownership
 from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import VIP, apply_state, joined_speaker, set_reachable
+from tests.speaker.ownership_helpers import VIP, apply_state, joined_speaker, set_reachable
 
 NAMES = st.sampled_from("abcde")
 RANKINGS = st.permutations("abcde")
@@ -46,10 +46,10 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
         for number, vip in enumerate(wanted.vips)
         if number in holders
     }
-    announcers: dict[str, Ownership] = {}
+    ownerships: dict[str, Ownership] = {}
     now = 0.0
     for name in sorted(alive):
-        ownership = announcers[name] = Ownership(name, has_gossip=True)
+        ownership = ownerships[name] = Ownership(name, has_gossip=True)
         ownership.handle_gossip_start(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):
@@ -62,20 +62,20 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
                     now,
                 )
     now = 2.0
-    for ownership in announcers.values():
+    for ownership in ownerships.values():
         apply_state(ownership, wanted, now)
         set_reachable(ownership, alive, now)
         ownership.handle_records(records.items(), now)
         ownership.handle_first_contact(now)
         ownership.tick(now + RECORD_SYNC_TIME)
     for vip in wanted.vips:
-        holder = records.get(vip.address, NO_RECORD).node
+        recorded_owner = records.get(vip.address, NO_RECORD).node
         best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
         first = next(name for name in best if name in alive)
-        owner = holder if holder in alive else first
-        assert [name for name in announcers if announcers[name].vip(vip.address).is_responding] == [owner]
-        stays = holder in best and vip.tiers
-        assert {each.vip(vip.address).owner for each in announcers.values()} <= {
+        owner = recorded_owner if recorded_owner in alive else first
+        assert [name for name in ownerships if ownerships[name].vip(vip.address).is_responding] == [owner]
+        stays = recorded_owner in best and vip.tiers
+        assert {each.vip(vip.address).owner for each in ownerships.values()} <= {
             owner,
             owner if stays else first,
         }
