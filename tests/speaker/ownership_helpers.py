@@ -28,7 +28,7 @@ def desired_state(
     tiers: tuple[int, ...] = (),
     generation: int = 1,
 ) -> DesiredState:
-    return DesiredState(generation, (Vip(VIP, ("ns/svc",), candidates, interfaces, tiers=tiers),))
+    return DesiredState(generation, (Vip(VIP, ("ns/svc",), candidates, interfaces=interfaces, tiers=tiers),))
 
 
 def apply_state(ownership: Ownership, state: DesiredState, now: float) -> list[Effect]:

@@ -183,7 +183,7 @@ class SpeakerSimulation(Simulation):
         ]
         shuffle = partial(self._chance.sample, self._names, len(self._names))
         return tuple(
-            Vip(vip, ("ns/svc",), tuple(shuffle()), ("eth0",), tiers=tiers, in_subnet=True)
+            Vip(vip, ("ns/svc",), tuple(shuffle()), interfaces=("eth0",), tiers=tiers, in_subnet=True)
             for vip in addresses
         )
 

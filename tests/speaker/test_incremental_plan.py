@@ -35,7 +35,6 @@ from speaker.ipc.messages import (
     DesiredState,
     DesiredStateChanges,
     GroupedVip,
-    Hello,
     InterfaceAddress,
     MessageError,
     NodeAddresses,
@@ -53,6 +52,7 @@ from tests.speaker.controlplane.builders import (
     view,
     with_changes,
 )
+from tests.speaker.controlplane.dataplane_states import hello_of
 
 NODES = ("a", "b", "c")
 SERVICES = 150
@@ -108,7 +108,7 @@ class Speaker:
         self.planner = L2Planner("a", ServiceOptions())
         self.dataplane = DataPlane(DataPlaneSettings("a"), None, Excluded(()))
         self.dataplane.l2.layer2.interfaces = lambda _: ("eth0",)
-        self.reported = DataPlaneState(Hello(messages.PROTOCOL, "a", 0, False, 1))
+        self.reported = DataPlaneState(hello_of("a", membership=False))
         self.reported.record(NodeAddresses((InterfaceAddress("10.20.30.250", "eth0"),)))
         self.announced = AnnouncedServices("a")
         self.maps = self.new_maps()

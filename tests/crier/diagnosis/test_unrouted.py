@@ -22,7 +22,7 @@ from tests.speaker.controlplane.bgp.builders import (
     WEB4,
     WEB6,
     ad,
-    bgp_config,
+    bgp,
     cluster_view,
     peer,
     plan_routes,
@@ -59,9 +59,7 @@ def test_the_reason_is_that_of_the_speakers(
     view = cluster_view(web, slices=[ends], nodes=[node(name) for name in NODES])
 
     def report(name: str) -> tuple[HinderedServices, ...]:
-        return find_unrouted(
-            plan_routes(bgp_config(*objects, on=node(name)), view, name).decisions.values(), name
-        )
+        return find_unrouted(plan_routes(bgp(*objects, on=node(name)), view, name).decisions.values(), name)
 
     state = unannounced(report)
     (problem,) = overview(state).problems
@@ -75,7 +73,7 @@ def test_an_address_family_that_no_peer_exchanges() -> None:
     view = cluster_view(
         service("web", WEB6), slices=[slice_of("web", endpoint("iris1"))], nodes=[node("iris1")]
     )
-    decisions = plan_routes(bgp_config(peer(), ad(), on=node("iris1")), view, "iris1").decisions.values()
+    decisions = plan_routes(bgp(peer(), ad(), on=node("iris1")), view, "iris1").decisions.values()
     state = unannounced(find_unrouted(decisions, "iris1"))
     explanation = explain(state, state.services["default/web"])
     assert [step.step for step in explanation.steps if step.state == "fail"] == ["bgp"]

@@ -39,11 +39,11 @@ from speaker.ipc.messages import (
     PublishBid,
     Seeds,
     Successors,
-    VipStatus,
     VipStatuses,
 )
 from speaker.ipc.sorted_vips import replace_entries
 from speaker.settings import Settings
+from tests.speaker.controlplane.dataplane_states import vip_status
 from tests.tools.places import free_port
 from tests.tools.shared_api import at_rest, delete_all
 from tests.tools.virtual import SEEDS
@@ -203,12 +203,20 @@ class FakeDataPlane:
         members = tuple(
             MemberStatus(name, "192.0.2.9", 7946, "alive", name in self.reachable) for name in names
         )
-        await self.send(Members(members, True))
+        await self.send(Members(members, joined=True))
         states = []
         for vip in self.desired_state.vips:
             owner = next((name for name in vip.candidates if name in self.reachable), None)
             ours, lost = owner == self.node, vip.address in missing
-            status = VipStatus(vip.address, owner, ours and not lost, (), ours and lost, 5, 4, 3)
+            status = vip_status(
+                vip.address,
+                owner,
+                answering=ours and not lost,
+                missing_interfaces=ours and lost,
+                requests_received=5,
+                responses_sent=4,
+                gratuitous_sent=3,
+            )
             states.append(replace(status, announces=vip.services if ours else ()))
         await self.send(VipStatuses(self.desired_state.generation, tuple(states)))
 

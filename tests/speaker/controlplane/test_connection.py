@@ -36,7 +36,8 @@ async def test_messages_come_up_whatever_the_pieces() -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
     data = b"".join(
-        messages.encode(each) for each in (HELLO, Members((), True), DataPlaneHealth(1.0, 0.0, 0.0, 0, 0))
+        messages.encode(each)
+        for each in (HELLO, Members((), joined=True), DataPlaneHealth(1.0, 0.0, 0.0, 0, 0))
     )
 
     async def dribble() -> None:
@@ -46,7 +47,7 @@ async def test_messages_come_up_whatever_the_pieces() -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dribble)
         assert await link.hello() == HELLO
-        assert await link.receive() == Members((), True)
+        assert await link.receive() == Members((), joined=True)
         assert isinstance(await link.receive(), DataPlaneHealth)
 
 
@@ -59,7 +60,7 @@ async def test_messages_come_up_whatever_the_pieces() -> None:
         (b"\xff\xff\xff\xff", MessageError),
         (b"\x00\x00\x00\x01\xc1", MessageError),
         (messages.encode(Seeds(())), MessageError),
-        (messages.encode(Members((), True)), MessageError),
+        (messages.encode(Members((), joined=True)), MessageError),
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),
     ],
 )
@@ -146,11 +147,17 @@ async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
     """The data plane must know that it must wait before the desired state lets it take a VIP."""
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
-    for message in (DesiredState(1, ()), ConnectionRules(False, False, False), DesiredState(2, ())):
+    for message in (
+        DesiredState(1, ()),
+        ConnectionRules(ready=False, keeps=False, spreads=False),
+        DesiredState(2, ()),
+    ):
         link.send(message)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(link.send_waiting)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    expected = messages.encode(ConnectionRules(False, False, False)) + messages.encode(DesiredState(2, ()))
+    expected = messages.encode(ConnectionRules(ready=False, keeps=False, spreads=False)) + messages.encode(
+        DesiredState(2, ())
+    )
     assert await ours.receive_some() == expected

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import Hello, Members, MemberStatus, Vip, VipChanges
-from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane_state, state
+from speaker.ipc.messages import Members, MemberStatus, Vip, VipChanges
+from tests.speaker.controlplane.dataplane_states import ADDRESS, checked_vip, dataplane_state, hello_of
 
 VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
 
@@ -15,14 +15,14 @@ VIP = Vip(ADDRESS, ("ns/web",), ("a", "b", "c"))
     ("me", "dead", "tells"), [("a", "", True), ("b", "", True), ("c", "", False), ("c", "b", True)]
 )
 def test_the_owner_and_the_next_candidate_report(me: str, dead: str, tells: bool) -> None:
-    assert dataplane_state(me, state("a"), dead=dead).reports_vip(VIP) is tells
+    assert dataplane_state(me, checked_vip("a"), dead=dead).reports_vip(VIP) is tells
 
 
 def test_changes_replace_the_state_of_single_vips() -> None:
     other, removed = "192.0.2.2", "192.0.2.3"
-    reported = dataplane_state("a", state("a"), state("b", address=other))
-    reported.record(VipChanges((state("b", "b", address=other), state("b", address=removed))))
-    assert reported.vip_statuses == (state("a"), state("b", "b", address=other))
+    reported = dataplane_state("a", checked_vip("a"), checked_vip("b", address=other))
+    reported.record(VipChanges((checked_vip("b", "b", address=other), checked_vip("b", address=removed))))
+    assert reported.vip_statuses == (checked_vip("a"), checked_vip("b", "b", address=other))
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_a_nodes_own_speaker_reports_about_it_or_the_first_reachable_one(
 
 @pytest.mark.parametrize(("about", "reporter"), [("b", "b"), ("", "a"), ("without-speaker", "a")])
 def test_without_gossip_one_of_the_speakers_in_the_api_reports(about: str, reporter: str) -> None:
-    states = (DataPlaneState(Hello(2, me, 1, False, 1)) for me in "abc")
+    states = (DataPlaneState(hello_of(me, generation=1, membership=False)) for me in "abc")
     assert [each.hello.node for each in states if each.reports_node(about, frozenset("abc"))] == [reporter]
 
 
@@ -51,10 +51,10 @@ def test_a_speaker_knows_whether_it_reaches_most_others() -> None:
 def test_one_member_that_knows_no_placements_makes_all_elect_as_metallb_does() -> None:
     ours = dataplane_state("a").member_statuses
     theirs = MemberStatus("d", "10.0.0.1", 7946, "alive", reachable=True, metallb_election=True)
-    hello = Hello(2, "a", 1, True, 1)
-    mixed = DataPlaneState(hello, Members((*ours, theirs), True))
-    assert not DataPlaneState(hello, Members(ours, True)).has_metallb_election("abcd")
+    hello = hello_of("a", generation=1)
+    mixed = DataPlaneState(hello, Members((*ours, theirs), joined=True))
+    assert not DataPlaneState(hello, Members(ours, joined=True)).has_metallb_election("abcd")
     assert mixed.has_metallb_election("abcd")
     assert not mixed.has_metallb_election("abc"), "d is no node, but a tool that reads the members"
-    alone = DataPlaneState(Hello(2, "a", 1, False, 1))
+    alone = DataPlaneState(hello_of("a", generation=1, membership=False))
     assert alone.has_metallb_election("abcd"), "without gossip, others are unknown"

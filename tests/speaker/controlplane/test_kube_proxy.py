@@ -105,9 +105,9 @@ class Watched:
 
 
 WORKS, UNCONFIRMED, FAILED = (
-    KubeProxyState(True),
-    KubeProxyState(False),
-    KubeProxyState(False, has_failed=True),
+    KubeProxyState(works=True),
+    KubeProxyState(works=False),
+    KubeProxyState(works=False, has_failed=True),
 )
 
 

@@ -55,7 +55,7 @@ async def test_a_service_with_an_address_is_in_the_desired_state(cluster: Cluste
         await cluster.make_service("web", "10.20.30.2")
         await until(lambda: speaker.dataplane.addresses)
         (vip,) = speaker.dataplane.desired_state.vips
-        assert vip == Vip("10.20.30.2", ("default/web",), ("iris1", "iris2"), None)
+        assert vip == Vip("10.20.30.2", ("default/web",), ("iris1", "iris2"), interfaces=None)
 
 
 async def test_removed_services_leave_the_desired_state(cluster: Cluster) -> None:
@@ -111,7 +111,7 @@ async def test_a_speaker_that_can_answer_for_nothing_is_not_ready() -> None:
             await cluster.rest()
             assert await speaker.fetch("/readyz") == (503, b"waiting for the Node iris3: check --node-name\n")
         async with running(cluster) as speaker:
-            await speaker.dataplane.send(Members((), False, problem="the port is in use"))
+            await speaker.dataplane.send(Members((), joined=False, problem="the port is in use"))
             await speaker.dataplane.send(NodeAddresses(()))
             await cluster.rest()
             assert await speaker.fetch("/readyz") == (503, b"waiting for gossip: the port is in use\n")
@@ -165,8 +165,10 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
         await until(lambda: dataplane.desired_state.vips[0].candidates == hashed[::-1])
         assert dataplane.desired_state.vips[0].tiers == (2,)
         for metallb, expected in ((True, hashed), (False, hashed[::-1])):
-            member = MemberStatus("iris2", "192.0.2.9", 7946, "alive", True, metallb_election=metallb)
-            await dataplane.send(Members((member,), True))
+            member = MemberStatus(
+                "iris2", "192.0.2.9", 7946, "alive", reachable=True, metallb_election=metallb
+            )
+            await dataplane.send(Members((member,), joined=True))
             await until(lambda: dataplane.desired_state.vips[0].candidates == expected)  # noqa: B023
             assert dataplane.desired_state.vips[0].tiers == (() if metallb else (2,))
 
@@ -189,8 +191,8 @@ async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Clust
     async with running(cluster) as speaker:
         await speaker.dataplane.send(NodeAddresses(()))
         for names, expected in ((NODES[:1], "true"), (NODES, None)):
-            members = tuple(MemberStatus(name, "192.0.2.9", 7946, "alive", True) for name in names)
-            await speaker.dataplane.send(Members(members, True))
+            members = tuple(MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in names)
+            await speaker.dataplane.send(Members(members, joined=True))
 
             def right(found: dict[str, Any] | None) -> bool:
                 annotations = (found or {}).get("metadata", {}).get("annotations", {})

@@ -8,7 +8,7 @@ import pytest
 from crier.ops.metrics import Registry
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus
 from speaker.metrics import MAX_HOSTS, Metrics
-from tests.speaker.controlplane.dataplane_states import ADDRESS, dataplane_state, state
+from tests.speaker.controlplane.dataplane_states import ADDRESS, checked_vip, dataplane_state
 
 
 def rendered(registry: Registry, name: str) -> list[str]:
@@ -18,7 +18,9 @@ def rendered(registry: Registry, name: str) -> list[str]:
 
 def test_the_metrics_have_answers_and_faults() -> None:
     reports = dataplane_state(
-        "b", state("a", "02:00:00:00:00:99", "a", anomaly="answered_twice"), state(address="192.0.2.2")
+        "b",
+        checked_vip("a", "02:00:00:00:00:99", "a", anomaly="answered_twice"),
+        checked_vip(address="192.0.2.2"),
     )
     registry = Metrics("b", reports).registry
     assert rendered(registry, "crier_vip_answered_by") == [
@@ -31,15 +33,17 @@ def test_the_metrics_have_answers_and_faults() -> None:
 
 
 def test_a_vip_is_unserved_while_its_nodes_kube_proxy_does_not_work() -> None:
-    here = msgspec.structs.replace(state("a"), answering=True)
-    reports = dataplane_state("a", here, state(address="192.0.2.2"))
+    here = msgspec.structs.replace(checked_vip("a"), answering=True)
+    reports = dataplane_state("a", here, checked_vip(address="192.0.2.2"))
     for problem, count in (("does not answer", 1), ("", 0)):
         registry = Metrics("a", reports, kube_proxy=lambda: problem).registry  # noqa: B023
         assert len(rendered(registry, "crier_vip_anomaly")) == count
 
 
 def test_invented_hardware_addresses_do_not_fill_the_metrics() -> None:
-    many = (state("a", f"02:00:00:00:{n >> 8:02x}:{n & 255:02x}", address=f"10.0.0.{n}") for n in range(200))
+    many = (
+        checked_vip("a", f"02:00:00:00:{n >> 8:02x}:{n & 255:02x}", address=f"10.0.0.{n}") for n in range(200)
+    )
     registry = Metrics("b", dataplane_state("b", *many)).registry
     assert len(rendered(registry, "crier_vip_answered_by")) == MAX_HOSTS
 

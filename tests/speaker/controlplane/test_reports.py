@@ -19,9 +19,9 @@ from speaker.ipc.messages import (
     Members,
     MemberStatus,
     NodeAddresses,
-    VipStatus,
     VipStatuses,
 )
+from tests.speaker.controlplane.dataplane_states import vip_status
 from tests.speaker.controlplane.lab import (
     NODES,
     SPACE,
@@ -70,7 +70,7 @@ async def test_a_stand_in_writes_the_status_of_the_node_that_has_the_vip(cluster
     await cluster.make_service("db", "10.20.30.1")  # iris2's
     async with running(cluster) as speaker:
         await speaker.wait_for_vips("10.20.30.1")
-        status = VipStatus("10.20.30.1", "iris2", True, ("eth0",), False, 0, 0, 0, stand_in_for="iris2")
+        status = vip_status("10.20.30.1", "iris2", answering=True, interfaces=("eth0",), stand_in_for="iris2")
         await speaker.dataplane.send(VipStatuses(speaker.dataplane.desired_state.generation, (status,)))
         (found,) = await wait_for_l2_statuses(cluster, {("iris2", "db")})
         assert found["status"]["node"] == "iris2"
@@ -241,7 +241,9 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
         # a stolen token of iris2 suffices for that, so the VIP stays until another speaker confirms it
         await until(lambda: one.dataplane.desired_state.claimed == (vip,))
         assert one.dataplane.addresses == two.dataplane.addresses == (vip,)
-        used = VipStatus(vip, "iris1", True, (), False, 5, 4, 3)
+        used = vip_status(
+            vip, "iris1", answering=True, requests_received=5, responses_sent=4, gratuitous_sent=3
+        )
         used = msgspec.structs.replace(used, answered_by=("iris1", "iris2"), anomaly="answered_twice")
         await one.dataplane.send(VipStatuses(one.dataplane.desired_state.generation, (used,)))
         for speaker in (one, two):

@@ -31,7 +31,7 @@ from speaker.ipc.messages import (
 HEALTH = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
 
 
-def state_with_one_vip(**vip: object) -> DesiredState:
+def one_vip(**vip: object) -> DesiredState:
     fields: dict[str, object] = {"address": "192.0.2.1", "services": ("n/s",), "candidates": ("a",), **vip}
     return DesiredState(1, (Vip(**fields),))  # type: ignore[arg-type]
 
@@ -51,11 +51,11 @@ def decode_state(message: DesiredState, by: DesiredStateDecoder | None = None) -
 
 def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
     both = (
-        *state_with_one_vip().vips,
-        *state_with_one_vip(candidates=("b",), interfaces=("eth1",), network_id=7).vips,
+        *one_vip().vips,
+        *one_vip(candidates=("b",), interfaces=("eth1",), network_id=7).vips,
     )
-    sixth = state_with_one_vip(address="2001:db8::1", network_id=9, interfaces=("eth0",)).vips
-    more = state_with_one_vip(address="192.0.2.2").vips
+    sixth = one_vip(address="2001:db8::1", network_id=9, interfaces=("eth0",)).vips
+    more = one_vip(address="192.0.2.2").vips
     state = decode_state(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
     assert set(state.texts.values()) == state.entries.keys()
@@ -65,21 +65,19 @@ def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
 @pytest.mark.parametrize(
     ("message", "why"),
     [
-        (state_with_one_vip(address="192.0.2.256"), "is not an IP address"),
-        (state_with_one_vip(address="eth0"), "is not an IP address"),
-        (state_with_one_vip(address="fe80::1%eth0"), "is not an IP address"),
-        (state_with_one_vip(address=""), "is not an IP address"),
+        (one_vip(address="192.0.2.256"), "is not an IP address"),
+        (one_vip(address="eth0"), "is not an IP address"),
+        (one_vip(address="fe80::1%eth0"), "is not an IP address"),
+        (one_vip(address=""), "is not an IP address"),
         (
-            DesiredState(
-                1, (*state_with_one_vip(address="::1").vips, *state_with_one_vip(address="0::1").vips)
-            ),
+            DesiredState(1, (*one_vip(address="::1").vips, *one_vip(address="0::1").vips)),
             "are the same address",
         ),
-        (state_with_one_vip(candidates=("",)), "a name of 0 characters"),
-        (state_with_one_vip(candidates=("x" * 256,)), "a name of 256 characters"),
-        (state_with_one_vip(interfaces=("x" * 256,)), "a name of 256 characters"),
-        (state_with_one_vip(candidates=("a",) * 20000), "20000 candidates"),
-        (state_with_one_vip(tiers=(1, 0)), "a tier without candidates"),
+        (one_vip(candidates=("",)), "a name of 0 characters"),
+        (one_vip(candidates=("x" * 256,)), "a name of 256 characters"),
+        (one_vip(interfaces=("x" * 256,)), "a name of 256 characters"),
+        (one_vip(candidates=("a",) * 20000), "20000 candidates"),
+        (one_vip(tiers=(1, 0)), "a tier without candidates"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -129,7 +127,7 @@ def test_damaged_messages_are_valid_or_raise_message_error(vips: list[Vip], data
 def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    many = [*state_with_one_vip().vips] + [
+    many = [*one_vip().vips] + [
         Vip(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", (f"n/{n}",), ("a", "b")) for n in range(9999)
     ]
     read_now: list[Vip] = []
@@ -213,7 +211,5 @@ def test_an_invalid_group_is_named_in_the_error(cluster: GroupedVips, why: str) 
 def test_entries_of_a_refused_message_are_not_remembered() -> None:
     decoder = DesiredStateDecoder("a")
     with pytest.raises(MessageError):
-        decode_state(
-            DesiredState(1, (*state_with_one_vip().vips, *state_with_one_vip(address="x").vips)), decoder
-        )
-    assert decode_state(state_with_one_vip(), decoder).entries == {"192.0.2.1": state_with_one_vip().vips}
+        decode_state(DesiredState(1, (*one_vip().vips, *one_vip(address="x").vips)), decoder)
+    assert decode_state(one_vip(), decoder).entries == {"192.0.2.1": one_vip().vips}

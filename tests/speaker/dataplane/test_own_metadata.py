@@ -38,10 +38,10 @@ async def test_a_node_that_has_left_a_subnet_takes_no_vip_while_it_learns_that_i
     autojump_clock: object,
 ) -> None:
     plane = start()
-    await send(plane, Vip(VIP, (), ("a", "b"), None, LAN, (2,), in_subnet=True))
+    await send(plane, Vip(VIP, (), ("a", "b"), interfaces=None, network_id=LAN, tiers=(2,), in_subnet=True))
     assert published(plane).unable == (LAN,)
     await trio.sleep(1.0)
-    await send(plane, Vip(VIP, (), ("b",), None, LAN, (1,), in_subnet=True))
+    await send(plane, Vip(VIP, (), ("b",), interfaces=None, network_id=LAN, tiers=(1,), in_subnet=True))
     assert plane.ownership.record(VIP).version == 0, "it has never answered"
     assert published(plane).unable == ()
 
@@ -52,7 +52,11 @@ async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement()
     plane._on_links_changed()
     named = {1: ("net1",), 2: ("net1", "eth*"), 3: None}
     await send(
-        plane, *(Vip(f"192.0.2.{key}", (), ("a", "b"), names, key, (2,)) for key, names in named.items())
+        plane,
+        *(
+            Vip(f"192.0.2.{key}", (), ("a", "b"), interfaces=names, network_id=key, tiers=(2,))
+            for key, names in named.items()
+        ),
     )
     assert (published(plane).missing, published(plane).unable) == ((1,), ())
 

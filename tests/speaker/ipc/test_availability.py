@@ -15,7 +15,8 @@ from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.ipc.availability import Serving
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import PROTOCOL, GroupedVip, GroupedVips, Hello, Members, NodeGroup
+from speaker.ipc.messages import GroupedVip, GroupedVips, Members, NodeGroup
+from tests.speaker.controlplane.dataplane_states import hello_of
 
 _HEALTHY: Final = {"abilities": int(ABILITIES | Ability.HAS_KUBE_PROXY)}
 TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
@@ -37,7 +38,16 @@ def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
     """Return what both processes on node a know if the speakers have these results of their tests."""
     results: dict[str, Any] = {name: MemberMetadata(**TEST_RESULTS[each]) for name, each in nodes.items()}
     members = {
-        name: Node(name, "192.0.2.1", 7946, State.ALIVE, True, 1, member_metadata.encode(each), 0.0)
+        name: Node(
+            name,
+            "192.0.2.1",
+            7946,
+            State.ALIVE,
+            reachable=True,
+            incarnation=1,
+            meta=member_metadata.encode(each),
+            changed_at=0.0,
+        )
         for name, each in results.items()
     }
     peers = Peers("a", members.get, 300.0)
@@ -45,7 +55,7 @@ def views_of_both_planes(**nodes: Serving) -> tuple[PeerView, DataPlaneState]:
     for name in members:
         peers.notice(name)
     statuses, _ = MemberReport("a").make(peers.refresh(0.0), results["a"])
-    return peers.view, DataPlaneState(Hello(PROTOCOL, "a", 0, True, 1), Members(statuses, joined=True))
+    return peers.view, DataPlaneState(hello_of("a"), Members(statuses, joined=True))
 
 
 @pytest.mark.parametrize("serving", TEST_RESULTS)
@@ -75,8 +85,8 @@ def test_a_node_needs_kube_proxy_only_if_another_one_has_it(
 
 
 def test_nothing_is_known_before_the_members_are_and_without_gossip_nothing_is_compared() -> None:
-    assert DataPlaneState(Hello(PROTOCOL, "a", 0, True, 1)).can_serve() is None
-    assert DataPlaneState(Hello(PROTOCOL, "a", 0, False, 1)).can_serve() is True
+    assert DataPlaneState(hello_of("a")).can_serve() is None
+    assert DataPlaneState(hello_of("a", membership=False)).can_serve() is True
 
 
 @pytest.mark.parametrize("fault", FAULTS)

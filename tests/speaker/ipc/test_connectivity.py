@@ -31,5 +31,5 @@ def test_a_member_that_is_no_speaker_makes_no_majority() -> None:
 
 
 def test_the_control_plane_gets_the_value() -> None:
-    sent = Members((), True, connectivity=Connectivity(2, 5))
+    sent = Members((), joined=True, connectivity=Connectivity(2, 5))
     assert messages.decode(messages.encode(sent)[messages.HEADER :]) == sent

@@ -37,9 +37,7 @@ def ad(name: str = "ad", **spec: Any) -> BgpAdvertisementObject:
     return BgpAdvertisementObject.decode(encode_object(name, spec))
 
 
-def bgp_config(
-    *things: BgpPeerObject | BgpAdvertisementObject, on: Node = ME, **more: Any
-) -> BgpConfiguration:
+def bgp(*things: BgpPeerObject | BgpAdvertisementObject, on: Node = ME, **more: Any) -> BgpConfiguration:
     peers = tuple(each for each in things if isinstance(each, BgpPeerObject))
     ads = tuple(each for each in things if isinstance(each, BgpAdvertisementObject))
     configured, faults = BgpConfiguration.read(

@@ -16,7 +16,7 @@ from speaker.controlplane.bgp.config import BgpObjects
 from speaker.controlplane.bgp.frr.k8sdocument import PREPEND, ignored_setting
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.ipc.availability import Availability
-from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp_config, cluster_view, peer
+from tests.speaker.controlplane.bgp.builders import WEB4, ad, bgp, cluster_view, peer
 from tests.speaker.controlplane.builders import cordoned, endpoint, node, on_node, service, slice_of
 
 NORMAL = Path()
@@ -35,7 +35,7 @@ class Speaker:
 
     def __init__(self, its_peer=None, its_ad=None):
         its_peer, its_ad = its_peer or peer(), its_ad or ad()
-        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp_config(its_peer, its_ad)
+        self._objects, self._configured = BgpObjects((its_peer,), (its_ad,)), bgp(its_peer, its_ad)
         self._planner = RoutePlanner("a", ServiceOptions())
         self.reads = 0
 

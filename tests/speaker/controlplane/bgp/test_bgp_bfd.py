@@ -33,7 +33,7 @@ def peer_bfd(neighbor: str = "") -> PeerBfd:
     return PeerBfd(lambda _: neighbor)
 
 
-def bfd_statuses(state_: str = "Up", downs: int = 0, why: str = "No Diagnostic", **more: Any) -> BfdStatuses:
+def statuses(state_: str = "Up", downs: int = 0, why: str = "No Diagnostic", **more: Any) -> BfdStatuses:
     where = {"address": "192.0.2.1", "device": "", "multihop": False, **more}
     return BfdStatuses(
         (BfdStatus(state=state_, diagnostic=why, since=0.0, ups=1, downs=downs, sent=7, received=8, **where),)
@@ -56,8 +56,8 @@ def test_two_peers_at_one_address_share_a_session() -> None:
     (session,) = peer_bfd().wanted([peer("b", bfd=slow), peer("a")])
     assert session.receive == 50
     both = peer_bfd()
-    both.changes([peer("a"), peer("b")], bfd_statuses())
-    assert failures(both.changes([peer("a"), peer("b")], bfd_statuses("Down", 1))) == ["a", "b"]
+    both.changes([peer("a"), peer("b")], statuses())
+    assert failures(both.changes([peer("a"), peer("b")], statuses("Down", 1))) == ["a", "b"]
 
 
 def test_an_unnumbered_peer_gets_bfd_when_its_address_is_known() -> None:
@@ -74,36 +74,32 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
         peer("near", peer_asn=64500),
         peer("x", peer_asn="internal", address=ip_address("198.51.100.1")),
     )
-    bfd_of_peers = peer_bfd()
-    assert [session.multihop for session in bfd_of_peers.wanted([near, far])] == [False, True]
+    tracker = peer_bfd()
+    assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
     networks["192.0.2.1"] = False  # a link that goes down does not change the answer
-    assert [session.multihop for session in bfd_of_peers.wanted([near, far])] == [False, True]
+    assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
 
 
 def test_a_failure_is_reported_once() -> None:
-    bfd_of_peers = peer_bfd()
-    assert (
-        failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 5))) == []
-    )  # the earlier state is unknown
-    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 5))) == []
-    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 6))) == [
+    tracker = peer_bfd()
+    assert failures(tracker.changes([peer()], statuses("Down", 5))) == []  # the earlier state is unknown
+    assert failures(tracker.changes([peer()], statuses("Up", 5))) == []
+    assert failures(tracker.changes([peer()], statuses("Up", 6))) == [
         "tor"
     ]  # down and up between two snapshots
-    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 6))) == []
-    assert (
-        failures(bfd_of_peers.changes([peer()], bfd_statuses("Up", 0))) == []
-    )  # another session, from the beginning
-    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 1))) == ["tor"]
+    assert failures(tracker.changes([peer()], statuses("Up", 6))) == []
+    assert failures(tracker.changes([peer()], statuses("Up", 0))) == []  # another session, from the beginning
+    assert failures(tracker.changes([peer()], statuses("Down", 1))) == ["tor"]
 
 
 def test_a_router_that_ends_bfd_on_purpose_has_not_failed() -> None:
-    bfd_of_peers = peer_bfd()
-    bfd_of_peers.changes([peer()], bfd_statuses())
-    assert failures(bfd_of_peers.changes([peer()], bfd_statuses("Down", 1, REMOTE_ADMIN_DOWN))) == []
+    tracker = peer_bfd()
+    tracker.changes([peer()], statuses())
+    assert failures(tracker.changes([peer()], statuses("Down", 1, REMOTE_ADMIN_DOWN))) == []
 
 
 def test_changes_belong_to_their_peers() -> None:
-    bfd_of_peers = peer_bfd()
+    tracker = peer_bfd()
     others = [peer("elsewhere", address=ip_address("192.0.2.2")), peer("without", bfd=None)]
-    (change,) = bfd_of_peers.changes([peer(), *others], bfd_statuses())
+    (change,) = tracker.changes([peer(), *others], statuses())
     assert (change.peer, change.state, change.counters["control_packet_input"]) == ("tor", "Up", 8)

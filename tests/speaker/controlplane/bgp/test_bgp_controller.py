@@ -179,8 +179,8 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster:
 async def test_routes_follow_the_answer_to_whether_this_node_can_serve(cluster: Cluster) -> None:
     async def report(**results: bool) -> bool:
         members = (
-            MemberStatus("iris1", "", 0, "alive", True, **results),
-            MemberStatus("iris2", "", 0, "alive", True),
+            MemberStatus("iris1", "", 0, "alive", reachable=True, **results),
+            MemberStatus("iris2", "", 0, "alive", reachable=True),
         )
         await speaker.dataplane.send(Members(members, joined=True))
         await cluster.rest()

@@ -243,10 +243,12 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
     async with running() as (backend, router):
         backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
-        backend.handle_bfd(BfdChange("tor", "Down", True, {}))
+        backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.notification(0) == (6, 10)
-        backend.handle_bfd(BfdChange("removed", "Down", True, {}))  # a peer that no longer exists
+        backend.handle_bfd(
+            BfdChange("removed", "Down", failed=True, counters={})
+        )  # a peer that no longer exists
 
 
 async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None:

@@ -39,7 +39,7 @@ from tests.speaker.controlplane.bgp.builders import (
     WEB4,
     WEB6,
     ad,
-    bgp_config,
+    bgp,
     cluster_view,
     encode_object,
     peer,
@@ -72,7 +72,7 @@ def objection(routes: Routes, key: str = "default/web") -> Obstacle | NotRouted 
 
 
 def test_a_service_is_a_host_route_at_every_peer() -> None:
-    routes = plan_routes(bgp_config(peer(), peer("other"), ad()), cluster_view())
+    routes = plan_routes(bgp(peer(), peer("other"), ad()), cluster_view())
     assert paths_of(routes) == paths_of(routes, "other") == {f"{WEB4}/32": Path()}
     assert routes.decisions["default/web"].peers == ("other", "tor")
 
@@ -80,7 +80,7 @@ def test_a_service_is_a_host_route_at_every_peer() -> None:
 def test_an_address_that_a_node_has_gets_no_route() -> None:
     """A host route to it would lead the node's own traffic to other nodes."""
     planner, used = RoutePlanner("a", ServiceOptions()), NodeAddress("b", "eth0")
-    configured = bgp_config(peer(), ad())
+    configured = bgp(peer(), ad())
     assert paths_of(planner.plan(cluster_view(), configured))
     routes = planner.plan(replace(cluster_view(), node_addresses={IPv4Address(WEB4): used}), configured)
     assert not paths_of(routes)
@@ -94,7 +94,7 @@ def substitutes(other: Node, its_peer: BgpPeerObject, its_ad: BgpAdvertisementOb
 def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces() -> None:
     planner, configured, snapshot = (
         RoutePlanner("a", ServiceOptions()),
-        bgp_config(peer(), ad()),
+        bgp(peer(), ad()),
         cluster_view(),
     )
     other = substitutes(
@@ -119,16 +119,16 @@ def test_a_node_that_cannot_serve_withdraws_a_route_that_another_rack_announces(
 )
 def test_a_node_that_cannot_serve_keeps_the_last_route(other: Substitutes, is_local: bool) -> None:
     snapshot = cluster_view(service("web", WEB4, local=is_local), slices=[slice_of("web", endpoint("a"))])
-    assert paths_of(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp_config(peer(), ad()), other))
+    assert paths_of(RoutePlanner("a", ServiceOptions()).plan(snapshot, bgp(peer(), ad()), other))
 
 
 def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
     planner, pools = RoutePlanner("a", ServiceOptions()), configuration()
     before = view([service("web", WEB4)], [], [node("a")], pools)
-    routes = planner.plan(before, bgp_config())
+    routes = planner.plan(before, bgp())
     after = replace(before, nodes={"a": node("a", rack="2")})
-    assert planner.plan(after, bgp_config()) is routes
-    assert paths_of(planner.plan(cluster_view(), bgp_config(peer(), ad()))), (
+    assert planner.plan(after, bgp()) is routes
+    assert paths_of(planner.plan(cluster_view(), bgp(peer(), ad()))), (
         "the first peer and advertisement take effect"
     )
 
@@ -137,7 +137,7 @@ def test_aggregation_preference_and_communities() -> None:
     alias = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "64500:7"}]}))
     advertisement = ad(aggregationLength=26, localPref=300, communities=["far", "1:2", "large:1:2:3"])
     routes = plan_routes(
-        bgp_config(peer(), advertisement, communities=[alias]), cluster_view(service("web", "10.20.30.70"))
+        bgp(peer(), advertisement, communities=[alias]), cluster_view(service("web", "10.20.30.70"))
     )
     assert paths_of(routes) == {"10.20.30.64/26": Path((65538, 64500 << 16 | 7), ((1, 2, 3),), 300)}
 
@@ -145,7 +145,7 @@ def test_aggregation_preference_and_communities() -> None:
 def test_as_path_prepend_is_for_external_peers() -> None:
     """An internal peer would take its own AS number in the path for a loop, and drop the route."""
     inside = peer("inside", peerASN=64500)
-    routes = plan_routes(bgp_config(peer(), inside, ad(asPathPrepend=3)), cluster_view())
+    routes = plan_routes(bgp(peer(), inside, ad(asPathPrepend=3)), cluster_view())
     assert paths_of(routes) == {f"{WEB4}/32": Path(prepend=3)}
     assert paths_of(routes, "inside") == {f"{WEB4}/32": Path()}
 
@@ -156,41 +156,39 @@ def test_a_shared_prefix_has_the_shorter_path() -> None:
     one = replace(service("web", WEB4), labels={"site": "b"})
     two = replace(service("shop", WEB4), labels={"site": "a"})
     both = [EVERYWHERE, slice_of("shop", endpoint("a"))]
-    assert paths_of(plan_routes(bgp_config(peer(), backup, plain), cluster_view(one))) == {
+    assert paths_of(plan_routes(bgp(peer(), backup, plain), cluster_view(one))) == {
         f"{WEB4}/32": Path(prepend=3)
     }
-    assert paths_of(plan_routes(bgp_config(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
+    assert paths_of(plan_routes(bgp(peer(), backup, plain), cluster_view(one, two, slices=both))) == {
         f"{WEB4}/32": Path()
     }
 
 
 def test_the_family_of_the_address_or_both() -> None:
     dual = cluster_view(service("web", WEB4, WEB6))
-    assert set(paths_of(plan_routes(bgp_config(peer(), ad()), dual))) == {f"{WEB4}/32"}
-    assert set(paths_of(plan_routes(bgp_config(peer(peerAddress="2001:db8::1"), ad()), dual))) == {
-        f"{WEB6}/128"
-    }
-    both = bgp_config(peer(dualStackAddressFamily=True), ad(aggregationLengthV6=64))
+    assert set(paths_of(plan_routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
+    assert set(paths_of(plan_routes(bgp(peer(peerAddress="2001:db8::1"), ad()), dual))) == {f"{WEB6}/128"}
+    both = bgp(peer(dualStackAddressFamily=True), ad(aggregationLengthV6=64))
     assert set(paths_of(plan_routes(both, dual))) == {f"{WEB4}/32", "fc00:f853:ccd:e799::/64"}
 
 
 def test_several_advertisements_of_one_prefix_are_one_route() -> None:
     routes = plan_routes(
-        bgp_config(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), cluster_view()
+        bgp(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), cluster_view()
     )
     assert paths_of(routes) == {f"{WEB4}/32": Path((65537, 65538))}
 
 
 def test_two_lengths_are_two_routes() -> None:
     routes = plan_routes(
-        bgp_config(peer(), ad("x", localPref=2), ad("y", aggregationLength=24, aggregationLengthV6=64)),
+        bgp(peer(), ad("x", localPref=2), ad("y", aggregationLength=24, aggregationLengthV6=64)),
         cluster_view(),
     )
     assert paths_of(routes) == {f"{WEB4}/32": Path(local_pref=2), "10.20.30.0/24": Path()}
 
 
 def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
-    configured = bgp_config(peer(), ad(aggregationLength=24))
+    configured = bgp(peer(), ad(aggregationLength=24))
     one, two = service("web", WEB4), service("shop", "10.20.30.2")
     shop = slice_of("shop", endpoint("b"))
     aggregate = {"10.20.30.0/24": Path()}
@@ -203,19 +201,19 @@ def test_an_aggregate_lives_as_long_as_one_of_its_services() -> None:
 
 
 def test_an_advertisement_names_its_peers() -> None:
-    routes = plan_routes(bgp_config(peer("x"), peer("y"), ad(peers=["y", "nobody"])), cluster_view())
+    routes = plan_routes(bgp(peer("x"), peer("y"), ad(peers=["y", "nobody"])), cluster_view())
     assert (paths_of(routes, "x"), set(paths_of(routes, "y"))) == ({}, {f"{WEB4}/32"})
     assert routes.decisions["default/web"].peers == ("y",)
 
 
 def test_peers_of_other_nodes_get_no_routes() -> None:
     things = (peer("x", nodeSelectors=on_node("a")), peer("y", nodeSelectors=on_node("b")), ad())
-    assert set(plan_routes(bgp_config(*things), cluster_view()).by_peer) == {"x"}
-    assert set(plan_routes(bgp_config(*things, on=node("b")), cluster_view(), "b").by_peer) == {"y"}
+    assert set(plan_routes(bgp(*things), cluster_view()).by_peer) == {"x"}
+    assert set(plan_routes(bgp(*things, on=node("b")), cluster_view(), "b").by_peer) == {"y"}
 
 
 def test_a_peer_that_waits_has_no_session_and_the_others_do() -> None:
-    configured = bgp_config(peer("x", passwordSecret={"name": "later"}), peer("y"), ad())
+    configured = bgp(peer("x", passwordSecret={"name": "later"}), peer("y"), ad())
     assert set(plan_routes(configured, cluster_view()).by_peer) == {"y"}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPPeer", "x")
@@ -223,7 +221,7 @@ def test_a_peer_that_waits_has_no_session_and_the_others_do() -> None:
 
 
 def test_a_missing_bfd_profile_stops_no_session() -> None:
-    configured = bgp_config(peer("x", bfdProfile="later"), ad())
+    configured = bgp(peer("x", bfdProfile="later"), ad())
     (found,) = configured.peers_of(ME)
     assert found.bfd == BfdProfile(name="later"), "the router can refuse sessions without BFD"
     (fault,) = configured.waiting
@@ -232,8 +230,8 @@ def test_a_missing_bfd_profile_stops_no_session() -> None:
 
 def test_an_advertisement_waits_for_its_communities_alone() -> None:
     late = ad("x", communities=["later"])
-    assert objection(plan_routes(bgp_config(peer(), late), cluster_view())) is NotRouted.WAITING
-    configured = bgp_config(peer(), late, ad("y", communities=["1:2"]))
+    assert objection(plan_routes(bgp(peer(), late), cluster_view())) is NotRouted.WAITING
+    configured = bgp(peer(), late, ad("y", communities=["1:2"]))
     assert paths_of(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((65538,))}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPAdvertisement", "x")
@@ -241,7 +239,7 @@ def test_an_advertisement_waits_for_its_communities_alone() -> None:
 
 
 def test_without_peers_there_are_no_routes() -> None:
-    routes = plan_routes(bgp_config(ad()), cluster_view())
+    routes = plan_routes(bgp(ad()), cluster_view())
     assert (routes.by_peer, routes.decisions["default/web"].peers, objection(routes)) == ({}, (), None)
 
 
@@ -258,14 +256,14 @@ def test_without_peers_there_are_no_routes() -> None:
     ],
 )
 def test_services_that_cannot_be_announced(asked: Service, wanted: NotAnnounceable) -> None:
-    routes = plan_routes(bgp_config(peer(), ad()), cluster_view(asked))
+    routes = plan_routes(bgp(peer(), ad()), cluster_view(asked))
     assert (objection(routes), paths_of(routes)) == (wanted, {})
 
 
 def test_services_of_another_class_have_no_decision() -> None:
     snapshot = cluster_view(service("web", WEB4, lb_class="theirs"))
-    assert plan_routes(bgp_config(peer(), ad()), snapshot).decisions == {}
-    assert set(paths_of(plan_routes(bgp_config(peer(), ad()), snapshot, lb_class="theirs"))) == {f"{WEB4}/32"}
+    assert plan_routes(bgp(peer(), ad()), snapshot).decisions == {}
+    assert set(paths_of(plan_routes(bgp(peer(), ad()), snapshot, lb_class="theirs"))) == {f"{WEB4}/32"}
 
 
 @pytest.mark.parametrize(
@@ -282,7 +280,7 @@ def test_services_of_another_class_have_no_decision() -> None:
 def test_advertisements_that_do_or_do_not_select(
     ads: list[BgpAdvertisementObject], wanted: NotRouted | None
 ) -> None:
-    routes = plan_routes(bgp_config(peer(), *ads), cluster_view(service("web", WEB4, labels={"app": "web"})))
+    routes = plan_routes(bgp(peer(), *ads), cluster_view(service("web", WEB4, labels={"app": "web"})))
     assert objection(routes) is wanted
     assert bool(paths_of(routes)) is (wanted is None)
 
@@ -297,7 +295,7 @@ def test_advertisements_that_do_or_do_not_select(
     ],
 )
 def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: NotRouted | None) -> None:
-    routes = plan_routes(bgp_config(peer(), ad(), on=me), cluster_view(nodes=[me]), **rules)
+    routes = plan_routes(bgp(peer(), ad(), on=me), cluster_view(nodes=[me]), **rules)
     assert objection(routes) is wanted
     assert bool(paths_of(routes)) is (wanted is None)
 
@@ -323,7 +321,7 @@ def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: N
 )
 def test_endpoints_decide(local: bool, endpoints: list[Endpoint], wanted: NotRouted | None) -> None:
     snapshot = cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *endpoints)])
-    routes = plan_routes(bgp_config(peer(), ad()), snapshot)
+    routes = plan_routes(bgp(peer(), ad()), snapshot)
     assert objection(routes) is wanted
     assert bool(paths_of(routes)) is (wanted is None)
 
@@ -334,7 +332,7 @@ def test_no_configuration_no_routes() -> None:
 
 def test_more_communities_than_a_route_carries() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
-    routes = plan_routes(bgp_config(peer(), *ads), cluster_view())
+    routes = plan_routes(bgp(peer(), *ads), cluster_view())
     assert set(paths_of(routes)[f"{WEB4}/32"].communities) >= set(range(60))
     assert routes.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
 
@@ -354,7 +352,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
     )
     new = ad("a-new", serviceSelectors=with_labels(app="web"), **spec)
     routes = plan_routes(
-        bgp_config(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
+        bgp(peer(), peer("y"), old, new), cluster_view(service("web", WEB4, labels={"app": "web"}))
     )
     assert paths_of(routes) == {f"{WEB4}/32": Path()}
     assert routes.decisions["default/web"].overruled == errors
@@ -365,7 +363,7 @@ def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], error
 
 def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -> None:
     wide = ad(aggregationLength=24, aggregationLengthV6=64)
-    configured = bgp_config(peer(dualStackAddressFamily=True), wide)
+    configured = bgp(peer(dualStackAddressFamily=True), wide)
     at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
     snapshot = cluster_view(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), slices=at)
     assert set(paths_of(plan_routes(configured, snapshot, "b"))) == {"10.20.30.0/24"}
@@ -375,7 +373,7 @@ def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -
         "fc00:f853:ccd:e799::/64",
         *hosts,
     }
-    own = bgp_config(peer(), wide, ad("hosts", localPref=7))
+    own = bgp(peer(), wide, ad("hosts", localPref=7))
     assert paths_of(plan_routes(own, snapshot))[f"{WEB4}/32"] == Path(local_pref=7)
 
 
@@ -384,14 +382,14 @@ def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -
 
 def test_errors_for_another_node_do_not_affect_this_one() -> None:
     wrong = peer("theirs", myASN=0, nodeSelectors=on_node("b"))
-    assert [each.name for each in bgp_config(peer(), wrong).peers] == ["tor"]
+    assert [each.name for each in bgp(peer(), wrong).peers] == ["tor"]
     with pytest.raises(ConfigError, match=r"theirs: spec\.myASN: missing local ASN"):
-        bgp_config(peer(), wrong, on=node("b"))
+        bgp(peer(), wrong, on=node("b"))
 
 
 def test_every_kind_is_checked_at_once() -> None:
     with pytest.raises(ConfigError) as caught:
-        bgp_config(
+        bgp(
             peer(holdTime="1s"),
             ad(aggregationLength=40),
             profiles=(BfdProfileObject.decode(encode_object("b", {"minimumTtl": 0})),),
@@ -405,12 +403,12 @@ def test_every_kind_is_checked_at_once() -> None:
 def test_echo_mode_is_for_ipv4() -> None:
     """A new IPv6 pool must not end the session."""
     echo = (BfdProfileObject.decode(encode_object("echo", {"echoMode": True})),)
-    found = bgp_config(peer(bfdProfile="echo"), ad(), profiles=echo)
+    found = bgp(peer(bfdProfile="echo"), ad(), profiles=echo)
     assert [fault.text for fault in found.waiting] == [
         "tor: spec.bfdProfile: pool 'default' has IPv6 addresses, 'echo' echoMode"
     ]
     assert [each.name for each in found.peers_of(ME)] == ["tor"]
-    assert not bgp_config(peer(bfdProfile="echo"), ad(peers=["other"]), profiles=echo).waiting
+    assert not bgp(peer(bfdProfile="echo"), ad(peers=["other"]), profiles=echo).waiting
 
 
 # -- properties
@@ -426,7 +424,7 @@ def test_all_addresses_are_announced_in_any_order_of_the_view(
 ) -> None:
     services = [service(f"s{n}", f"10.20.30.{number}") for n, number in enumerate(numbers)]
     slices = [slice_of(f"s{n}", endpoint("b")) for n in range(len(numbers))]
-    configured = bgp_config(peer(), ad(aggregationLength=length))
+    configured = bgp(peer(), ad(aggregationLength=length))
     routes = plan_routes(configured, cluster_view(service("none"), *services, slices=slices))
     expected = {prefix_of(each, length) for each in map(_address, numbers)}
     assert set(routes.by_peer["tor"]) == expected
@@ -460,9 +458,9 @@ def test_a_prefix_is_the_network_around_the_address() -> None:
 )
 def test_the_incremental_planner_computes_the_same_routes(steps: list[Any]) -> None:
     configured = {
-        "plain": bgp_config(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
-        "wide": bgp_config(peer(), ad(aggregationLength=24, communities=["1:1"])),
-        "both": bgp_config(
+        "plain": bgp(peer(), peer("six", dualStackAddressFamily=True), ad(localPref=7)),
+        "wide": bgp(peer(), ad(aggregationLength=24, communities=["1:1"])),
+        "both": bgp(
             peer(), peer("y"), ad("x", communities=["1:2"]), ad("z", peers=["y"], aggregationLength=25)
         ),
     }
@@ -505,7 +503,7 @@ def drained_routes(
     *ads: object,
     rules: ServiceOptions = ServiceOptions(),  # noqa: B008
 ) -> tuple[dict[str, Path], Obstacle | NotRouted | None]:
-    configured = bgp_config(peer(), *(ads or (ad(),)), on=me)  # type: ignore[arg-type]
+    configured = bgp(peer(), *(ads or (ad(),)), on=me)  # type: ignore[arg-type]
     slices = [EVERYWHERE, slice_of("shop", endpoint("b"))]
     services = [service("web", WEB4), service("shop", "10.20.30.2")]
     snapshot = view(services, slices, [me, node("b")], configuration())

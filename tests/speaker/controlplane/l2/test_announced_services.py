@@ -15,7 +15,7 @@ from speaker.controlplane.l2.announced_services import (
 )
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
+from speaker.ipc.messages import Members, MemberStatus, VipStatus, VipStatuses
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -25,6 +25,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
+from tests.speaker.controlplane.dataplane_states import hello_of, vip_status
 
 ME, OTHER = "iris1", "iris2"
 
@@ -34,9 +35,9 @@ class Node:
 
     def __init__(self) -> None:
         self.announced = AnnouncedServices(ME)
-        self.dataplane = DataPlaneState(Hello(1, ME, 0, True, 1))
-        members = [MemberStatus(name, "192.0.2.1", 7946, "alive", True) for name in (ME, OTHER)]
-        self.dataplane.record(Members(tuple(members), True))
+        self.dataplane = DataPlaneState(hello_of(ME))
+        members = [MemberStatus(name, "192.0.2.1", 7946, "alive", reachable=True) for name in (ME, OTHER)]
+        self.dataplane.record(Members(tuple(members), joined=True))
 
     def report_vips(self, generation: int, *states: VipStatus) -> None:
         self.dataplane.record(VipStatuses(generation, states))
@@ -47,12 +48,12 @@ class Node:
 
 def owned_here(address: str, *, missing: bool = False) -> VipStatus:
     """Return the status of a VIP that this node owns."""
-    return VipStatus(address, ME, True, (), missing, 0, 0, 0, announces=("default/web",))
+    return vip_status(address, ME, answering=True, missing_interfaces=missing, announces=("default/web",))
 
 
 def owned_elsewhere(address: str, *, answering: bool = False) -> VipStatus:
     """Return the status of a VIP that another node owns."""
-    return VipStatus(address, OTHER, answering, (), False, 0, 0, 0)
+    return vip_status(address, OTHER, answering=answering)
 
 
 def planned(*ips: str, ready: bool = True, interfaces: list[str] | None = None) -> L2Plan:

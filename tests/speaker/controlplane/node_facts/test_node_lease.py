@@ -13,6 +13,7 @@ from crier.kube.model.states import ConfigurationState
 from crier.policy.node_addresses import NodeAddress, find_confirmed_addresses
 from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
+from tests.speaker.controlplane.dataplane_states import vip_status
 
 VIP, OTHER = ip_address("192.0.2.200"), ip_address("192.0.2.201")
 NOW = 1_800_000_000.0
@@ -20,7 +21,7 @@ CLAIM = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0")
 
 
 def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> VipStatus:
-    found = VipStatus(str(VIP), owner, False, (), False, 0, 0, 0)
+    found = vip_status(str(VIP), owner)
     return msgspec.structs.replace(found, answered_by=answered_by, anomaly=anomaly)
 
 

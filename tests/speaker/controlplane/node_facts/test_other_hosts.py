@@ -9,7 +9,8 @@ import pytest
 
 from crier.kube import resources
 from speaker.controlplane.node_facts.other_hosts import read_url, reports_endpoints
-from speaker.ipc.messages import NodeAddresses, VipStatus, VipStatuses
+from speaker.ipc.messages import NodeAddresses, VipStatuses
+from tests.speaker.controlplane.dataplane_states import vip_status
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
 from tests.tools.virtual import on_virtual_clock
 from tests.tools.waiting import until
@@ -60,9 +61,7 @@ async def test_the_gateway_of_one_node_counts_if_it_answers_another_one() -> Non
             await two.dataplane.send(NodeAddresses((), default_gateways=(VIP,)))
             await until(lambda: one.dataplane.desired_state.claimed == (VIP,))
             hosts = ("02:00:00:00:00:01", "iris1")
-            used = VipStatus(
-                VIP, "iris1", True, (), False, 0, 0, 0, answered_by=hosts, anomaly="answered_twice"
-            )
+            used = vip_status(VIP, "iris1", answering=True, answered_by=hosts, anomaly="answered_twice")
             await one.dataplane.send(VipStatuses(one.dataplane.desired_state.generation, (used,)))
             for speaker in (one, two):
                 await speaker.wait_for_vips()

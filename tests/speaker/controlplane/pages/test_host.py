@@ -57,11 +57,11 @@ def test_interfaces_and_settings_of_this_machine(tmp_path: Path) -> None:
 async def test_an_open_port_and_a_closed_port() -> None:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
-    assert await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", True)) == ""
+    assert await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", reachable=True)) == ""
     await listener.aclose()
-    assert "refused" in await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", True))
+    assert "refused" in await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", reachable=True))
     # no process has the port, so the kernel refuses at once
-    absent = MemberStatus("x", "not an address", free_port(), "alive", True)
+    absent = MemberStatus("x", "not an address", free_port(), "alive", reachable=True)
     assert (await check_udp(absent, settings())).problem
 
 
@@ -70,7 +70,7 @@ async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest
         raise OSError(errno.EAFNOSUPPORT, "no IPv6")
 
     monkeypatch.setattr(trio.socket, "socket", refuse)
-    member = MemberStatus("x", "::1", free_port(), "alive", True)
+    member = MemberStatus("x", "::1", free_port(), "alive", reachable=True)
     assert await check_tcp(member) == os.strerror(errno.EAFNOSUPPORT)
 
 
@@ -112,14 +112,16 @@ async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
 
 
 def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> None:
-    members = [MemberStatus(f"n{number:03}", "127.0.0.1", 1, "alive", True) for number in range(100)]
+    members = [
+        MemberStatus(f"n{number:03}", "127.0.0.1", 1, "alive", reachable=True) for number in range(100)
+    ]
     checked = {
         each.name: [m.name for m in host._choose_speakers(settings(each.name), members, {})]
         for each in members
     }
     assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
     assert all(name in checked[other] for name, others in checked.items() for other in others)
-    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", False)
+    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", reachable=False)
     assert "n050" in [each.name for each in host._choose_speakers(settings("n001"), members, {})]
 
 
@@ -130,7 +132,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
         config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=keyring)
         async with open_member(config) as member:
             assert await has_other_key(MemberStatus("x", *member.address, "alive", True), ours)
-    assert not await has_other_key(MemberStatus("x", "127.0.0.1", free_port(), "alive", True), ours)
+    assert not await has_other_key(MemberStatus("x", "127.0.0.1", free_port(), "alive", reachable=True), ours)
 
 
 async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:

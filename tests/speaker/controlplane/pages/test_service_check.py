@@ -30,8 +30,9 @@ from speaker.controlplane.pages.service_check import (
 )
 from speaker.controlplane.status.events import Event
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import PROTOCOL, AskLan, Hello, VipChanges, VipStatus, VipStatuses
+from speaker.ipc.messages import AskLan, VipChanges, VipStatus, VipStatuses
 from tests.speaker.controlplane.builders import service
+from tests.speaker.controlplane.dataplane_states import hello_of, vip_status
 from tests.tools.virtual.steady import on_steady_clock
 
 pytestmark = on_steady_clock
@@ -168,7 +169,7 @@ def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
     now = 1_800_000_000.0
 
     def status(number: int, age: float, owner: str | None = "n1") -> VipStatus:
-        return VipStatus(f"192.0.2.{number}", owner, False, (), False, 0, 0, 0, answered_at=now - age)
+        return vip_status(f"192.0.2.{number}", owner, answered_at=now - age)
 
     statuses = [status(number, 20 + number) for number in range(40)]
     found = find_vips_to_query([*statuses, status(50, 5), status(51, 99, None)], now)
@@ -177,8 +178,8 @@ def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
 
 async def test_the_answer_waits_for_the_data_plane(autojump_clock: object) -> None:
     now = time.time()
-    old = VipStatus("192.0.2.1", "n1", False, (), False, 0, 0, 0, answered_at=now - 60)
-    state = DataPlaneState(Hello(PROTOCOL, "n2", 1, True, 1), vips=VipStatuses(1, (old,)))
+    old = vip_status("192.0.2.1", "n1", answered_at=now - 60)
+    state = DataPlaneState(hello_of("n2", generation=1), vips=VipStatuses(1, (old,)))
     sent: list[AskLan] = []
     async with trio.open_nursery() as nursery:
 

@@ -65,7 +65,14 @@ class Station:
     def update(self, now: float, lans: AbstractSet[Subnet]) -> None:
         """Do what `Layer2Driver.update_links` does."""
         links = [
-            Link(number, name, bytes(6), True, name not in self.without_ipv6, name not in self.down)
+            Link(
+                number,
+                name,
+                bytes(6),
+                arp=True,
+                ndp=name not in self.without_ipv6,
+                carrier=name not in self.down,
+            )
             for number, name in enumerate(sorted(self.subnets))
         ]
         self.carrier.update(links, now)

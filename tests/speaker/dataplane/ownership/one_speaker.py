@@ -88,7 +88,7 @@ class Node:
         return self.ownership.record(VIP)
 
     @property
-    def owner_and_responder(self) -> tuple[str, str]:
+    def recorded(self) -> tuple[str, str]:
         return self.record.node, self.record.speaker
 
 

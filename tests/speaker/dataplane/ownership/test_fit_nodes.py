@@ -126,7 +126,10 @@ def lost_replies_test(*addresses: str, in_subnet: bool = True) -> tuple[LostRepl
     """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
     ownership, monitor = joined_speaker("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
     ownership.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
-    vips = (Vip(each, (), tuple("abc"), None, 7, (3,), in_subnet) for each in (VIP, *addresses))
+    vips = (
+        Vip(each, (), tuple("abc"), interfaces=None, network_id=7, tiers=(3,), in_subnet=in_subnet)
+        for each in (VIP, *addresses)
+    )
     apply_state(ownership, DesiredState(2, tuple(vips)), 0.0)
     return LostRepliesTest(ownership, monitor), monitor
 

@@ -100,7 +100,7 @@ def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
     node.wait(HANDOVER_TIMEOUT / 2)
     node.set_reachable("abc")
     assert STOPS in node.wait(HANDOVER_TIMEOUT / 2)
-    assert node.owner_and_responder == ("a", "a"), "it does not claim that b answers"
+    assert node.recorded == ("a", "a"), "it does not claim that b answers"
 
 
 def test_a_vip_is_not_defended_during_its_hand_over() -> None:
@@ -123,7 +123,7 @@ def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     node.now += 2
     assert node.receive_arp(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
     assert actions(node.receive_reply("b", responds=True)) == [STOPS]
-    assert (node.owner_and_responder, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
+    assert (node.recorded, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
 
 
 def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> None:
@@ -243,7 +243,7 @@ def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(i
     assert node.receive_arp(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
     assert QueryPredecessor(VIP, "c") in node.wait(YIELD_TIMEOUT * 0.25)
     assert actions(node.receive_reply("c", responds=insists)) == ([STOPS] if insists else [])
-    assert node.owner_and_responder == (("c", "c") if insists else ("a", "a"))
+    assert node.recorded == (("c", "c") if insists else ("a", "a"))
 
 
 def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_answers() -> None:

@@ -300,7 +300,9 @@ def test_a_change_of_interfaces_is_passed_on() -> None:
 def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     """Their candidates can differ, but only one node can answer."""
     ownership = joined_speaker("a", "a", others=["b"])
-    both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
+    both = DesiredState(
+        2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), interfaces=("eth1",)))
+    )
     assert actions(apply_state(ownership, both, 1.0)) == HANDS_OVER
     effects = set_reachable(ownership, set(), 2.0)
     assert actions(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
@@ -364,7 +366,8 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
     rankings: list[list[str]], unable: dict[str, set[int]]
 ) -> None:
     vips = tuple(
-        Vip(f"192.0.2.{n}", ("n/s",), tuple(ranking), None, n % 3) for n, ranking in enumerate(rankings)
+        Vip(f"192.0.2.{n}", ("n/s",), tuple(ranking), interfaces=None, network_id=n % 3)
+        for n, ranking in enumerate(rankings)
     )
     nodes = {}
     for name in "abcd":

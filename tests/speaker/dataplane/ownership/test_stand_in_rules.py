@@ -65,7 +65,7 @@ def test_a_stand_in_uses_its_own_address_at_once_when_the_node_fails() -> None:
     node = stand_in("acbd")
     assert actions(node.set_reachable("bcd", away="a")) == []
     assert actions(node.set_reachable("bcd"))[0] == STARTS
-    assert node.owner_and_responder == ("b", "b")
+    assert node.recorded == ("b", "b")
 
 
 def test_a_stand_in_that_is_no_candidate_any_more_does_not_take_the_vip() -> None:
@@ -89,7 +89,7 @@ def test_a_stand_in_uses_its_own_address_on_an_interface_that_does_not_reach_the
     node = stand_in()
     effects = node.set_candidates("abcd", interfaces=("eth1",)) + node.set_reachable("b", away="a")
     assert actions(effects)[-1] == StartResponding(VIP, frozenset({"eth1"}))
-    assert (node.owner_and_responder, node.vip.owner) == (("b", "b"), "b")
+    assert (node.recorded, node.vip.owner) == (("b", "b"), "b")
 
 
 def test_a_stand_in_announces_nothing() -> None:
@@ -116,7 +116,7 @@ def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(
     node.set_reachable("bcd" if away else "abcd", away)
     node.receive_record("a", "b")
     assert actions(node.set_candidates("acbd")) == effects
-    assert node.owner_and_responder == ("a", speaker)
+    assert node.recorded == ("a", speaker)
 
 
 def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_does() -> None:
@@ -130,4 +130,4 @@ def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool
     node = settled_speaker("b")
     node.ownership.leave(node.now, node_stays=staying)
     assert node.receive_record("b", "b") == []
-    assert node.owner_and_responder == ("b", "b")
+    assert node.recorded == ("b", "b")

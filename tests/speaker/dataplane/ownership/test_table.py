@@ -83,14 +83,14 @@ def follow_or_await_turn() -> None:
 def release_while_silent() -> None:
     node = settled_speaker("d", "abc")
     assert None in record_receivers(node.receive_record("d", "d"))
-    assert node.owner_and_responder == ("", "")
+    assert node.recorded == ("", "")
 
 
 @prevents("The VIP leaves a node whose speaker runs.")
 def appoint() -> None:
     node = settled_speaker("b")
     assert actions(node.receive_record("a", "b")) == []
-    assert node.owner_and_responder == ("a", "a")
+    assert node.recorded == ("a", "a")
 
 
 @prevents("A node that returns takes its VIPs back.")
@@ -152,7 +152,7 @@ def go_on_yielding() -> None:
 def take_over() -> None:
     for node in (settled_speaker("b"), stand_in()):
         effects = node.set_reachable("bd")
-        assert (actions(effects), events(effects), node.owner_and_responder) == (
+        assert (actions(effects), events(effects), node.recorded) == (
             [STARTS],
             [("took_over", "")],
             ("b", "b"),
@@ -165,7 +165,7 @@ def take_over() -> None:
 def begin_to_stand_in() -> None:
     node = settled_speaker("b")
     effects = node.set_reachable("bcd", away="a")
-    assert (actions(effects), events(effects), node.owner_and_responder) == (
+    assert (actions(effects), events(effects), node.recorded) == (
         [STANDS_IN],
         [("stands_in", "")],
         ("a", "b"),
@@ -192,7 +192,7 @@ def go_on_answering() -> None:
     lonely.set_reachable("bc")
     lonely.set_reachable("b")
     owner.ownership.handle_records([(VIP, lonely.record)], owner.now, "b")
-    assert owner.owner_and_responder == ("a", "a")
+    assert owner.recorded == ("a", "a")
     assert actions(owner.set_candidates("abcd", interfaces=("eth1",))) == [StartResponding(VIP, ETH1)]
 
 
@@ -210,7 +210,7 @@ def await_failed_rival() -> None:
     node = settled_speaker("a")
     node.set_reachable("acd")
     assert STOPS not in node.receive_record("b", "b") + node.wait(TURN_TIMEOUT)
-    assert node.owner_and_responder == ("a", "a")
+    assert node.recorded == ("a", "a")
 
 
 @prevents("The VIP ends on the side of a partition that had no clients.")
@@ -220,7 +220,7 @@ def insist() -> None:
     node.wait(5)
     node.set_reachable("abcd")
     assert actions(node.receive_record("b", "b", "b")) == [RepeatGratuitous(VIP, None)]
-    assert node.owner_and_responder == ("a", "a")
+    assert node.recorded == ("a", "a")
 
 
 # ----------------------------------------------------------------------------------------------- it stops
@@ -264,7 +264,7 @@ def lose_partition() -> None:
 def release_while_answering() -> None:
     for node, away_owner in ((settled_speaker("a"), ""), (handing_over(), ""), (stand_in(), "a")):
         effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
-        assert (actions(effects), events(effects), node.owner_and_responder) == (
+        assert (actions(effects), events(effects), node.recorded) == (
             [STOPS],
             [("withdrew", "")],
             (away_owner, ""),

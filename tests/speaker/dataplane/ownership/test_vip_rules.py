@@ -42,7 +42,7 @@ def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_
     for _ in range(2):
         assert node.receive_record("c", "c") + node.wait(0.9 * TURN_TIMEOUT) == []
         assert actions(node.wait(2)) == [RepeatGratuitous(VIP, None)]
-        assert node.owner_and_responder == ("b", "b")
+        assert node.recorded == ("b", "b")
 
 
 def test_a_candidate_without_a_speaker_gets_no_turn() -> None:

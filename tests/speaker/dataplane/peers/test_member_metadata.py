@@ -111,4 +111,4 @@ def test_fields_of_later_versions_are_ignored() -> None:
     longer[len(b"\xc1crier\x01")] += 7
     read = member_metadata.decode(bytes(longer))
     assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)
-    assert read.bid == MedBid(1, 2, True)
+    assert read.bid == MedBid(1, 2, is_sent=True)

@@ -27,7 +27,10 @@ class Speaker:
         self.ownership = joined_speaker(name, others=set(nodes) - {name})
         self.ownership.handle_records([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
         orders = {vip: (node, *nodes.replace(node, "")) for vip, node in owners.items()}
-        vips = (Vip(vip, (), order, None, NETWORK, (len(nodes),), True) for vip, order in orders.items())
+        vips = (
+            Vip(vip, (), order, interfaces=None, network_id=NETWORK, tiers=(len(nodes),), in_subnet=True)
+            for vip, order in orders.items()
+        )
         apply_state(self.ownership, DesiredState(2, tuple(vips)), 0.0)
         self.monitor = VipMonitor(name, 60.0, random.Random(name))
         self.tests = OwnNodeTests(self.ownership, self.monitor)

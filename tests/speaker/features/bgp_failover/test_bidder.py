@@ -12,7 +12,7 @@ from speaker.features.bgp_failover.publisher import TURN, Publisher
 from speaker.ipc.messages import MedBid
 
 PEERS, STALE_TIME, MED = 7, 90.0, 5000
-ON = MedBid(PEERS, MED, True)
+ON = MedBid(PEERS, MED, is_sent=True)
 RUNNING, AWAY, STOPPED, FAILED = (
     Speaker(state, ON) for state in (State.RUNNING, State.AWAY, State.STOPPED, State.FAILED)
 )
@@ -43,12 +43,12 @@ def test_only_a_failed_node_is_outbid(states: tuple[Speaker, ...], med: int) -> 
 
 
 def test_a_node_is_outbid_once_although_its_metadata_still_arrives() -> None:
-    adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, True))
+    adopted = Speaker(State.FAILED, MedBid(PEERS, MED - 1, is_sent=True))
     assert bidder_after({"b": RUNNING}, {"b": FAILED}, {"b": adopted}).med == MED - 1
 
 
 def test_the_small_side_of_a_partition_bids_only_once() -> None:
-    adopted = MedBid(PEERS, MED - 1, True)
+    adopted = MedBid(PEERS, MED - 1, is_sent=True)
     cut = dict.fromkeys("cde", FAILED)
     views = [{"b": Speaker(state, adopted), **cut} for state in (State.RUNNING, State.FAILED)]
     assert bidder_after(dict.fromkeys("bcde", RUNNING), *views).med == MED - 1
@@ -63,7 +63,7 @@ def test_a_restarted_control_plane_keeps_the_med() -> None:
 
 
 def test_the_med_never_reaches_that_of_a_route_without_one() -> None:
-    last = MedBid(PEERS, 1, True)
+    last = MedBid(PEERS, 1, is_sent=True)
     assert bidder_after({"b": Speaker(State.RUNNING, last)}, {"b": Speaker(State.FAILED, last)}).med == 1
 
 
@@ -76,7 +76,7 @@ def test_a_deleted_node_counts_until_its_routes_have_expired() -> None:
 
 
 LARGE = {f"n{number:03}": RUNNING for number in range(1000)}
-PUBLISHED = {"n000": Speaker(State.RUNNING, MedBid(PEERS, MED - 1, True))}
+PUBLISHED = {"n000": Speaker(State.RUNNING, MedBid(PEERS, MED - 1, is_sent=True))}
 
 
 def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_med() -> None:
@@ -88,7 +88,7 @@ def test_in_a_large_cluster_a_node_is_outbid_although_it_has_not_published_the_m
 
 
 def test_in_a_large_cluster_one_speaker_publishes_a_new_med() -> None:
-    bid = MedBid(PEERS, MED - 1, True)
+    bid = MedBid(PEERS, MED - 1, is_sent=True)
     publishers = {name: Publisher(name, ON) for name in list(LARGE)[::37]}
     assert [name for name, each in publishers.items() if each.update(bid, LARGE, 0)] == ["n000"]
     del publishers["n000"]

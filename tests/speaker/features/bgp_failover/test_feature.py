@@ -44,9 +44,9 @@ def list_bids(speaker):
 
 async def report_other_speaker(speaker, bid, *, reachable=True, **more):
     """Report the other speaker."""
-    me = MemberStatus("iris1", "192.0.2.1", 7946, "alive", True)
+    me = MemberStatus("iris1", "192.0.2.1", 7946, "alive", reachable=True)
     other = MemberStatus("iris2", "192.0.2.2", 7946, "alive", reachable, bid=bid, **more)
-    await speaker.dataplane.send(Members((me, other), True))
+    await speaker.dataplane.send(Members((me, other), joined=True))
 
 
 async def read_meds(speaker):
@@ -56,12 +56,12 @@ async def read_meds(speaker):
 
 async def join(cluster, speaker):
     """Let the speaker join a cluster whose MED is 5000.  Return the other speaker's bid."""
-    await speaker.dataplane.send(Members((), False))
+    await speaker.dataplane.send(Members((), joined=False))
     (first,) = await until(lambda: list_bids(speaker))
-    assert first == MedBid(first.peers, FIRST_MED, False)
+    assert first == MedBid(first.peers, FIRST_MED, is_sent=False)
     await cluster.rest()
     assert not speaker.program.bgp.routes.by_peer, "no route before the MED is known"
-    theirs = MedBid(first.peers, 5000, True)
+    theirs = MedBid(first.peers, 5000, is_sent=True)
     await report_other_speaker(speaker, theirs)
     await until(lambda: read_meds(speaker), lambda found: found == {"plain": (0, ""), "tor": (5000, "")})
     return theirs
@@ -74,7 +74,7 @@ async def test_the_med_falls_when_a_node_fails(cluster):
         await cluster.rest()
         assert list_bids(speaker)[-1] == theirs
         await report_other_speaker(speaker, theirs, reachable=False)
-        await until(lambda: list_bids(speaker)[-1] == MedBid(theirs.peers, 4999, True))
+        await until(lambda: list_bids(speaker)[-1] == MedBid(theirs.peers, 4999, is_sent=True))
         assert (await read_meds(speaker))["tor"] == (4999, "")
         await annotate(cluster, None)
         await until(lambda: list_bids(speaker)[-1] == MedBid())

@@ -35,7 +35,7 @@ from speaker.features.persistence.report import Report
 from speaker.features.persistence.scope import TrafficScope
 from speaker.installation import Installation
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import ConnectionRules, Hello, LanLink, Members, MemberStatus, NodeAddresses
+from speaker.ipc.messages import ConnectionRules, LanLink, Members, MemberStatus, NodeAddresses
 from tests.e2e.image.image import CHECKOUT
 from tests.speaker.controlplane.builders import (
     ad_object,
@@ -46,6 +46,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
+from tests.speaker.controlplane.dataplane_states import hello_of
 from tests.speaker.features.persistence.bpffs import open_bpffs
 from tests.speaker.features.persistence.nodes import TRACKING, serving_nodes
 from tests.speaker.features.persistence.programs import PORT, SMALL, VIPS
@@ -71,7 +72,7 @@ def make_plan(protocol="TCP"):
 class Speaker:
     def __init__(self, cluster, chosen):
         self.cluster, self.sent, self.events = cluster, [], []
-        self.state = DataPlaneState(Hello(1, "a", 0, True, 1))
+        self.state = DataPlaneState(hello_of("a"))
         self.manager = ProgramManager(
             chosen,
             self.state,
@@ -88,10 +89,14 @@ class Speaker:
 
     def join(self, names="abc", **own):
         members = tuple(
-            MemberStatus(name, "", 0, "alive", True, keeps=True, **(own if name == "a" else {}))
+            MemberStatus(name, "", 0, "alive", reachable=True, keeps=True, **(own if name == "a" else {}))
             for name in names
         )
-        self.receive(Members(members, False, True, {name: (self.cluster[name].mac,) for name in names}))
+        self.receive(
+            Members(
+                members, joined=False, complete=True, macs={name: (self.cluster[name].mac,) for name in names}
+            )
+        )
 
     async def take_over(self, names="abc"):
         self.join(names)

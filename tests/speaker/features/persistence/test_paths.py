@@ -497,7 +497,9 @@ def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sig
     for name in "bc":
         lan.heal(name)
     if sign == "its own state changes":
-        own = MemberStatus("a", "", 0, "alive", True, unable=(7,), keeps=True)
-        lan.paths.set_members([own, MemberStatus("b", "", 0, "alive", True, keeps=True)], lan.macs, lan.now)
+        own = MemberStatus("a", "", 0, "alive", reachable=True, unable=(7,), keeps=True)
+        lan.paths.set_members(
+            [own, MemberStatus("b", "", 0, "alive", reachable=True, keeps=True)], lan.macs, lan.now
+        )
     lan.run(1.0)
     assert lan.paths.find_unreached_nodes() == []

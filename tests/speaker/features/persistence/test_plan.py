@@ -16,7 +16,6 @@ from speaker.features.persistence.kernel.node_ids import node_id
 from speaker.features.persistence.kernel.shares import Port, Share
 from speaker.features.persistence.new_endpoints import READY_TIMEOUT, NewEndpoints
 from speaker.features.persistence.plan import ServiceOnNode, SharePlanner
-from speaker.ipc.messages import VipStatus
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -29,6 +28,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
+from tests.speaker.controlplane.dataplane_states import vip_status
 
 IP = "10.20.30.1"
 ALL = frozenset("abc")
@@ -274,7 +274,7 @@ def test_only_the_clients_that_a_service_admits_may_ping_it():
 def test_the_owner_of_a_vip_remembers_the_one_before():
     owners = vips.Owners("a")
     for owner, wanted, losers in (("b", "b", ""), (None, "b", ""), ("a", "b", ""), ("c", "c", "b")):
-        assert owners.update((VipStatus(IP, owner, False, (), False, 0, 0, 0),)) == set(map(node_id, losers))
+        assert owners.update((vip_status(IP, owner),)) == set(map(node_id, losers))
         assert owners.former == {IP: node_id(wanted)}
         assert owners.owned == ({IP} if owner == "a" else set())
     owners.update(())

@@ -9,8 +9,9 @@ from speaker.features.persistence.kernel.state_file import KnownPath, StateFile
 from speaker.features.persistence.scope import find_scope
 from speaker.features.persistence.writer import MapWriter
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import PROTOCOL, Hello, LanLink, NodeAddresses
+from speaker.ipc.messages import LanLink, NodeAddresses
 from tests.speaker.controlplane.builders import ad_object, configuration, node
+from tests.speaker.controlplane.dataplane_states import hello_of
 from tests.speaker.controlplane.lab import settings
 
 INTERFACES = ("eth0", "eth1", "vrrp.51")
@@ -46,7 +47,7 @@ def test_a_new_speaker_keeps_its_paths_until_it_knows_the_bgp_peers(tmp_path, ha
     link, state_file = LanLink(2, "eth0", b"a:eth0"), StateFile(tmp_path / "state.json")
     path = KnownPath(link.index, node_id("b"), b"b:eth0", serves=False)
     state_file.update(paths=(path,))
-    dataplane = DataPlaneState(Hello(PROTOCOL, "a", 0, True, 1), addresses=NodeAddresses((), links=(link,)))
+    dataplane = DataPlaneState(hello_of("a"), addresses=NodeAddresses((), links=(link,)))
     writer = MapWriter(
         settings(), dataplane, state_file, list_bgp_vips=tuple, takes_new_flows=bool, sees_replies=bool
     )

@@ -52,10 +52,10 @@ async def test_the_answers_of_a_kernel() -> None:
 async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> None:
     """Let the data plane report the member `iris2`, whose gossip port is on loopback."""
     members = (
-        MemberStatus("iris1", HERE, 1, "alive", True),
+        MemberStatus("iris1", HERE, 1, "alive", reachable=True),
         MemberStatus("iris2", HERE, port, "alive", reachable),
     )
-    await speaker.dataplane.send(Members(members, True))
+    await speaker.dataplane.send(Members(members, joined=True))
 
 
 async def wait_for_first_answer(speaker: Speaker) -> None:
@@ -99,7 +99,7 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
 
     async def report_reachable(reached: frozenset[str]) -> None:
         members = (MemberStatus(name, HERE, port, "alive", name in reached) for name in sorted(names))
-        await speaker.dataplane.send(Members(tuple(members), True))
+        await speaker.dataplane.send(Members(tuple(members), joined=True))
 
     async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
         await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
