@@ -19,7 +19,7 @@ MAC = "02:00:00:00:00:99"
 OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER = Sender(MAC), Sender(MAC, "b"), Sender(MAC, certain=False)
 SENDERS = (OTHER_HOST, SPEAKER_B, UNKNOWN_SENDER)
 OLDER_RELEASE = ABILITIES & ~Ability.KEEPS_RECORDS
-"""The abilities of speakers that keep no records, but answer questions."""
+"""The abilities of speakers that keep no records, but reply to ownership queries."""
 
 
 def desired_state(
@@ -82,7 +82,7 @@ def joined_speaker(
 
 
 def receive_record_from(ownership: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
-    """Let `Ownership` learn that another speaker answers for the VIP."""
+    """Let `Ownership` learn that another speaker responds for the VIP."""
     before = record_of(ownership, address) or NO_RECORD
     after = Record(before.version + 1, speaker, speaker)
     return ownership.handle_records([(address, after)], now, speaker)

@@ -82,7 +82,7 @@ class Speaker(Delegate):
         self.metadata = b""
         self.reached = self.stops = self.must_leave = False
         self.answering: dict[str, str] = {}
-        """For each VIP the node whose MAC address the speaker answers with."""
+        """For each VIP the node whose MAC address the speaker responds with."""
         self.announcements: GratuitousSchedule[str] = GratuitousSchedule()
         self.frames: list[tuple[str, str, Use]] = []
         """VIP, sender and kind of each frame that waits while the process is frozen."""
@@ -155,11 +155,11 @@ class SpeakerSimulation(Simulation):
         """The fault of each node.  See `set_fault`."""
         self.speakers: dict[str, Speaker] = {}
         self.outages: list[tuple[str, float, float]] = []
-        """VIP, begin and end of each time without an answer."""
+        """VIP, begin and end of each time without a reply."""
         self.overlaps: list[tuple[str, float, float]] = []
         """VIP, begin and end of each time in which hosts may find two nodes."""
         self.moves: list[tuple[str, float, str]] = []
-        """VIP, time and node whenever another node than before answers or is answered for."""
+        """VIP, time and node whenever the ARP replies name another node than before."""
         self.last_heard: dict[str, dict[str, str]] = {}
         """By VIP, the sender of the last announcement that each node has received."""
         self.tcp_delay = 0.0
@@ -219,7 +219,7 @@ class SpeakerSimulation(Simulation):
         self._look()
 
     def stop(self, name: str) -> None:
-        """Stop the speaker with SIGTERM.  It ends when another speaker answers."""
+        """Stop the speaker with SIGTERM.  It ends when another speaker responds."""
         speaker = self.speakers[name]
         self._act(speaker, speaker.core.stop(self.now))
         speaker.stops, speaker.must_leave = True, speaker.core.leaves_gossip
@@ -326,7 +326,7 @@ class SpeakerSimulation(Simulation):
         return (claims & side) - self.dead_nodes
 
     def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
-        """Return whether a host on this side should get answers for a VIP."""
+        """Return whether a host on this side should get replies for a VIP."""
         return True
 
     def _look(self) -> None:

@@ -1,7 +1,7 @@
 """Stories for simulated speakers: accidents of all kinds in any order, and the rules that must always hold.
 
 A host on each side of a partition asks for the VIPs all the time.  It must find exactly one living node,
-except for a moment after an accident and during a hand-over.
+except for a moment after an accident and during a handover.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.speaker.speaker_simulation import SpeakerSimulation
 NOT_READY_AFTER: Final = 40.0
 """Seconds after which Kubernetes reports a silent node as not ready."""
 BOOT_TIME: Final = 5.0
-"""Shortest time in seconds from a power-off until the node's kernel answers ARP again."""
+"""Shortest time in seconds from a power-off until the node's kernel replies to ARP again."""
 NOTICE_TIME: Final = 0.1
 """Seconds until a speaker notices that another one goes on after a pause, or that a partition has ended."""
 UPDATE_TIME: Final = 0.5
@@ -53,7 +53,7 @@ class Story(SpeakerSimulation):
         self.away: set[str] = set()
         """Nodes without a running speaker."""
         self.booting: set[str] = set()
-        """Nodes whose kernel answers ARP, but forwards no packets yet."""
+        """Nodes whose kernel replies to ARP, but forwards no packets yet."""
         self.cordoned: set[str] = set()
         self._left_while_away: set[str] = set()
         """Nodes that were cordoned while their speaker stopped or did not run.  They may lose their VIPs
@@ -70,7 +70,7 @@ class Story(SpeakerSimulation):
         self._without_record: set[tuple[str, str]] = set()
         """Each VIP and owner that got it when no speaker had a record.  It waits for the first candidate."""
         self._forgotten: dict[tuple[str, frozenset[str]], float] = {}
-        """For each VIP and side whose node no speaker remembers, the time since which one can answer."""
+        """For each VIP and side whose node no speaker remembers, the time since which one can respond."""
         self._healed_at = -math.inf
         """The end of the last partition."""
         self._rivals: dict[str, set[str]] = {}
@@ -400,7 +400,7 @@ class Story(SpeakerSimulation):
         return not speaker.host.running or speaker.stops or self.now < back_at + NOTICE_TIME
 
     def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
-        """Return whether the speaker of a candidate on this side could answer.
+        """Return whether the speaker of a candidate on this side could respond.
 
         The speakers must know which nodes are candidates, but they may know different orders.
         """

@@ -53,9 +53,7 @@ def names_excluded_by(file: Path) -> list[str]:
     ],
 )
 @pytest.mark.parametrize("form", ["plain", *map(extended, OTHER_FORMS)])
-def test_the_file_means_what_it_means_in_metallb(
-    tmp_path: Path, text: str, excluded: list[str], form: str
-) -> None:
+def test_the_file_means_what_it_means_in_metallb(tmp_path, text, excluded, form):
     assert names_excluded_by(save(tmp_path, text, form)) == excluded
 
 

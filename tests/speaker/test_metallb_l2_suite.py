@@ -1,6 +1,9 @@
 """Repeats cases of MetalLB's L2 end-to-end suite with a running control plane.
 
-The tests change API objects, and check the desired state, the statuses and the Events.
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
+Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
+confirms it.
 """
 
 from __future__ import annotations
@@ -76,7 +79,7 @@ def interfaces(speaker: Speaker) -> tuple[str, ...] | None:
 # ---------------------------------------------------------------------------------------- node selectors
 
 
-async def test_should_work_when_adding_nodes(cluster: Cluster) -> None:
+async def test_a_node_becomes_a_candidate_when_the_selector_matches_it(cluster: Cluster) -> None:
     await advertise(cluster, "all", nodeSelectors=[{"matchLabels": {"announces": "yes"}}])
     await cluster.make_service("web", IP)
     async with running(cluster) as speaker:
@@ -90,7 +93,7 @@ async def test_should_work_when_adding_nodes(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("how", ["NetworkUnavailable", "NodeExcludeBalancers"])
-async def test_the_leader_moves_away_and_returns_to_the_same_node(cluster: Cluster, how: str) -> None:
+async def test_the_vip_moves_away_and_returns_to_the_same_node(cluster: Cluster, how: str) -> None:
     await cluster.make_service("web", IP)
 
     async def exclude(away: bool) -> None:
@@ -114,7 +117,7 @@ async def test_the_leader_moves_away_and_returns_to_the_same_node(cluster: Clust
 # ------------------------------------------------------------------------------------- interface selector
 
 
-async def test_modify_l2_interface(cluster: Cluster) -> None:
+async def test_the_interfaces_follow_the_advertisement(cluster: Cluster) -> None:
     await advertise(cluster, "all", interfaces=["eth0"])
     async with announcing(cluster) as speaker:
         network_ids = set()
@@ -129,7 +132,7 @@ async def test_modify_l2_interface(cluster: Cluster) -> None:
 # --------------------------------------------------------------------------------------- service selector
 
 
-async def test_only_services_matching_both_pool_and_service_selectors(cluster: Cluster) -> None:
+async def test_only_services_matching_both_pool_and_service_selectors_are_announced(cluster: Cluster) -> None:
     """Changed labels withdraw and restore the announcement."""
     await cluster.make_pool("second", "10.20.31.0/24")
     await advertise(cluster, "all", ipAddressPools=["default"], serviceSelectors=tier("front"))

@@ -57,7 +57,7 @@ class Scenario(SpeakerSimulation):
         return (msgspec.structs.replace(vip, candidates=tuple(self._names)),)
 
     def _launch(self, name: str) -> Speaker:
-        """Describe the speaker's effects before its records and questions are encoded."""
+        """Describe the speaker's effects before its records and queries are encoded."""
         speaker = super()._launch(name)
         address = speaker.core.peer_protocol.route_effects
 
@@ -72,7 +72,7 @@ class Scenario(SpeakerSimulation):
         vip = speaker.ownership.vip(self.state.vips[0].address)
         written = vip.record if vip is not None and vip.written_at == self.now else None
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
-        self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
+        self.lines += [line for line in lines if line not in self.lines]  # it repeats queries
 
     def perform(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""

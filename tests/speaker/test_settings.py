@@ -1,3 +1,5 @@
+"""Tests the speaker's flags and environment variables, which include all of MetalLB's."""
+
 from __future__ import annotations
 
 import os
@@ -29,7 +31,7 @@ MANIFEST: Mapping[str, str] = {
 }
 
 
-def test_metallbs_manifest_starts_us() -> None:
+def test_metallbs_manifest_starts_the_speaker() -> None:
     settings = parse(["--port=7472", "--log-level=info"], MANIFEST)
     assert (settings.node_name, settings.metrics_port, settings.log_level) == ("iris1", 7472, "info")
     assert (settings.ml_bind_addr, settings.ml_bind_port) == (ip_address("10.0.0.1"), 7946)
@@ -72,11 +74,11 @@ def test_the_last_of_several_equal_flags_counts() -> None:
     assert parse(["--log-level=info", "--log-level=debug"], MANIFEST).log_level == "debug"
 
 
-def test_port_0_serves_no_metrics() -> None:
+def test_the_metrics_port_may_be_0() -> None:
     assert parse(["--port=0"], MANIFEST).metrics_port == 0
 
 
-def test_tls_1_3_ignores_cipher_suites() -> None:
+def test_cipher_suites_are_accepted_also_with_tls_1_3() -> None:
     suites = "--tls-cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     for version in ([], ["--tls-min-version=VersionTLS13"]):
         assert parse([suites, *version], MANIFEST).tls_cipher_suites
@@ -118,7 +120,7 @@ def test_a_command_for_tests_is_split_like_a_shell_does() -> None:
     assert parse([], environ).dataplane_fd == 7
 
 
-def test_tls_settings() -> None:
+def test_lists_of_cipher_suites_and_curves_are_split() -> None:
     argv = ["--tls-min-version=VersionTLS12", "--tls-cipher-suites=A, B", "--tls-curve-preferences=29,23"]
     settings = parse(argv, MANIFEST)
     assert settings.tls_cipher_suites == ("A", "B")
@@ -162,9 +164,7 @@ BAD = [
 
 
 @pytest.mark.parametrize(("argv", "environ", "named"), BAD, ids=[str(case[:2]) for case in BAD])
-def test_bad_settings_are_one_line_that_names_them(
-    argv: list[str], environ: dict[str, str], named: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_bad_settings_are_one_line_that_names_them(argv, environ, named, monkeypatch, tmp_path):
     monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")
     with pytest.raises(SettingsError) as caught:
         parse(argv, {**MANIFEST, **environ})
@@ -189,7 +189,7 @@ def test_the_error_is_one_line_whatever_was_typed(text: str) -> None:
     assert len(str(caught.value).splitlines()) == 1
 
 
-def test_the_program_says_so_and_ends_with_status_2() -> None:
+def test_a_bad_setting_ends_the_program_with_one_line_and_status_2() -> None:
     code = "from speaker.settings import parse_or_exit; parse_or_exit()"
     environ = {
         name: value for name, value in os.environ.items() if not name.startswith(("METALLB_", "CRIER_"))

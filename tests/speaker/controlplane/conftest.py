@@ -22,7 +22,7 @@ def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> O
     if request.param != "kube":
         use_virtual_clock(request, request.param)
         return open_cluster
-    monkeypatch.setattr(probes, "READY_TIMEOUT", 0.0)  # the answer "not ready" takes no real seconds
+    monkeypatch.setattr(probes, "READY_TIMEOUT", 0.0)  # the reply "not ready" takes no real seconds
     kube, _ = request.getfixturevalue("real")
     return partial(open_real, kube)
 

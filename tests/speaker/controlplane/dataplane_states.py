@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from speaker.ipc.dataplane_state import DataPlaneState
-
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 
 ADDRESS = "192.0.2.1"

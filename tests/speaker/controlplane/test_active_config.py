@@ -1,3 +1,8 @@
+"""Tests which pools and L2Advertisements a speaker uses when some are invalid, and what it reports.
+
+`update` takes the pools, the L2Advertisements, the errors of undecodable objects, and the announced Services.
+"""
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -20,9 +25,7 @@ BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]
 def test_the_first_valid_configuration_is_used() -> None:
     config = ActiveConfig()
     config.update(GOOD, [ad_object()], {}, [])
-    assert config.in_use is not None
     assert list(config.in_use.pools.pools) == ["p"]
-    assert config.condition is not None
     assert (config.condition.status, config.condition.reason) == ("True", RECONCILED)
 
 
@@ -40,9 +43,6 @@ def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
     assert pools(config) == {"p": ["10.20.30.0/24"]}
     assert config.in_use is not None
     assert [ad.name for ad in config.in_use.attached["p"]] == ["ad", "second"]
-    assert config.condition is not None
-    assert config.condition.status == "False"
-    assert config.condition is not None
     assert (config.condition.status, config.condition.reason) == ("False", CONFIGURATION_ERROR)
     assert config.condition.message.startswith("configuration error: ")
     assert "overlaps with already defined CIDR" in config.condition.message
@@ -80,9 +80,7 @@ def test_a_configuration_without_the_address_of_an_announced_service_waits() -> 
     before = config.in_use
     config.update(OTHER, [ad_object()], {}, [web])
     assert config.in_use is before
-    assert config.condition is not None
     assert config.condition.status == "False"
-    assert config.condition is not None
     assert config.condition.reason == UNKNOWN_ERROR
     assert "'default/web' has not moved yet: 10.20.30.1 is in no pool" in config.condition.message
     # the controller moves it, and nothing else has to change
@@ -121,9 +119,7 @@ def test_a_mistake_keeps_the_last_valid_version_of_its_object() -> None:
     config.update([*GOOD, pool_object("q", "10.20.40.0/24")], [ad_object("a", interfaces=["eth0"])], {}, [])
     config.update([*OTHER, TYPO], [ad_object("a", interfaces=["^eth"])], {}, [])
     assert pools(config) == {"p": ["10.20.31.0/24"], "q": ["10.20.40.0/24"]}
-    assert config.in_use is not None
     assert config.in_use.attached["p"][0].interfaces == ("eth0",)
-    assert config.condition is not None
     assert config.condition.message == (
         "configuration error: "
         "q: spec.addresses[0]: invalid IP range '192.168.1.240-250': invalid end IP '250': must be "

@@ -1,3 +1,5 @@
+"""Tests the control plane's end of the socket to the data plane: framing, errors, and a slow reader."""
+
 from __future__ import annotations
 
 import socket
@@ -32,7 +34,7 @@ def vip(number: int, candidates: int) -> Vip:
     return Vip(f"10.0.{number >> 8}.{number & 255}", (f"default/web-{number}",), names)
 
 
-async def test_messages_come_up_whatever_the_pieces() -> None:
+async def test_messages_can_arrive_byte_by_byte() -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
     data = b"".join(
@@ -64,7 +66,7 @@ async def test_messages_come_up_whatever_the_pieces() -> None:
         (messages.encode(Hello(messages.PROTOCOL + 1, "iris1", 0, True, 1)), MessageError),
     ],
 )
-async def test_what_is_no_hello_ends_it(data: bytes, error: type[Exception]) -> None:
+async def test_a_first_message_that_is_no_hello_is_an_error(data: bytes, error: type[Exception]) -> None:
     ours, theirs = trio.testing.memory_stream_pair()
     await ours.send_all(data)
     await ours.aclose()
@@ -73,7 +75,7 @@ async def test_what_is_no_hello_ends_it(data: bytes, error: type[Exception]) -> 
 
 
 @given(st.binary(max_size=200))
-def test_no_octets_do_worse_than_the_two_errors(data: bytes) -> None:
+def test_any_bytes_decode_or_raise_one_of_the_two_errors(data: bytes) -> None:
     async def read() -> None:
         ours, theirs = trio.testing.memory_stream_pair()
         await ours.send_all(data)

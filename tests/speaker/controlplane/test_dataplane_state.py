@@ -1,4 +1,8 @@
-"""Tests what the control plane concludes from the reports of the data plane."""
+"""Tests what the control plane concludes from the reports of the data plane.
+
+`dataplane_state(me, *vips, dead=...)` has the reports on one of the nodes a, b and c.  `checked_vip(owner,
+*hosts)` is a VIP for which these hosts have replied to ARP.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +32,7 @@ def test_changes_replace_the_state_of_single_vips() -> None:
 @pytest.mark.parametrize(
     ("me", "dead", "reports"), [("a", "", False), ("b", "", True), ("a", "b", True), ("c", "b", False)]
 )
-def test_a_nodes_own_speaker_reports_about_it_or_the_first_reachable_one(
-    me: str, dead: str, reports: bool
-) -> None:
+def test_a_nodes_own_speaker_reports_about_it_or_the_first_reachable_one(me, dead, reports):
     assert dataplane_state(me, dead=dead).reports_node("b") is reports
 
 

@@ -1,6 +1,7 @@
 """Tests that objects with mistakes change nothing for the Services that do not depend on them.
 
 The controller and the speakers are restarted in between, so they know only what the API stores.
+`SimulatedCluster` holds the Services, lets the allocator decide, and lists its `writes`.
 """
 
 from __future__ import annotations
@@ -208,9 +209,7 @@ mistakes = st.tuples(st.sampled_from(MISTAKES), st.sampled_from("az"), st.boolea
 
 @settings(max_examples=60, deadline=None)
 @given(added=st.lists(mistakes, min_size=1, max_size=6), broken=st.booleans())
-def test_a_mistake_changes_nothing_for_other_services(
-    added: list[tuple[tuple[str, dict[str, Any]], str, bool, bool]], broken: bool
-) -> None:
+def test_a_mistake_changes_nothing_for_other_services(added, broken):
     """`broken`: at the end, a pool gets an invalid version.  Its Services keep their addresses."""
     store = Store()
     for thing in WORKING:
@@ -223,7 +222,7 @@ def test_a_mistake_changes_nothing_for_other_services(
     wanted = old.decide(store, cluster.services.values())
     addresses = {name: cluster.ips(name) for name in SERVICES}
     assert all(addresses.values())
-    assert len(wanted) == 3 + 2 * 2 + 1
+    assert len(wanted) == 3 + 2 * 2 + 1  # three Services, two IPv4 routes for each peer, and "peers"
     assert not old.problems()
     written = len(cluster.writes)
     for number, ((kind, spec), prefix, new_controller, new_speaker) in enumerate(added):

@@ -10,8 +10,8 @@ from speaker.controlplane.kube_proxy import CHECK_INTERVAL, IDLE_INTERVAL, MAX_F
 from speaker.ipc.messages import KubeProxyState
 
 
-async def test_few_questions_while_kube_proxy_works_and_a_failure_is_known_soon(monkeypatch, autojump_clock):
-    """Each question takes processor time, also on nodes that do not balance."""
+async def test_few_queries_while_kube_proxy_works_and_a_failure_is_known_soon(monkeypatch, autojump_clock):
+    """Each query takes processor time, also on nodes that do not balance."""
     state, asked = "works", []
 
     async def http_get(host, port, path):
@@ -85,7 +85,7 @@ async def test_a_node_that_is_being_deleted_gets_no_connections_and_no_warning(m
 
 
 class Watched:
-    """A kube-proxy that answers as the test says, and what the data plane learns of it."""
+    """A kube-proxy that replies as the test says, and what the data plane learns of it."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.reported: list[KubeProxyState] = []

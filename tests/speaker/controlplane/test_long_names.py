@@ -1,4 +1,7 @@
-"""Tests the objects of nodes whose names fit into no label, or into no name of another object."""
+"""Tests the objects of nodes whose names fit into no label, or into no name of another object.
+
+`running` runs the control plane of a node with the embedded API, and `rest` waits until nothing changes.
+"""
 
 from __future__ import annotations
 

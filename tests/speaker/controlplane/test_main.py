@@ -1,4 +1,11 @@
-"""Tests a running control plane with a Kubernetes API and a simulated data plane."""
+"""Tests a running control plane with a Kubernetes API and a simulated data plane.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
+Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
+confirms it.  `rest` waits until nothing changes any more.  `cluster` is the embedded API on a virtual clock,
+and then a real one.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +81,7 @@ async def test_removed_services_leave_the_desired_state(cluster: Cluster) -> Non
 
 @embedded_api_only
 async def test_a_new_controlplane_sends_nothing_before_all_lists_are_complete(cluster: Cluster) -> None:
-    """Otherwise the data plane would stop answering for VIPs that the control plane has not read yet."""
+    """Otherwise the data plane would stop responding for VIPs that the control plane has not read yet."""
     await cluster.make_service("web", "10.20.30.2")
     for plural in ("services", "endpointslices.discovery.k8s.io", "nodes", "ipaddresspools.metallb.io"):
         cluster.faults.set(FaultRule(verb="list", resource=plural, status=503))
@@ -104,7 +111,7 @@ async def test_a_speaker_without_gossip_key_is_not_ready(cluster: Cluster, tmp_p
 
 
 @on_virtual_clock
-async def test_a_speaker_that_can_answer_for_nothing_is_not_ready() -> None:
+async def test_a_speaker_that_can_respond_for_nothing_is_not_ready() -> None:
     async with open_cluster() as cluster:
         await cluster.make_service("web", "10.20.30.2")
         async with running(cluster, node="iris3") as speaker:
@@ -134,9 +141,7 @@ async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.Mo
         await until(lambda: KubeProxyState(works=True) in speaker.dataplane.received)
 
 
-async def test_the_startup_probe_waits_for_the_gossip_key(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_startup_probe_waits_for_the_gossip_key(cluster, tmp_path, monkeypatch):
     """The kubelet fills the Secret's volume after the probe, so the Secret should exist by then."""
     async with running(cluster, f"--ml-secret-key-path={tmp_path}") as speaker:
         await until(lambda: speaker.dataplane.desired_states)
@@ -173,9 +178,7 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
             assert dataplane.desired_state.vips[0].tiers == (() if metallb else (2,))
 
 
-async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_candidates(
-    cluster: Cluster,
-) -> None:
+async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_candidates(cluster):
     """With 10,000 VIPs this would take longer than all the rest."""
     async with announcing(cluster) as speaker:
         plan, before = speaker.program.planner.plan, len(speaker.dataplane.desired_states)
@@ -292,9 +295,7 @@ async def test_an_outage_of_the_api_withdraws_no_vip(cluster: Cluster) -> None:
 
 
 @embedded_api_only
-async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_it_is_over(
-    cluster: Cluster,
-) -> None:
+async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_it_is_over(cluster):
     await cluster.make_service("web", "10.20.30.2")
     cluster.faults.set_outage(True)
     async with running(cluster, generation=3) as speaker:
@@ -454,7 +455,7 @@ async def test_labels_count_as_soon_as_an_advertisement_selects_them() -> None:
                 assert "10.20.30.2" in [vip.address for vip in state.vips]
 
 
-async def test_the_status_document(cluster: Cluster) -> None:
+async def test_the_status_document_lists_the_members_and_the_vips(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await wait_for_l2_statuses(cluster, {("iris1", "web")})
         status, body = await speaker.fetch("/status")
@@ -504,7 +505,7 @@ async def test_the_status_document(cluster: Cluster) -> None:
         assert (await speaker.fetch("/healthz")) == (200, b"ok")
 
 
-async def test_the_metrics(cluster: Cluster) -> None:
+async def test_the_metrics_follow_the_announced_services(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await speaker.dataplane.report_event("took_over", "10.20.30.2")
         await until(lambda: speaker.program.metrics.events.value("took_over"))

@@ -1,4 +1,8 @@
-"""Tests the speaker's own metrics.  tests/manifests/test_metrics.py compares their names with MetalLB's."""
+"""Tests the speaker's own metrics.  tests/manifests/test_metrics.py compares their names with MetalLB's.
+
+`dataplane_state(me, *vips)` has the data plane's reports on one of the nodes a, b and c.  `checked_vip(owner,
+*hosts)` is a VIP for which these hosts have replied to ARP.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ def rendered(registry: Registry, name: str) -> list[str]:
     return [line for line in lines if line.startswith(name)]
 
 
-def test_the_metrics_have_answers_and_faults() -> None:
+def test_the_metrics_have_replies_and_faults() -> None:
     reports = dataplane_state(
         "b",
         checked_vip("a", "02:00:00:00:00:99", "a", anomaly="answered_twice"),
@@ -40,7 +44,7 @@ def test_a_vip_is_unserved_while_its_nodes_kube_proxy_does_not_work() -> None:
         assert len(rendered(registry, "crier_vip_anomaly")) == count
 
 
-def test_invented_hardware_addresses_do_not_fill_the_metrics() -> None:
+def test_invented_mac_addresses_do_not_fill_the_metrics() -> None:
     many = (
         checked_vip("a", f"02:00:00:00:{n >> 8:02x}:{n & 255:02x}", address=f"10.0.0.{n}") for n in range(200)
     )
@@ -64,7 +68,7 @@ def test_failovers_are_counted_and_timed() -> None:
     assert metrics.failovers.seconds.value() == pytest.approx(0.75)
     assert metrics.events.value("took_over") == 5
     metrics.count(DataPlaneEvent(at=200.0, what="took_over", subject="x"))
-    # reported after the take-over that it caused
+    # reported after the takeover that it caused
     metrics.count(DataPlaneEvent(at=200.001, what="member_unreachable", subject="x"))
     assert metrics.failovers.count.value() == 3
     assert metrics.failovers.seconds.value() == pytest.approx(0.75)

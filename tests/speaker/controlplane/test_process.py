@@ -106,7 +106,7 @@ def test_it_ends_when_the_dataplane_closes_the_socket() -> None:
     assert all({"ts", "level", "caller", "event"} <= line.keys() for line in lines)
 
 
-def test_it_ignores_ctrl_c() -> None:
+def test_it_exits_with_0_on_sigterm_even_after_sigint_and_sigquit() -> None:
     with working_controlplane() as child:
         child.process.send_signal(signal.SIGINT)
         child.process.send_signal(signal.SIGQUIT)
@@ -114,7 +114,7 @@ def test_it_ignores_ctrl_c() -> None:
         assert child.wait_for_exit()[0] == 0
 
 
-def test_it_ends_with_its_dataplane_even_if_the_api_does_not_answer(tmp_path: Path) -> None:
+def test_it_ends_with_its_dataplane_even_if_the_api_does_not_reply(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         kubeconfig = tmp_path / "kubeconfig"
         server = f"http://127.0.0.1:{silent.getsockname()[1]}"

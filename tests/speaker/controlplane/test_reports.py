@@ -1,4 +1,11 @@
-"""Tests what a running control plane reports: statuses, Events and annotations."""
+"""Tests what a running control plane reports: statuses, Events and annotations.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
+Service `web` with 10.20.30.2.  `wait_for_vips` waits until the desired state has exactly these VIPs, and
+confirms it.  There, the first candidate in `dataplane.reachable` owns a VIP.  `wait_for_l2_statuses` takes
+pairs of node and Service.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +14,6 @@ from functools import partial
 from typing import Any
 
 import msgspec
-import pytest
 
 from crier.kube import resources
 from crier.kube.client import Api
@@ -127,9 +133,7 @@ async def test_services_that_change_node_together_cause_no_crash(cluster: Cluste
 
 
 @embedded_api_only
-async def test_a_status_that_is_deleted_before_the_answer_to_its_creation_comes_back(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_status_that_is_deleted_before_the_reply_to_its_creation_comes_back(cluster, monkeypatch):
     """The previous owner deletes it, because it has not learnt yet that the VIP has moved."""
     create, deleted = Api.create, list[str]()
 

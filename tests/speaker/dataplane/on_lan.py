@@ -27,19 +27,19 @@ def vips(*candidates: str, **more: object) -> tuple[dict[str, object], ...]:
 
 
 def arping(client: Station, address: str = V4) -> set[str]:
-    """Return the MAC addresses that answer one ARP request within a second."""
+    """Return the MAC addresses that reply to one ARP request within a second."""
     out = client.run("arping", "-c", "1", "-w", "1", "-I", "eth0", address, check=False)
     return {line.split()[3] for line in out.splitlines() if " bytes from " in line}
 
 
 def ndisc6(client: Station, address: str = V6) -> str:
-    """Return the MAC address that answers a solicitation within a second, or an empty string."""
+    """Return the MAC address that replies to a solicitation within a second, or an empty string."""
     out = client.run("ndisc6", "-q", "-r", "1", "-w", "1000", address, "eth0", check=False)
     return out.strip().lower()
 
 
 def wait_for_arp(client: Station, address: str = V4, *, answers: int = 1) -> set[str]:
-    """Send ARP requests until this many MAC addresses have answered, and return them."""
+    """Send ARP requests until this many MAC addresses have replied, and return them."""
     found: set[str] = set()
 
     def enough() -> bool:
@@ -121,7 +121,7 @@ def has_members(running: DataPlane, names: set[str]) -> bool:
 
 
 class Prober:
-    """Asks for the VIP every few milliseconds with a new sender address, and records the answers."""
+    """Asks for the VIP every few milliseconds with a new sender address, and records the replies."""
 
     def __init__(self, client: Station) -> None:
         self.sock = client.packet_socket()
@@ -142,7 +142,7 @@ class Prober:
             self.read()
 
     def read(self) -> bool:
-        """Read the waiting answers; return whether the newest request was answered."""
+        """Read the waiting replies; return whether the newest request was answered."""
         with suppress(TimeoutError):
             while True:
                 frame = self.sock.recv(2048)
@@ -152,5 +152,5 @@ class Prober:
         return bool(self.replies) and self.replies[-1][0] == self.requests[-1]
 
     def last_replies_from(self, mac: str, count: int = 20) -> bool:
-        """Return whether the last `count` answers all came from `mac`."""
+        """Return whether the last `count` replies all came from `mac`."""
         return len(self.replies) >= count and {who for _, who in self.replies[-count:]} == {mac}

@@ -1,4 +1,9 @@
-"""How `DataPlaneCore` connects gossip, ownership, self-checks and timers, in the simulation."""
+"""How `DataPlaneCore` connects gossip, ownership, self-checks and timers, in the simulation.
+
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
+speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
+the speakers that reply to ARP.  `outages` lists (VIP, begin, end).  `set_leaving` cordons a node.
+"""
 
 from __future__ import annotations
 
@@ -89,9 +94,7 @@ def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, 
 
 
 @pytest.mark.parametrize(("failover_time", "at_least"), [(0.01, 0.0), (0.02, 0.0), (0.1, 0.02), (1.0, 0.1)])
-def test_the_outage_after_a_power_loss_follows_the_failover_time(
-    failover_time: float, at_least: float
-) -> None:
+def test_the_outage_after_a_power_loss_follows_the_failover_time(failover_time, at_least):
     lan = Cluster(failover_time=failover_time)
     lan.run(6.0)
     lan.power_off(lan.owner)
@@ -150,7 +153,7 @@ def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check
 
 @pytest.mark.parametrize("interval", [3600.0, 0.0])
 def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: float) -> None:
-    """`crier why` shows who answers at this moment.  Further requests must not postpone the query."""
+    """`crier why` shows who responds at this moment.  Further requests must not postpone the query."""
     lan = Cluster(self_check_interval=interval)
     lan.run(20.0)
     speaker, began = lan.speakers[lan.second], lan.now

@@ -1,4 +1,10 @@
-"""Tests the data plane on a LAN of network namespaces, with arping, ndisc6, ping and the kernel."""
+"""Tests the data plane on a LAN of network namespaces, with arping, ndisc6, ping and the kernel.
+
+`lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
+`set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
+reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.  A
+`Prober` sends ARP requests without a pause.  The control plane is a fake.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +56,7 @@ PING_PATIENCE = "15"
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[tuple[Station, Station, DataPlane]]:
-    """Yield a client and a node that answers for both VIPs."""
+    """Yield a client and a node that responds for both VIPs."""
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a") as running:
         running.set_vips(*vips("a"))
         running.until_responding(V4, V6)
@@ -61,7 +67,7 @@ def test_tools_and_kernels_find_the_vips(pair: tuple[Station, Station, DataPlane
     client, a, running = pair
     assert wait_for_arp(client) == {a.mac()}
     assert wait_for_ndp(client) == a.mac()
-    # what kube-proxy does for a VIP, in short: the node takes the packets, and only we answer for the address
+    # As with kube-proxy, the kernel accepts the packets for the VIP, but only the speaker replies to ARP.
     a.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2")
     a.ip("address", "add", f"{V4}/32", "dev", "lo")
     a.ip("address", "add", f"{V6}/128", "dev", "lo")
@@ -99,7 +105,7 @@ def reachable(client: Station, address: str) -> bool:
     return "REACHABLE" in client.ip("neigh", "show", address)
 
 
-def test_a_neighbour_stays_reachable_by_unicast(pair: tuple[Station, Station, DataPlane]) -> None:
+def test_a_neighbor_stays_reachable_by_unicast(pair: tuple[Station, Station, DataPlane]) -> None:
     """The kernel checks its neighbors with unicast requests."""
     client, a, _ = pair
     for address in (V4, V6):
@@ -126,9 +132,12 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
         wait_until(lambda: {address: running.vip(address)["gratuitous_sent"] for address in sent} == sent)
 
 
-def test_an_interface_added_later_answers_and_announces(pair: tuple[Station, Station, DataPlane]) -> None:
+def test_an_interface_added_later_responds_and_announces(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
-    for address in (f"{a.ipv4}/24", f"{a.ipv6}/64"):  # otherwise only eth0 would answer, in the VIPs' subnets
+    for address in (
+        f"{a.ipv4}/24",
+        f"{a.ipv6}/64",
+    ):  # otherwise only eth0 would respond, in the VIPs' subnets
         a.ip("address", "delete", address, "dev", "eth0")
     with client.packet_socket() as sock:
         a.attach("eth1", mac="02:00:00:00:0a:01")
@@ -142,7 +151,7 @@ def test_an_interface_added_later_answers_and_announces(pair: tuple[Station, Sta
     assert not running.events("conflict"), "our own announcements, heard on our other interface, are none"
 
 
-def test_a_new_hardware_address_is_announced(pair: tuple[Station, Station, DataPlane]) -> None:
+def test_a_new_mac_address_is_announced(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, _ = pair
     with client.packet_socket() as sock:
         a.ip("link", "set", "eth0", "address", "02:00:00:00:0a:02")
@@ -151,7 +160,9 @@ def test_a_new_hardware_address_is_announced(pair: tuple[Station, Station, DataP
     assert wait_for_ndp(client) == "02:00:00:00:0a:02"
 
 
-def test_an_interface_that_goes_down_and_comes_back(pair: tuple[Station, Station, DataPlane]) -> None:
+def test_an_interface_that_comes_back_up_announces_and_responds_again(
+    pair: tuple[Station, Station, DataPlane],
+) -> None:
     client, a, _ = pair
     a.ip("link", "set", "eth0", "down")
     assert arping(client) == set()
@@ -181,12 +192,12 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
             return any(frame.dst == mac and frame[ARP].psrc == V4 for frame in replies)
 
         if vlan == 0:
-            wait_until(answered)  # an answer
+            wait_until(answered)  # a reply
         else:
             assert not answered()
 
 
-def test_answers_go_on_without_a_control_plane(pair: tuple[Station, Station, DataPlane]) -> None:
+def test_replies_go_on_without_a_control_plane(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
     first = running.controlplane()
     wait_until(lambda: len(running.events("took_over")) == 2)  # it has the events of both VIPs
@@ -204,7 +215,7 @@ def test_answers_go_on_without_a_control_plane(pair: tuple[Station, Station, Dat
 
 
 @pytest.mark.parametrize("how", ["garbage", "flood", "deaf"])
-def test_answers_go_on_with_a_faulty_control_plane(
+def test_replies_go_on_with_a_faulty_control_plane(
     pair: tuple[Station, Station, DataPlane], how: str
 ) -> None:
     client, a, running = pair
@@ -253,7 +264,7 @@ def test_a_full_log_pipe_does_not_block_the_data_plane(tmp_path: Path) -> None:
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", stdout=subprocess.PIPE) as running:
         many = [{"address": f"10.77.{n >> 8}.{n & 255}", "candidates": ("a",)} for n in range(256, 3256)]
         running.set_vips(*many, *vips("a"))  # one log line for each, and the pipe is not read
-        wait_until(lambda: answered(running) == 3002)  # all are answered
+        wait_until(lambda: answered(running) == 3002)  # all get replies
         assert wait_for_arp(client) == {a.mac()}
         running.set_vips(*vips("a"))
         wait_until(lambda: answered(running) == 2)  # the others are gone
@@ -273,7 +284,7 @@ def cluster(tmp_path: Path) -> Iterator[tuple[Station, dict[str, DataPlane]]]:
         yield nodes
 
 
-def test_a_leaving_node_answers_until_the_next_one_does(
+def test_a_leaving_node_responds_until_the_next_one_does(
     cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
     client, nodes = cluster
@@ -289,7 +300,7 @@ def test_a_leaving_node_answers_until_the_next_one_does(
         nodes["a"].process.send_signal(signal.SIGTERM)
         prober.probe_until(lambda: prober.last_replies_from(mac["b"]))
         assert nodes["a"].process.wait(PATIENCE) == 0
-        wait_until(prober.read)  # the last question answered
+        wait_until(prober.read)  # the last request has its reply
     unanswered = set(prober.requests) - {asker for asker, _ in prober.replies}
     assert not unanswered, "a answered until b did"
     assert {who for _, who in prober.replies} == {mac["a"], mac["b"]}
@@ -331,10 +342,10 @@ def watched_by(node: DataPlane) -> set[tuple[str, bool]]:
     return {entry for gossip in pulses if gossip for entry in gossip["watched"].items()}
 
 
-def test_the_vip_is_answered_while_a_returning_node_cannot_join_yet(
+def test_the_vip_gets_replies_while_a_returning_node_cannot_join_yet(
     cluster: tuple[Station, dict[str, DataPlane]],
 ) -> None:
-    """The returning node answers pings, but its TCP port, over which it gets the members, is blocked."""
+    """The returning node replies to pings, but its TCP port, over which it gets the members, is blocked."""
     client, nodes = cluster
     mac = {name: node.station.mac() for name, node in nodes.items()}
     returning = nodes["a"]
@@ -350,7 +361,7 @@ def test_the_vip_is_answered_while_a_returning_node_cannot_join_yet(
         prober.probe_until(lambda: mac["a"] in {who for _, who in prober.replies[begun:]})
         returning.station.run("nft", "delete table ip deaf")
         prober.probe_until(lambda: prober.last_replies_from(mac["a"]))
-        wait_until(prober.read)  # the last question answered
+        wait_until(prober.read)  # the last request has its reply
         assert set(prober.requests[begun:]) <= {asker for asker, _ in prober.replies}
 
 
@@ -365,7 +376,7 @@ def test_a_healed_partition_ends_with_one_owner(cluster: tuple[Station, dict[str
     with client.packet_socket() as sock:
         subprocess.run(["ip", "-n", bridge, "link", "set", "a-eth0", "master", "br0"], check=True)
         assert wait_for_gratuitous(sock, mac["a"]) == ALL_GRATUITOUS
-    wait_until(lambda: arping(client) == {mac["a"]})  # only the better one answers
+    wait_until(lambda: arping(client) == {mac["a"]})  # only the better one responds
 
 
 def test_a_flood_of_requests_makes_no_member_look_dead(
@@ -386,7 +397,7 @@ def test_a_flood_of_requests_makes_no_member_look_dead(
         assert reachable_members(node) == {"a", "b", "c"}
         assert not node.events("member_died")
     # on a machine that starves it the owner may be passed over for a moment, but not for good
-    wait_until(lambda: arping(client) == {nodes["a"].station.mac()})  # the owner alone answers
+    wait_until(lambda: arping(client) == {nodes["a"].station.mac()})  # the owner alone responds
 
 
 @pytest.mark.parametrize(
@@ -421,7 +432,7 @@ time.sleep(60)
 """
 
 
-def test_the_speaker_waits_for_a_taken_gossip_port_before_it_answers(tmp_path: Path) -> None:
+def test_the_speaker_waits_for_a_taken_gossip_port_before_it_responds(tmp_path: Path) -> None:
     """During an update, the new speaker may start before the old one has ended."""
     with lan(["client", "a"]) as (client, a):
         command = a.command(sys.executable, "-c", HOLD.format(address=a.ipv4))

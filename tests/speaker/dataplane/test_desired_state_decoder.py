@@ -124,9 +124,7 @@ def test_damaged_messages_are_valid_or_raise_message_error(vips: list[Vip], data
         decode_body(bytes(body))
 
 
-def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again(monkeypatch):
     many = [*one_vip().vips] + [
         Vip(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", (f"n/{n}",), ("a", "b")) for n in range(9999)
     ]

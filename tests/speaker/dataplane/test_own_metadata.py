@@ -1,4 +1,8 @@
-"""The metadata of a speaker is true for all VIPs that it knows at that moment."""
+"""Tests what a speaker publishes in its gossip metadata about faults of its own node.
+
+`unable` has the IDs of the networks on which no interface works, and `missing` those whose L2Advertisement
+names only interfaces that the node never had.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,7 @@ async def test_a_node_that_has_left_a_subnet_takes_no_vip_while_it_learns_that_i
     assert published(plane).unable == (LAN,)
     await trio.sleep(1.0)
     await send(plane, Vip(VIP, (), ("b",), interfaces=None, network_id=LAN, tiers=(1,), in_subnet=True))
-    assert plane.ownership.record(VIP).version == 0, "it has never answered"
+    assert plane.ownership.record(VIP).version == 0, "it has never responded"
     assert published(plane).unable == ()
 
 

@@ -30,9 +30,7 @@ print(json.dumps([os.getpriority(os.PRIO_PROCESS, 0), int(subprocess.check_outpu
     ],
 )
 @pytest.mark.root
-def test_a_process_without_real_time_priority_gets_the_best_nice_value(
-    start: str, priorities: list[int]
-) -> None:
+def test_a_process_without_real_time_priority_gets_the_best_nice_value(start, priorities):
     """The data plane's children, the control plane among them, keep the usual one."""
     output = subprocess.check_output([sys.executable, "-c", PROGRAM % start], text=True)
     assert json.loads(output.splitlines()[-1]) == priorities

@@ -162,9 +162,7 @@ def test_a_hung_control_plane_is_restarted_before_the_kubelet_restarts_the_pod()
     assert HANG_TIMEOUT < 30
 
 
-async def test_a_control_plane_that_reads_nothing_counts_as_hung(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_a_control_plane_that_reads_nothing_counts_as_hung(autojump_clock):
     ours, theirs = socket.socketpair()
     slow_reads = 4
     with ours, theirs:
@@ -184,9 +182,7 @@ async def test_a_control_plane_that_reads_nothing_counts_as_hung(
     assert last_read + HANG_TIMEOUT <= trio.current_time() < last_read + HANG_TIMEOUT + 1
 
 
-async def test_a_control_plane_that_reads_at_once_never_counts_as_hung(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_a_control_plane_that_reads_at_once_never_counts_as_hung(autojump_clock):
     ours, theirs = socket.socketpair()
     with ours, theirs, trio.move_on_after(600) as ten_minutes:
         async with trio.open_nursery() as nursery:

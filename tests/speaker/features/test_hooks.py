@@ -1,4 +1,9 @@
-"""Runs each feature in a real control plane, and checks that all its hooks are called and do their part."""
+"""Runs each feature in a real control plane, and checks that all its hooks are called and do their part.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
+desired state has exactly these VIPs, and confirms it.
+"""
 
 from __future__ import annotations
 
@@ -137,7 +142,7 @@ async def read_status(speaker, query=""):
     return json.loads((await speaker.fetch(f"/status{query}"))[1])
 
 
-async def test_connection_persistence(cluster, monkeypatch):
+async def test_the_hooks_of_connection_persistence_are_called(cluster, monkeypatch):
     async def count_connections(_):
         return {VIP: 7}
 
@@ -163,7 +168,7 @@ async def test_connection_persistence(cluster, monkeypatch):
     )
 
 
-async def test_handovers(cluster, monkeypatch):
+async def test_the_hooks_of_handovers_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, Handovers)
     hooks.watch(HandoverReporter, "handle_plan", "wake")
     hooks.watch(ClientWatch, "handle_plan", "wake")
@@ -199,7 +204,7 @@ async def test_symmetric_routing_is_loaded_for_the_first_gateway(cluster, monkey
     hooks.check(handle_plan=[Wakeup.set], handle_interfaces=[Wakeup.set])
 
 
-async def test_egress(cluster, monkeypatch):
+async def test_the_hooks_of_egress_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, egress.Egress)
     hooks.watch(Wakeup, "set")
     hooks.watch(ClaimsWriter, "wake")
@@ -231,7 +236,7 @@ async def test_egress_is_cleaned_up_without_the_flag(cluster, monkeypatch):
     hooks.check(handle_node_leases=[ClaimsWriter.wake])
 
 
-async def test_pod_failover(cluster, monkeypatch):
+async def test_the_hooks_of_pod_failover_are_called(cluster, monkeypatch):
     hooks = HookRecorder(monkeypatch, PodFailover)
     hooks.watch(NodeReportWriter, "update", "wake")
     monkeypatch.setattr(NodeReportWriter, "probe_nodes", MagicMock(wraps=trio.sleep_forever))
@@ -260,7 +265,7 @@ async def until_reported(cluster, report):
     await until(lambda: read_lease(cluster), lambda found: found.get(ENTRY_REPORT, "") == report)
 
 
-async def test_node_entries(cluster, monkeypatch):
+async def test_a_node_reports_its_ports_only_while_a_pool_has_node_addresses(cluster, monkeypatch):
     await prepare_node_entries(cluster, monkeypatch)
     async with after_each_input(cluster) as speaker:
         assert not any(isinstance(each, node_entries.NodeEntries) for each in speaker.program.features)
@@ -290,7 +295,9 @@ async def test_too_many_listening_ports_are_not_reported_in_part(cluster, monkey
         ("v1.19.0", {}, ("--lb-class=crier",), False),
     ],
 )
-async def test_a_cilium_that_would_cut_the_node_off(cluster, monkeypatch, tag, settings, flags, is_dropping):
+async def test_a_cilium_that_would_cut_the_node_off_is_reported(
+    cluster, monkeypatch, tag, settings, flags, is_dropping
+):
     await prepare_node_entries(cluster, monkeypatch)
     spec = {
         "template": {"spec": {"containers": [{"name": "cilium-agent", "image": f"example.org/cilium:{tag}"}]}}

@@ -1,4 +1,8 @@
-"""One value says whether a node can serve an address.  It is the same in both processes of a speaker."""
+"""One value says whether a node can serve an address.  It is the same in both processes of a speaker.
+
+`judge(node, 0)` returns it for the network with the ID 0.  `find_owner` takes the view, the candidates, that
+ID, the sizes of the groups of equally good candidates, and the present owner.
+"""
 
 from __future__ import annotations
 
@@ -78,9 +82,7 @@ def test_both_processes_find_the_same_reason(serving: Serving) -> None:
     ],
     ids=["works", "never ran", "starts", "eBPF", "eBPF and a new speaker", "only a LAN"],
 )
-def test_a_node_needs_kube_proxy_only_if_another_one_has_it(
-    own: Serving, other: Serving, can_serve: bool | None
-) -> None:
+def test_a_node_needs_kube_proxy_only_if_another_one_has_it(own, other, can_serve):
     assert views_of_both_planes(a=own, b=other)[1].can_serve() is can_serve
 
 

@@ -1,4 +1,4 @@
-"""The one value that says whether a node is cut off."""
+"""Tests on which side of a partition a node is, by the numbers of the nodes that it reaches and knows."""
 
 from __future__ import annotations
 

@@ -74,9 +74,7 @@ def test_any_input_is_a_message_or_raises_the_declared_exception(body: bytes) ->
 
 
 @given(MESSAGES, st.data())
-def test_damaged_messages_are_decoded_or_raise_message_error(
-    message: ControlPlaneMessage | DataPlaneMessage, data: st.DataObject
-) -> None:
+def test_damaged_messages_are_decoded_or_raise_message_error(message, data):
     body = bytearray(encode(message)[HEADER:])
     for _ in range(data.draw(st.integers(1, 3))):
         body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))

@@ -6,9 +6,9 @@ from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
 from tests.speaker.search.cluster import REST, Cluster, State, Step
 
 SILENT = 2.0
-"""Longest time in seconds after an event in which no node answers."""
+"""Longest time in seconds after an event in which no node responds."""
 SHARED = 1.0
-"""Longest time in seconds after an event in which two nodes answer."""
+"""Longest time in seconds after an event in which two nodes respond."""
 
 
 class BrokenPromise(Exception):

@@ -1,4 +1,10 @@
-"""No order of messages, timers and faults breaks a promise.  And the search finds mistakes."""
+"""Searches all orders of messages, timers and faults of a few speakers with one VIP.
+
+`explore` runs the real `Ownership`, and raises `BrokenPromise` with the shortest story in which no node or
+two nodes respond for too long, or the VIP moves without a reason.  `Bounds` has the numbers of nodes and of
+faults and repairs; `hasty` ones come before the cluster is at rest, and `delays` let timers overtake
+messages.  The later tests plant mistakes, which the search must find.
+"""
 
 from __future__ import annotations
 

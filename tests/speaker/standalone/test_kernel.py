@@ -53,7 +53,7 @@ for connection in connections:
 
 
 def first_answer(client: Station, *addresses: str) -> str:
-    """Ask for these addresses in this order, and return the first one that a host answers for."""
+    """Ask for these addresses in this order, and return the first one that a host responds for."""
     mac = bytes.fromhex(client.mac().replace(":", ""))
     with client.packet_socket(protocol=ETH_P_ARP) as sock:
         sock.settimeout(PATIENCE)
@@ -69,7 +69,7 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
     with lan(["server", "client"]) as (server, client):
         vips = ("10.77.0.200", "fd77::200")
         mac = server.mac()
-        for vip in vips:  # the speaker answers ARP and NDP, but none runs here
+        for vip in vips:  # the speaker replies to ARP and NDP, but none runs here
             client.ip("neigh", "add", vip, "lladdr", mac, "dev", "eth0", "nud", "permanent")
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         with (
@@ -78,7 +78,9 @@ def test_the_kernel_accepts_vips_and_resets_their_connections() -> None:
         ):
             assert serving.stdout.readline() == "ready\n"
             assert calling.stdout.readline() == "connected\n"
-            assert first_answer(client, vips[0], server.ipv4) == server.ipv4, "only the speaker answers ARP"
+            assert first_answer(client, vips[0], server.ipv4) == server.ipv4, (
+                "only the speaker replies to ARP"
+            )
             serving.stdin.write("\n")
             serving.stdin.flush()
             assert calling.stdout.read() == "reset\nreset\n"

@@ -1,4 +1,7 @@
-"""Connections that are open when a VIP moves to another machine."""
+"""Tests that the new owner of a VIP forwards the packets of open connections to the old one.
+
+`lan` makes network namespaces on a bridge, in which the scripts below run.
+"""
 
 from __future__ import annotations
 
@@ -155,7 +158,7 @@ trio.run(main)
 """
 
 
-def test_the_first_take_over_forwards_and_does_not_import_pyroute2() -> None:
+def test_the_first_takeover_forwards_and_does_not_import_pyroute2() -> None:
     with lan(["a"]) as (a,):
         printed = a.run(sys.executable, "-c", TAKE_OVER).splitlines()
         assert [line for line in printed if not line.startswith("{")] == ["False 1", "False 1"]

@@ -1,4 +1,9 @@
-"""Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate."""
+"""Tests when a node asks the routers to prefer other nodes: after a cordon, or while its pods terminate.
+
+Such a node *yields*: its routes get worse attributes.  `peer` and `ad` build a BGPPeer (`tor`) and a
+BGPAdvertisement.  Strings have a letter for each of the nodes a, b and c; `persistent` are those with
+connection persistence.
+"""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ def test_an_internal_peer_on_another_network_gets_multihop_bfd(monkeypatch: pyte
     )
     tracker = peer_bfd()
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
-    networks["192.0.2.1"] = False  # a link that goes down does not change the answer
+    networks["192.0.2.1"] = False  # a link that goes down does not change the result
     assert [session.multihop for session in tracker.wanted([near, far])] == [False, True]
 
 

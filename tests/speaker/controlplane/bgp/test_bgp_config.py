@@ -1,4 +1,7 @@
-"""Tests which BGP configuration is active: of each object, the last valid version."""
+"""Tests which BGP configuration is active: of each object, the last valid version.
+
+`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement with valid defaults.  The pool is `default`.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,6 @@ def names(config: ActiveBgpConfig, me: Node = ME) -> list[str]:
 
 
 def password(config: ActiveBgpConfig) -> bytes | None:
-    assert config.active is not None
     return config.active.peers[0].password
 
 
@@ -109,7 +111,6 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
         late,
     )
     assert names(config) == ["y", "z"]
-    assert config.active is not None
     assert config.active.peers[1].bfd == BfdProfile(name="bad"), "with the default for the invalid value"
     assert [each.name for each in config.active.attached["default"]] == ["q"]
     assert {(fault.kind, fault.name) for fault in config.faults} == {
@@ -120,7 +121,7 @@ def test_after_a_restart_only_invalid_objects_are_ignored() -> None:
     }
 
 
-def test_conflicting_advertisements_before_any_good_ones() -> None:
+def test_of_two_conflicting_advertisements_at_the_start_the_first_is_used() -> None:
     config = update(ActiveBgpConfig(), peer(), ad("p", localPref=1), ad("q", localPref=2))
     assert config.active is not None
     assert [each.name for each in config.active.attached["default"]] == ["p"]
@@ -197,8 +198,7 @@ def test_an_advertisement_whose_community_goes_stays_as_it_was(config: ActiveBgp
     far = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "1:2"}]}))
     update(config, peer("x"), ad(communities=["far"]), far)
     update(config, peer("x"), ad(communities=["far"]))
-    assert config.active is not None
-    assert config.active.attached["default"][0].communities == {65538}
+    assert config.active.attached["default"][0].communities == {1 << 16 | 2}
     assert config.faults[0].text.startswith(
         'invalid community format: far\ninvalid community "far" in BGP advertisement'
     )

@@ -1,4 +1,9 @@
-"""Tests BGP in a running control plane."""
+"""Tests how a running control plane reads BGPPeers and their Secrets, and reports their faults.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `announcing` also creates the
+Service `web` with 10.20.30.2.  `cluster.faults` lets requests to the API fail.
+"""
 
 from __future__ import annotations
 
@@ -56,9 +61,7 @@ async def test_only_the_secrets_that_peers_refer_to_are_read(cluster: Cluster) -
         await until(lambda: not secrets())
 
 
-async def test_a_secret_that_cannot_be_read_delays_only_its_peer(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_secret_that_cannot_be_read_delays_only_its_peer(cluster, monkeypatch):
     monkeypatch.setattr(passwords, "SECRET_TIMEOUT", 0.05)
     cluster.faults.set(FaultRule(verb="list", resource="secrets", status=503))
     await make_secret(cluster, "tor")
@@ -176,7 +179,7 @@ async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster:
             assert list(speaker.program.bgp.announced) == ["default/web"]
 
 
-async def test_routes_follow_the_answer_to_whether_this_node_can_serve(cluster: Cluster) -> None:
+async def test_routes_follow_whether_this_node_can_serve(cluster: Cluster) -> None:
     async def report(**results: bool) -> bool:
         members = (
             MemberStatus("iris1", "", 0, "alive", reachable=True, **results),

@@ -13,7 +13,7 @@ from tests.speaker.controlplane.builders import service
 WEB = "default/web"
 
 
-def test_changes_of_announced_services() -> None:
+def test_each_assignment_and_withdrawal_is_reported_once() -> None:
     reporter = AnnouncedByBgp()
     here = {WEB: service("web", "10.20.30.1")}
     good = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})

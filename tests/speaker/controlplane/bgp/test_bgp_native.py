@@ -32,6 +32,8 @@ pytestmark = on_steady_clock
 
 WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")
+SHUTDOWN, PEER_DECONFIGURED, CONFIGURATION_CHANGE, BFD_DOWN = (6, 2), (6, 3), (6, 6), (6, 10)
+"""Code and subcode of the Cease notifications."""
 WEB_ROUTE: dict[Prefix, Path] = {WEB: Path()}
 
 
@@ -112,9 +114,7 @@ async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
         assert len(router.connections) == 1
 
 
-async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_flush_waits_for_the_updates_but_not_for_a_session_that_is_down(monkeypatch):
     monkeypatch.setattr("bgp_lite.driver.peer.FLUSH_TIMEOUT", math.inf)
     async with running() as (backend, router):
         here = peer(port=router.port)
@@ -133,7 +133,7 @@ async def test_a_changed_peer_gets_a_new_session() -> None:
         await until(lambda: router.prefixes() == {WEB})
         backend.apply([peer(port=router.port, hold_time=30)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.notification(0) == (6, 6)
+        assert router.notification(0) == CONFIGURATION_CHANGE
         hold = [each.hold_time for routes in router.connections for each in routes if isinstance(each, Open)]
         assert hold == [90, 30]
         (view,) = backend.sessions()
@@ -187,7 +187,7 @@ async def test_a_removed_peer_gets_a_notification() -> None:
         await until(lambda: router.prefixes() == {WEB})
         backend.apply([], {}, NODE)
         assert session_states(backend) == {}
-        await until(lambda: router.notification(0) == (6, 3))
+        await until(lambda: router.notification(0) == PEER_DECONFIGURED)
 
 
 async def test_close_drains_then_withdraws_then_sends_cease() -> None:
@@ -195,7 +195,7 @@ async def test_close_drains_then_withdraws_then_sends_cease() -> None:
         backend.apply([peer(port=router.port)], {"tor": WEB_ROUTE}, NODE)
         await until(lambda: router.prefixes() == {WEB})
         await backend.close()
-        await until(lambda: router.notification(0) == (6, 2))
+        await until(lambda: router.notification(0) == SHUTDOWN)
         updates = [each for each in router.connections[0] if isinstance(each, Update) and not each.end_of_rib]
         leaving, gone = updates[-2:]
         value = GRACEFUL_SHUTDOWN.to_bytes(4, "big")
@@ -236,7 +236,7 @@ async def test_a_node_that_leaves_withdraws_in_spite_of_graceful_restart(node: N
         backend.apply([peer(port=router.port, graceful_restart=True)], {"tor": WEB_ROUTE}, node)
         await until(lambda: router.prefixes() == {WEB})
         await backend.close()
-        await until(lambda: router.notification(0) == (6, 2))
+        await until(lambda: router.notification(0) == SHUTDOWN)
 
 
 async def test_bfd_ends_the_session_and_it_tries_again() -> None:
@@ -245,7 +245,7 @@ async def test_bfd_ends_the_session_and_it_tries_again() -> None:
         await until(lambda: router.prefixes() == {WEB})
         backend.handle_bfd(BfdChange("tor", "Down", failed=True, counters={}))
         await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
-        assert router.notification(0) == (6, 10)
+        assert router.notification(0) == BFD_DOWN
         backend.handle_bfd(
             BfdChange("removed", "Down", failed=True, counters={})
         )  # a peer that no longer exists

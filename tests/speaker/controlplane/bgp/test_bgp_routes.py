@@ -1,4 +1,9 @@
-"""Tests the planned routes, and MetalLB's reasons for Services that are not announced."""
+"""Tests the planned routes, and MetalLB's reasons for Services that are not announced.
+
+`peer` and `ad` build a BGPPeer (`tor`) and a BGPAdvertisement, and `bgp` the configuration of node a from
+them.  `cluster_view()` has the nodes a and b, and the Service `web` with `WEB4` = 10.20.30.1 and a pod on
+each node.  `plan_routes` plans for node a.  A `Path` holds the attributes of a route.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +63,9 @@ from tests.speaker.controlplane.builders import (
     with_labels,
 )
 from tests.tools.strict import ConfigError
+
+ONE_ONE, ONE_TWO = 1 << 16 | 1, 1 << 16 | 2
+"""The communities 1:1 and 1:2."""
 
 
 def paths_of(routes: Routes, peer_name: str = "tor") -> dict[str, Path]:
@@ -133,13 +141,13 @@ def test_without_bgp_a_change_of_the_node_plans_no_route_again() -> None:
     )
 
 
-def test_aggregation_preference_and_communities() -> None:
+def test_a_route_has_the_length_preference_and_communities_of_its_advertisement() -> None:
     alias = CommunityObject.decode(encode_object("c", {"communities": [{"name": "far", "value": "64500:7"}]}))
     advertisement = ad(aggregationLength=26, localPref=300, communities=["far", "1:2", "large:1:2:3"])
     routes = plan_routes(
         bgp(peer(), advertisement, communities=[alias]), cluster_view(service("web", "10.20.30.70"))
     )
-    assert paths_of(routes) == {"10.20.30.64/26": Path((65538, 64500 << 16 | 7), ((1, 2, 3),), 300)}
+    assert paths_of(routes) == {"10.20.30.64/26": Path((ONE_TWO, 64500 << 16 | 7), ((1, 2, 3),), 300)}
 
 
 def test_as_path_prepend_is_for_external_peers() -> None:
@@ -164,7 +172,7 @@ def test_a_shared_prefix_has_the_shorter_path() -> None:
     }
 
 
-def test_the_family_of_the_address_or_both() -> None:
+def test_a_peer_gets_only_its_own_family_unless_it_is_dual_stack() -> None:
     dual = cluster_view(service("web", WEB4, WEB6))
     assert set(paths_of(plan_routes(bgp(peer(), ad()), dual))) == {f"{WEB4}/32"}
     assert set(paths_of(plan_routes(bgp(peer(peerAddress="2001:db8::1"), ad()), dual))) == {f"{WEB6}/128"}
@@ -176,7 +184,7 @@ def test_several_advertisements_of_one_prefix_are_one_route() -> None:
     routes = plan_routes(
         bgp(peer(), ad("x", communities=["1:2"]), ad("y", communities=["1:1"])), cluster_view()
     )
-    assert paths_of(routes) == {f"{WEB4}/32": Path((65537, 65538))}
+    assert paths_of(routes) == {f"{WEB4}/32": Path((ONE_ONE, ONE_TWO))}
 
 
 def test_two_lengths_are_two_routes() -> None:
@@ -232,7 +240,7 @@ def test_an_advertisement_waits_for_its_communities_alone() -> None:
     late = ad("x", communities=["later"])
     assert objection(plan_routes(bgp(peer(), late), cluster_view())) is NotRouted.WAITING
     configured = bgp(peer(), late, ad("y", communities=["1:2"]))
-    assert paths_of(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((65538,))}
+    assert paths_of(plan_routes(configured, cluster_view())) == {f"{WEB4}/32": Path((ONE_TWO,))}
     (fault,) = configured.waiting
     assert (fault.kind, fault.name) == ("BGPAdvertisement", "x")
     assert fault.text.endswith("x: there is no community 'later'")
@@ -255,7 +263,7 @@ def test_without_peers_there_are_no_routes() -> None:
         (service("web", "203.0.113.1"), NotAnnounceable.NOT_IN_POOL),
     ],
 )
-def test_services_that_cannot_be_announced(asked: Service, wanted: NotAnnounceable) -> None:
+def test_a_service_that_cannot_be_announced_has_its_reason(asked: Service, wanted: NotAnnounceable) -> None:
     routes = plan_routes(bgp(peer(), ad()), cluster_view(asked))
     assert (objection(routes), paths_of(routes)) == (wanted, {})
 
@@ -277,9 +285,7 @@ def test_services_of_another_class_have_no_decision() -> None:
         ([ad("x", localPref=1, serviceSelectors=with_labels(app="db")), ad("y", localPref=2)], None),
     ],
 )
-def test_advertisements_that_do_or_do_not_select(
-    ads: list[BgpAdvertisementObject], wanted: NotRouted | None
-) -> None:
+def test_a_route_needs_an_advertisement_for_its_node_pool_and_service(ads, wanted):
     routes = plan_routes(bgp(peer(), *ads), cluster_view(service("web", WEB4, labels={"app": "web"})))
     assert objection(routes) is wanted
     assert bool(paths_of(routes)) is (wanted is None)
@@ -294,7 +300,7 @@ def test_advertisements_that_do_or_do_not_select(
         (node("a"), {}, None),
     ],
 )
-def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: NotRouted | None) -> None:
+def test_an_unavailable_or_excluded_node_announces_nothing(me, rules, wanted):
     routes = plan_routes(bgp(peer(), ad(), on=me), cluster_view(nodes=[me]), **rules)
     assert objection(routes) is wanted
     assert bool(paths_of(routes)) is (wanted is None)
@@ -319,7 +325,7 @@ def test_nodes_that_must_not_announce(me: Node, rules: dict[str, Any], wanted: N
         (True, [endpoint("", ready=False)], NotRouted.NO_LOCAL_ENDPOINT),
     ],
 )
-def test_endpoints_decide(local: bool, endpoints: list[Endpoint], wanted: NotRouted | None) -> None:
+def test_a_route_needs_a_usable_endpoint(local, endpoints, wanted):
     snapshot = cluster_view(service("web", WEB4, local=local), slices=[slice_of("web", *endpoints)])
     routes = plan_routes(bgp(peer(), ad()), snapshot)
     assert objection(routes) is wanted
@@ -330,7 +336,7 @@ def test_no_configuration_no_routes() -> None:
     assert objection(plan_routes(None, cluster_view())) is NotAnnounceable.NO_CONFIGURATION
 
 
-def test_more_communities_than_a_route_carries() -> None:
+def test_an_advertisement_that_adds_too_many_communities_is_overruled() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     routes = plan_routes(bgp(peer(), *ads), cluster_view())
     assert set(paths_of(routes)[f"{WEB4}/32"].communities) >= set(range(60))
@@ -419,9 +425,7 @@ def test_echo_mode_is_for_ipv4() -> None:
     length=st.integers(24, 32),
     mixed=st.randoms(use_true_random=False),
 )
-def test_all_addresses_are_announced_in_any_order_of_the_view(
-    numbers: list[int], length: int, mixed: Any
-) -> None:
+def test_all_addresses_are_announced_in_any_order_of_the_view(numbers, length, mixed):
     services = [service(f"s{n}", f"10.20.30.{number}") for n, number in enumerate(numbers)]
     slices = [slice_of(f"s{n}", endpoint("b")) for n in range(len(numbers))]
     configured = bgp(peer(), ad(aggregationLength=length))
@@ -514,7 +518,7 @@ def drained_routes(
 def test_the_routes_of_drained_addresses_are_the_last_resort() -> None:
     assert drained_routes(node("a", drain=WEB4)) == ({f"{WEB4}/32": DRAINED, "10.20.30.2/32": Path()}, None)
     everything, _ = drained_routes(node("a", drain="*"), ad(localPref=200, communities=["1:2"]))
-    assert set(everything.values()) == {Path((65538, GRACEFUL_SHUTDOWN), local_pref=0)}
+    assert set(everything.values()) == {Path((ONE_TWO, GRACEFUL_SHUTDOWN), local_pref=0)}
 
 
 def test_an_aggregate_leaves_with_the_first_of_its_services() -> None:

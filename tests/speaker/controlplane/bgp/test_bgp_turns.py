@@ -128,7 +128,7 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     assert [node.turns.states for node in cluster.nodes] == [{}] * 4
 
 
-def test_a_mistake_that_is_corrected() -> None:
+def test_all_sessions_are_up_after_a_mistake_is_corrected() -> None:
     cluster = Cluster()
     cluster.accepts = lambda peer: peer.hold_time == 90
     cluster.edit(hold_time=3)
@@ -150,6 +150,6 @@ def test_a_node_that_hangs_is_passed_over() -> None:
     assert cluster.most_down == 1
 
 
-def test_an_annotation_that_is_not_understood() -> None:
+def test_unknown_parts_of_the_annotation_are_ignored() -> None:
     assert parse("tor=pending x spine=later =  web=failed") == {"tor": "pending", "web": "failed"}
     assert format_annotation({}) == ""

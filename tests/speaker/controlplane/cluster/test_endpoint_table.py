@@ -1,3 +1,5 @@
+"""Tests the table in which a speaker keeps only the nodes of the endpoints, not whole EndpointSlices."""
+
 from __future__ import annotations
 
 import json
@@ -47,11 +49,7 @@ SLICES = st.tuples(st.sampled_from("xyz"), st.sampled_from(["web", "db", ""]), E
 
 
 @given(st.lists(st.tuples(st.lists(SLICES, max_size=3), st.sets(st.sampled_from(NAMES))), max_size=6))
-def test_the_table_has_the_nodes_that_the_slices_name(
-    steps: list[
-        tuple[list[tuple[str, str, list[tuple[str | None, bool | None, bool | None]] | None]], set[str]]
-    ],
-) -> None:
+def test_the_table_has_the_nodes_that_the_slices_name(steps):
     """It is the same as reading all slices and nodes at once, and each change is reported."""
     slices: Mirror[EndpointNodes] = Mirror(EndpointNodes.decode, keep_changes=True)
     nodes: Mirror[Node] = Mirror(Node.decode, keep_changes=True)

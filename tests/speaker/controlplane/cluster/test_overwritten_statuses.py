@@ -1,4 +1,7 @@
-"""Tests that a VIP works on while another load balancer writes into the Service's status."""
+"""Tests that a VIP works on while another load balancer writes into the Service's status.
+
+`SimulatedSpeaker` plans the VIPs of node a after each `put` of a Service.  The pool has 10.20.30.0/24.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ MIXED = [(VIP, ""), (VIP, VIP), ("x", f"::ffff:{VIP}"), (VIP, "203.0.113.9")]
 
 
 @pytest.mark.parametrize("status", FOREIGN + MIXED)
-def test_the_vip_stays(status: tuple[str, ...]) -> None:
+def test_the_vip_stays_when_the_status_is_overwritten(status: tuple[str, ...]) -> None:
     speaker = Speaker()
     assert speaker.vips_after(WEB) == [VIP]
     assert speaker.vips_after(replace(WEB, ingress_ips=status)) == [VIP]
@@ -41,7 +44,7 @@ def test_a_new_speaker_finds_the_vip_among_other_addresses(status: tuple[str, ..
     assert Speaker().vips_after(replace(WEB, ingress_ips=status)) == [VIP]
 
 
-def test_the_controller_and_the_user_can_end_it() -> None:
+def test_the_controller_and_the_user_can_still_remove_the_vip() -> None:
     speaker, foreign = Speaker(), replace(WEB, ingress_ips=("",))
     for end in (
         replace(WEB, ingress_ips=(), annotations={}),
@@ -56,7 +59,7 @@ def test_the_controller_and_the_user_can_end_it() -> None:
         assert speaker.vips_after(foreign) == []
 
 
-def test_an_address_of_a_new_pool() -> None:
+def test_an_address_of_a_new_pool_replaces_the_vip_when_the_pool_is_known() -> None:
     """The speaker sees the Service before it can use the pool."""
     speaker = Speaker()
     assert speaker.vips_after(WEB) == [VIP]

@@ -1,3 +1,5 @@
+"""Tests what the watches of the control plane keep, and how they cope with a role that may only list."""
+
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -67,9 +69,7 @@ async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
         max_size=8,
     )
 )
-def test_grouping_after_each_change_equals_grouping_all_objects(
-    steps: list[list[tuple[str, str | None, bool]]],
-) -> None:
+def test_grouping_after_each_change_equals_grouping_all_objects(steps):
     index: ObjectsByService[EndpointSlice] = ObjectsByService()
     objects: dict[str, EndpointSlice] = {}
     for step in steps:

@@ -1,4 +1,8 @@
-"""Tests which Services a node announces, and the changes that it reports."""
+"""Tests which Services a node announces, and the changes that it reports.
+
+The numbers 6 to 10 are generations of the desired state: a report of the data plane counts only for the plan
+with its generation.  `view` builds what a control plane knows of the cluster.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,7 @@ def planned(*ips: str, ready: bool = True, interfaces: list[str] | None = None) 
     return plan(world, ME, ServiceOptions())
 
 
-def test_the_owner_announces_once_it_answers() -> None:
+def test_the_owner_announces_once_it_responds() -> None:
     node = Node()
     assert node.update(planned("10.20.30.2"), 7) == []
     for states in ((), (owned_elsewhere("10.20.30.2"),)):
@@ -80,14 +84,14 @@ def test_the_owner_announces_once_it_answers() -> None:
     assert node.update(planned("10.20.30.2"), 7) == []
 
 
-def test_the_reason_of_a_take_over_reaches_the_event() -> None:
+def test_the_reason_of_a_takeover_reaches_the_event() -> None:
     node = Node()
     node.report_vips(7, msgspec.structs.replace(owned_here("10.20.30.1"), why=f"no answer from {OTHER}"))
     (assigned,) = node.update(planned("10.20.30.1"), 7)
     assert assigned == Assigned("default/web", ("10.20.30.1",), f"no answer from {OTHER}")
 
 
-def test_a_node_that_still_answers_during_a_handover_no_longer_announces() -> None:
+def test_a_node_that_still_responds_during_a_handover_no_longer_announces() -> None:
     node = Node()
     node.report_vips(7, owned_here("10.20.30.1"))
     assert node.update(planned("10.20.30.1"), 7) == [Assigned("default/web", ("10.20.30.1",))]
@@ -162,7 +166,7 @@ def test_a_service_without_its_interfaces_is_not_announced() -> None:
     assert (withdrawn.reason, lacking) == ("noInterface", NoInterface("default/web", "10.20.30.2"))
 
 
-def test_a_pattern_stands_for_the_interfaces_that_answer() -> None:
+def test_a_pattern_stands_for_the_interfaces_that_respond() -> None:
     node = Node()
     l2_plan = planned("10.20.30.2", interfaces=["bond*"])
     node.report_vips(1, msgspec.structs.replace(owned_here("10.20.30.2"), interfaces=("bond1",)))

@@ -1,4 +1,9 @@
-"""Tests properties of the layer 2 plan with random clusters."""
+"""Tests properties of the layer 2 plan with random clusters.
+
+The plan has a *decision* for each Service: its candidate nodes in their order, or an *objection* that says
+why it has none.  `view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))`
+gives a Service a pod on node a, and `ad_object` is an L2Advertisement.
+"""
 
 from __future__ import annotations
 
@@ -212,9 +217,7 @@ def test_the_entries_of_one_address_are_found(worlds: list[ClusterView]) -> None
 
 @settings(max_examples=50)
 @given(st.lists(views(), min_size=2, max_size=6), st.data())
-def test_a_planner_that_reads_only_changes_makes_the_same_plan(
-    worlds: list[ClusterView], data: st.DataObject
-) -> None:
+def test_a_planner_that_reads_only_changes_makes_the_same_plan(worlds, data):
     """Mostly Services change.  Some views are left out, so that their changes are unknown."""
     planner = L2Planner("a", ServiceOptions())
     seen: ClusterView | None = None
@@ -227,9 +230,7 @@ def test_a_planner_that_reads_only_changes_makes_the_same_plan(
 
 
 @given(st.sets(st.text(min_size=1), min_size=2), st.ip_addresses(), st.data())
-def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(
-    names: set[str], address: object, data: st.DataObject
-) -> None:
+def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(names, address, data):
     order = rank(ip_address(str(address)), names)
     bystander = data.draw(st.sampled_from(order[1:]))
     without = rank(ip_address(str(address)), names - {bystander})

@@ -9,11 +9,11 @@ from speaker.ipc.messages import GroupedVip
 @pytest.mark.parametrize(
     ("oldest_first", "entries"),
     [
-        (("ab", "bc"), ["b", "ab"]),
+        (("ab", "bc"), ["b", "ab"]),  # pods on a and b, and on b and c: first b, then a or b
         (("ab", "c"), ["ab", "c"]),
         (("a", "abc"), ["a", "abc"]),
         (("abc", "d", "cd"), ["c", "abc", "d"]),
-        ((None, "c"), ["c", None]),
+        ((None, "c"), ["c", None]),  # None: the policy Cluster
         (("ab", "ab"), ["ab"]),
     ],
 )

@@ -1,4 +1,8 @@
-"""Tests which facts a speaker publishes about its node, and which claims of other speakers count."""
+"""Tests which facts a speaker publishes about its node, and which claims of other speakers count.
+
+A speaker *claims* in its Lease that its node has an address, which then must not be a VIP.  The claim counts
+only if the Node says so, too, or if another speaker *confirms* it, because that node replies to ARP.
+"""
 
 from __future__ import annotations
 
@@ -79,16 +83,14 @@ def test_one_speaker_alone_silences_no_vip() -> None:
         ([status("a", "thief", anomaly="answered_by_wrong_host")], True),
         ([status("a", "a", anomaly="")], False),
         ([status("a", "a", "other")], False),
-        ([status("thief", "a", "thief")], False),  # it owns the VIP, and answers as it should
+        ([status("thief", "a", "thief")], False),  # it owns the VIP, and replies as it should
         ([], False),
     ],
 )
-def test_a_claim_is_confirmed_if_the_node_answers_on_the_lan(
-    vips: list[VipStatus], is_confirmed: bool
-) -> None:
+def test_a_claim_is_confirmed_if_the_node_replies_on_the_lan(vips, is_confirmed):
     found = find_confirmed("b", [CLAIM, NodeFacts(node="b")], vips)
     assert found == (frozenset({VIP}) if is_confirmed else frozenset())
-    # then no speaker answers for it, and the queries end
+    # then no speaker responds for it, and the queries end
     assert find_confirmed("b", [CLAIM, NodeFacts(node="b", confirmed=found)], []) == found
     assert find_confirmed("b", [NodeFacts(node="b", confirmed=found)], []) == frozenset()
 

@@ -1,4 +1,9 @@
-"""Speakers publish their gateways and the API servers, and announce no address of such a host."""
+"""Speakers publish their gateways and the API servers, and announce no address of such a host.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `wait_for_vips` waits until the
+desired state has exactly these VIPs, and confirms it.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +56,7 @@ async def test_the_address_of_a_gateway_is_not_announced() -> None:
 
 
 @on_virtual_clock
-async def test_the_gateway_of_one_node_counts_if_it_answers_another_one() -> None:
+async def test_the_gateway_of_one_node_counts_if_it_replies_to_another_one() -> None:
     async with open_cluster() as cluster:
         await cluster.make_service("web", VIP)
         async with running(cluster) as one, running(cluster, node="iris2") as two:

@@ -1,4 +1,9 @@
-"""Speakers tell the data plane which addresses are untried, and publish those that other hosts have."""
+"""Speakers tell the data plane which addresses are untried, and publish those that other hosts have.
+
+An address is *untried* while the controller would still choose another one for the Service.  The cluster has
+the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the control plane of
+iris1 with a fake data plane, whose `send` reports to it.
+"""
 
 from __future__ import annotations
 

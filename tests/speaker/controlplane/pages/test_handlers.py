@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 import trio
 
 from crier.inspect.speaker_documents import Connection
@@ -13,10 +12,8 @@ from tests.speaker.controlplane.lab import announcing, open_cluster
 from tests.tools.waiting import until
 
 
-async def test_slow_answers_of_the_lan_leave_time_for_udp_ports(
-    virtual_clock: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The LAN does not answer, and a UDP port that works sends nothing back."""
+async def test_slow_replies_of_the_lan_leave_time_for_udp_ports(virtual_clock, monkeypatch):
+    """The LAN does not reply, and a UDP port that works sends nothing back."""
     tried = []
 
     async def wait_for_an_error(*_: object) -> tuple[Connection, ...]:

@@ -6,7 +6,6 @@ import errno
 import hashlib
 import itertools
 import os
-from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 
@@ -46,7 +45,7 @@ async def test_the_excluded_interfaces_are_those_of_the_speaker(tmp_path: Path) 
     assert (found.exclude_l2, "a list" in found.exclude_l2_problem) == ((), True)
 
 
-def test_interfaces_and_settings_of_this_machine(tmp_path: Path) -> None:
+def test_interfaces_are_listed_and_unreadable_sysctls_are_left_out(tmp_path: Path) -> None:
     assert "lo" in {each.name for each in host.interfaces()}
     (tmp_path / "all").mkdir()
     (tmp_path / "all" / "rp_filter").write_text("2\n")
@@ -54,7 +53,7 @@ def test_interfaces_and_settings_of_this_machine(tmp_path: Path) -> None:
     assert host.sysctls(tmp_path) == {"all": {"rp_filter": 2}}
 
 
-async def test_an_open_port_and_a_closed_port() -> None:
+async def test_a_check_of_a_port_says_why_it_has_failed() -> None:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
     assert await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", reachable=True)) == ""
@@ -74,7 +73,7 @@ async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest
     assert await check_tcp(member) == os.strerror(errno.EAFNOSUPPORT)
 
 
-async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: Path) -> None:
+async def test_a_speaker_of_metallb_replies_whichever_key_it_derives(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"secret")
     for key in (bytes(metallb_key(b"secret")), hashlib.sha256(b"secret").digest()):
         config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=Keyring([key]))
@@ -89,13 +88,11 @@ async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: P
 @pytest.mark.parametrize(
     ("ignored", "expected"), [((), (20, 0)), ((0, 7, 8), (20, 3)), (range(12, 20), (12, 0))]
 )
-async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
-    ignored: Container[int], expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_pings_count_as_lost_only_if_a_later_one_gets_a_reply(ignored, expected, monkeypatch):
     monkeypatch.setattr(gossip_pings, "SERIES_TIMEOUT", 0.1)
 
     async def answer(sock: trio.socket.SocketType) -> None:
-        for number in itertools.count(-1):  # the first one only shows that the port answers
+        for number in itertools.count(-1):  # the first one only shows that the port replies
             datagram, sender = await sock.recvfrom(2048)
             (ping,) = Wire(None).open(datagram)
             assert isinstance(ping, Ping)
@@ -149,9 +146,7 @@ async def test_large_packets_arrive_on_this_machine() -> None:
     assert await path_check.replies_to_tcp("127.0.0.1", free_port())
 
 
-async def test_tasks_share_a_reading_of_the_neighbours_but_get_no_old_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_tasks_share_a_reading_of_the_neighbors_but_get_no_old_one(monkeypatch):
     readings = itertools.count()
     monkeypatch.setattr(path_check, "neighbours", lambda: {"reading": str(next(readings))})
     shared = path_check.SharedNeighbours()
@@ -163,12 +158,12 @@ async def test_tasks_share_a_reading_of_the_neighbours_but_get_no_old_one(
     assert await shared.read() != last
 
 
-def test_a_priority_that_is_not_real_time() -> None:
+def test_a_normal_or_missing_process_is_not_real_time() -> None:
     assert not host.is_realtime(os.getpid())
     assert not host.is_realtime(2**22 + 1), "there is no such process"
 
 
-def test_the_packets_that_rp_filter_has_dropped(tmp_path: Path) -> None:
+def test_the_drops_of_rp_filter_are_read_from_netstat(tmp_path: Path) -> None:
     statistics = tmp_path / "netstat"
     assert host.count_rp_filter_drops(statistics) is None
     statistics.write_text("TcpExt: TW IPReversePathFilter\nTcpExt: 4 17\nIpExt: InOctets\nIpExt: 9\n")
@@ -176,7 +171,7 @@ def test_the_packets_that_rp_filter_has_dropped(tmp_path: Path) -> None:
     assert host.count_rp_filter_drops() is not None
 
 
-async def test_the_data_plane_answers_each_request_and_survives_wrong_ones(tmp_path: Path) -> None:
+async def test_the_data_plane_replies_to_each_request_and_survives_wrong_ones(tmp_path: Path) -> None:
     (tmp_path / "secretkey").write_bytes(b"ours")
     pings = GossipPings(
         settings("iris1", f"--ml-secret-key-path={tmp_path}"), lambda done: requests.handle(done)

@@ -20,7 +20,7 @@ def route(network: str, gateway: str = "") -> Route:
 DEFAULT, ATTACHED = route("0.0.0.0/0", "192.0.2.1"), route("192.0.2.0/24")
 
 
-def test_routes_of_both_families() -> None:
+def test_routes_of_both_families_are_reported_without_link_local_ones() -> None:
     routes = [DEFAULT, ATTACHED, route("2001:db8::/64"), route("fe80::/64"), route("::/0", "fd00::1")]
     assert select_routes(routes, dict.fromkeys(("192.0.2.1", "fd00::1"), "02:fc:00:00:00:05")) == (
         KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1", "02:fc:00:00:00:05"),
@@ -37,11 +37,11 @@ def test_a_default_route_stands_for_the_routes_of_a_cni() -> None:
     assert len(select_routes([ATTACHED, *pods], {})) == 201
 
 
-def test_half_a_table_is_none() -> None:
+def test_too_large_a_table_is_not_reported_in_part() -> None:
     assert select_routes([ATTACHED] * (MAX_ROUTES + 1), {}) == ()
 
 
-def test_a_table_that_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_table_that_cannot_be_read_counts_as_empty(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> None:
         raise OSError(errno.EACCES, "Permission denied")
 

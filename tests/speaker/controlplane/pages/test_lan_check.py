@@ -1,4 +1,8 @@
-"""Tests the connections that a speaker makes over the LAN to other nodes."""
+"""Tests the connections that a speaker makes over the LAN to other nodes.
+
+`planned(*ports)` is a Service with the two `VIPS`.  The last test runs `CHECK` in a network namespace, and
+gets [sent, accepted, refused] for each node, VIP and port.
+"""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ OK = b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\niptables"
 
 
 async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
-    """Run `use` with the port of a server that sends this answer; b"" lets it hang."""
+    """Run `use` with the port of a server that sends this reply; b"" lets it hang."""
 
     async def handle(stream: trio.SocketStream) -> None:
         await stream.receive_some()
@@ -65,9 +65,7 @@ async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
         (b"", Reply("silent")),
     ],
 )
-async def test_the_answers_of_kube_proxy(
-    answer: bytes, reply: Reply, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_each_reply_of_kube_proxy_gives_its_state(answer, reply, monkeypatch):
     monkeypatch.setattr("crier.net.kube_proxy.TIMEOUT", 5.0 if answer else 0.2)
 
     async def use(port: int) -> None:
@@ -76,8 +74,8 @@ async def test_the_answers_of_kube_proxy(
     await serve(answer, use)
 
 
-async def test_a_kube_proxy_is_broken_after_several_questions(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A busy one may answer late."""
+async def test_a_kube_proxy_is_broken_after_several_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy one may reply late."""
     replies = [Reply("works"), *[Reply("silent")] * kube_proxy.MAX_FAILURES, Reply("works")]
 
     async def ask(_host: str, _port: int, path: str) -> Reply:
@@ -165,7 +163,7 @@ async def test_a_closed_udp_port_is_noticed() -> None:
     assert await try_datagram("127.0.0.1", port) == "Connection refused"
 
 
-def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
+def test_status_asks_first_for_the_vips_with_the_oldest_replies() -> None:
     now = 1_800_000_000.0
 
     def status(number: int, age: float, owner: str | None = "n1") -> VipStatus:
@@ -176,7 +174,7 @@ def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
     assert found == [f"192.0.2.{number}" for number in range(39, 39 - MAX_VIPS, -1)]
 
 
-async def test_the_answer_waits_for_the_data_plane(autojump_clock: object) -> None:
+async def test_a_query_of_the_lan_waits_for_the_data_plane_until_a_timeout(autojump_clock: object) -> None:
     now = time.time()
     old = vip_status("192.0.2.1", "n1", answered_at=now - 60)
     state = DataPlaneState(hello_of("n2", generation=1), vips=VipStatuses(1, (old,)))
@@ -196,7 +194,7 @@ async def test_the_answer_waits_for_the_data_plane(autojump_clock: object) -> No
     state.record(VipStatuses(1, (old,)))
     await query_lan(state, sent.append, ["192.0.2.1"])
     assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
-        "a node that is no candidate gets no answer"
+        "a node that is no candidate gets no reply"
     )
 
 

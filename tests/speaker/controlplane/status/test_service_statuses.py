@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from dataclasses import replace
 from typing import Any
 
@@ -136,9 +135,7 @@ def test_the_two_writes_make_the_object_that_is_read() -> None:
     ),
     st.randoms(use_true_random=False),
 )
-def test_the_actions_end_with_the_objects_that_are_wanted(
-    details: tuple[str, ...] | None, existing: list[ServiceL2Status], rng: random.Random
-) -> None:
+def test_the_actions_end_with_the_objects_that_are_wanted(details, existing, rng):
     objects = {status.name: status for status in existing}
     for _ in range(len(existing) + 3):
         shuffled = list(objects.values())

@@ -1,13 +1,14 @@
-"""Interfaces that stop working and return."""
+"""Tests when an interface counts as lost, and when it counts again after its carrier has returned.
+
+`lost(names, now)` is true if none of these interfaces works; None stands for all that lead to a LAN.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from ipaddress import ip_address
 
-import pytest
 import trio
-import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -79,9 +80,7 @@ def test_the_number_of_remembered_interfaces_is_bounded() -> None:
         st.tuples(st.floats(0, 3), st.sampled_from([(), (ETH0,), (UNPLUGGED_ETH0,), (ETH0, ETH1), (ETH1,)]))
     )
 )
-def test_the_deadline_is_the_time_at_which_the_result_changes(
-    steps: list[tuple[float, tuple[Link, ...]]],
-) -> None:
+def test_the_deadline_is_the_time_at_which_the_result_changes(steps):
     """Without updates the result changes only at `next_deadline`, and only to "works"."""
     carrier, now = CarrierMonitor(), 0.0
     for wait, links in steps:
@@ -129,9 +128,7 @@ def test_a_tunnel_counts_on_a_node_that_has_nothing_else() -> None:
     assert carrier.lost(None, 1.0)
 
 
-async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(
-    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(autojump_clock, monkeypatch):
     """After `ip link set up`, the link-local address comes a moment later than the carrier."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     monkeypatch.setattr(plane.l2, "_open", lambda link: False)

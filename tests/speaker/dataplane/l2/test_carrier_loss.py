@@ -1,4 +1,8 @@
-"""Tests the failure of a VIP's interface while gossip still works on another interface."""
+"""Tests the failure of a VIP's interface while gossip still works on another interface.
+
+`lan` makes network namespaces with eth0 on a bridge, and `dataplane` runs the real program in one of them.
+`vip`, `events` and `reports` return what it has told its control plane.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def plug(station: Station, *, carrier: bool) -> None:
 
 
 def outage(client: Station, act: Callable[[], None], mac: str) -> float:
-    """Return the seconds from `act` to the first announcement or answer from `mac`."""
+    """Return the seconds from `act` to the first announcement or reply from `mac`."""
     with client.packet_socket() as sock:
         started: list[float] = []
 
@@ -72,7 +76,7 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
                 wait_until(lambda: not first.vip(VIP)["answering"])  # a is silent
                 outage(client, lambda: plug(a, carrier=True), MACS["a"])
                 wait_until(lambda: not second.vip(VIP)["answering"])  # b has handed over
-            # events are reported after the take-over
+            # events are reported after the takeover
             wait_until(lambda: len(second.events("took_over")) >= already + len(times))  # b tells of each
             whys = {one["why"] for one in second.events("took_over")[already:]}
             assert whys == {"a lost or gained an interface"}

@@ -1,4 +1,4 @@
-"""Tests `crier.net.frame_counters`."""
+"""Tests the count of received frames in /proc/net/dev, which shows whether the LAN reaches a node."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ eth0.7:     400       4    0    0    0     0          0         0        0      
 """
 
 
-def test_it_counts_the_frames_of_these_interfaces_without_multicast(tmp_path: Path) -> None:
+def test_the_frames_of_the_given_interfaces_are_counted_without_multicast(tmp_path: Path) -> None:
     path = tmp_path / "dev"
     assert count_received({"eth0"}, path) == 0
     path.write_text(TABLE)
-    assert count_received({"eth0", "eth0.7", "eth1"}, path) == 674
+    assert count_received({"eth0", "eth0.7", "eth1"}, path) == (700 - 30) + 4

@@ -1,4 +1,7 @@
-"""Layer 2 with full queues, failing interfaces and lost netlink events."""
+"""Tests `Layer2Driver` with full send queues, failing interfaces and lost netlink events.
+
+Most tests have `FakeSockets` for packet sockets.  The others run a script in a network namespace of `lan`.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,6 @@ from dataclasses import replace
 
 import pytest
 import trio
-import trio.testing
 from scapy.layers.inet6 import ICMPv6ND_NS, IPv6
 from scapy.layers.l2 import ARP, Ether
 
@@ -100,10 +102,8 @@ def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver,
     nursery.cancel_scope.cancel()
 
 
-async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_speaker(
-    fake_sockets: type[FakeSockets],
-) -> None:
-    """The other speaker has read the same query a moment before it began to answer."""
+async def test_a_query_that_waits_gets_its_reply_before_the_vip_goes_to_another_speaker(fake_sockets):
+    """The other speaker has read the same query a moment before it began to respond."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     async with trio.open_nursery() as plane.l2._nursery:
@@ -124,9 +124,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
 
-async def test_announcements_wait_while_an_interface_is_full(
-    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_announcements_wait_while_an_interface_is_full(fake_sockets, autojump_clock):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
             nursery.start_soon(driver._repeat_gratuitous)
@@ -144,9 +142,7 @@ async def test_announcements_wait_while_an_interface_is_full(
             )
 
 
-async def test_a_failing_interface_does_not_delay_the_others(
-    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_a_failing_interface_does_not_delay_the_others(fake_sockets, autojump_clock):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0, ETH1) as (driver, _):
             nursery.start_soon(driver._repeat_gratuitous)
@@ -163,9 +159,7 @@ async def test_a_failing_interface_does_not_delay_the_others(
             assert driver.layer2.counters[V4].gratuitous_sent == 2 * (4 + ROUNDS)
 
 
-async def test_an_interface_that_cannot_be_opened_is_tried_again(
-    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_an_interface_that_cannot_be_opened_is_tried_again(fake_sockets, autojump_clock):
     fake_sockets.errors["open"] = OSError(errno.EPERM, "not now")
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, reported):
@@ -268,7 +262,7 @@ def test_one_request_makes_both_kernels_learn_each_other() -> None:
         assert "198.51.100.1" not in {frame[ARP].pdst for frame in requests}, "it is not on this network"
 
 
-async def test_an_ipv6_neighbour_is_refreshed_by_a_solicitation(fake_sockets: type[FakeSockets]) -> None:
+async def test_an_ipv6_neighbor_is_refreshed_by_a_solicitation(fake_sockets: type[FakeSockets]) -> None:
     link = replace(ETH0, source=pack("fe80::1"))
     async with trio.open_nursery() as nursery:
         with driving(nursery, link) as (driver, _):
@@ -279,9 +273,7 @@ async def test_an_ipv6_neighbour_is_refreshed_by_a_solicitation(fake_sockets: ty
             assert asked[ICMPv6ND_NS].tgt == "fd77::2"
 
 
-async def test_a_query_is_a_normal_request_because_proxies_answer_no_probes(
-    fake_sockets: type[FakeSockets],
-) -> None:
+async def test_a_query_is_a_normal_request_because_proxies_ignore_probes(fake_sockets):
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):

@@ -1,3 +1,5 @@
+"""Tests at which times a VIP gets gratuitous ARP.  `due(now, limit)` returns the VIPs whose turn it is."""
+
 from __future__ import annotations
 
 import pytest
@@ -18,7 +20,7 @@ def run_schedule(
     return sent
 
 
-def test_metallbs_cadence_and_two_early_ones() -> None:
+def test_the_rounds_are_metallbs_every_1_1_s_and_two_early_ones() -> None:
     schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
     assert [at for at, _ in run_schedule(schedule, 100.0)] == [0.0, 0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
@@ -84,9 +86,7 @@ def test_late_calls_neither_shift_nor_crowd_the_rounds() -> None:
     ),
     st.integers(1, 3),
 )
-def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(
-    steps: list[tuple[str, str, float]], limit: int
-) -> None:
+def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(steps, limit):
     schedule: GratuitousSchedule[str] = GratuitousSchedule()
     allowed = dict.fromkeys("abcd", 0)
     now = 0.0

@@ -1,4 +1,9 @@
-"""Tests interfaces that are selected, removed and added again, on a LAN of network namespaces."""
+"""Tests interfaces that are selected, removed and added again, on a LAN of network namespaces.
+
+`lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
+`set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
+reports.  `arping` asks once and `wait_for_arp` until a host replies; both return the MAC addresses.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +29,9 @@ from tests.tools.waiting import wait_until
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 
-def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:
+def test_a_changed_list_of_interfaces_moves_the_replies(tmp_path: Path) -> None:
     """Both interfaces are on the client's network.  Only eth0 has an address in the VIPs' subnets, but all
-    that are listed answer."""
+    that are listed respond."""
     with lan(["client", "a"]) as (client, a):
         a.attach("eth1", mac="02:00:00:00:0a:01")
         macs = {"eth0": a.mac("eth0"), "eth1": a.mac("eth1")}
@@ -41,7 +46,7 @@ def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:
                 assert running.vip(V4)["missing_interfaces"] is (not names)
 
 
-def test_a_removed_interface_answers_again_after_its_return(tmp_path: Path) -> None:
+def test_a_removed_interface_responds_again_after_its_return(tmp_path: Path) -> None:
     """The interface is deleted and created again; then each address family returns alone."""
     with lan(["client", "a"]) as (client, a):
         a.attach("eth1", mac="02:00:00:00:0a:01")

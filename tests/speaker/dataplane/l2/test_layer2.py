@@ -1,4 +1,4 @@
-"""Tests the answers of each interface, and the announcements on new interfaces."""
+"""Tests on which interfaces `Layer2` replies for a VIP, sends gratuitous ARP and joins multicast groups."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_new_address_is_announced_on_every_link_and_joined() -> None:
     assert core.interfaces(V4) == ("eth0", "eth1")
 
 
-def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_announced() -> None:
+def test_a_vip_of_another_node_gets_replies_with_its_mac_address_and_no_gratuitous_arp() -> None:
     owner = b"\2\0\0\0\0\x99"
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
@@ -97,7 +97,7 @@ def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
     assert {name for name, _, _ in due(core, 6.5 + INTERVAL)} == {"eth1"}
 
 
-def test_a_new_hardware_address_is_announced_and_used_in_replies() -> None:
+def test_a_new_mac_address_is_announced_and_used_in_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
     take_over(core, V4, 0.0)
@@ -129,7 +129,7 @@ def test_announcements_wait_for_the_carrier() -> None:
     assert due(core, 1.0) == [("eth0", V4, 2)]
 
 
-def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
+def test_a_vip_gets_replies_on_the_selected_interfaces_only() -> None:
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
     take_over(core, V4, 0.0, frozenset({"eth1", "absent"}))
@@ -144,7 +144,7 @@ def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
         assert core.interfaces(V4) == names
 
 
-def test_a_vip_that_is_no_longer_announced_is_still_answered() -> None:
+def test_a_vip_that_is_no_longer_announced_still_gets_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
     take_over(core, V4, 0.0)
@@ -232,9 +232,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_the_answers_depend_on_the_newest_state_only(
-    steps: list[Links | Start | Stop | SendDue],
-) -> None:
+def test_the_replies_depend_on_the_newest_state_only(steps):
     core = Layer2()
     now = 0.0
     links: list[Link] = []

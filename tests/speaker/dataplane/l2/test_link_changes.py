@@ -1,4 +1,9 @@
-"""Changes of interfaces and addresses that the kernel reports in unusual ways."""
+"""Changes of interfaces and addresses that the kernel reports in unusual ways.
+
+`link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
+`link_table` returns a `LinkTable` that has handled such messages; its `qualified` interfaces can announce
+VIPs.  The last tests run scripts in a network namespace.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +86,7 @@ def test_what_a_message_about_an_interface_lacks_has_not_changed() -> None:
     assert table.qualified() == before, "a complete message without a bridge means that there is none"
 
 
-def test_an_interface_on_a_bond_has_the_hardware_addresses_of_its_ports() -> None:
+def test_an_interface_on_a_bond_has_the_mac_addresses_of_its_ports() -> None:
     """In the mode balance-alb, ARP messages contain them."""
     bond = link_seen(5, "bond0", mac=mac(1), kind="bond")
     ports = [link_seen(number, f"eth{number}", mac=mac(number), master=5) for number in (1, 2, 3)]
@@ -96,7 +101,7 @@ def test_an_interface_on_a_bond_has_the_hardware_addresses_of_its_ports() -> Non
     assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))
 
 
-def test_other_speakers_and_this_one_know_the_answers_of_a_bonds_ports() -> None:
+def test_other_speakers_and_this_one_know_the_mac_addresses_of_a_bonds_ports() -> None:
     bond = Link(5, "bond0", mac(1), arp=True, ndp=True, carrier=True, source=b"ll", ports=(mac(2), mac(3)))
     other = Link(6, "eth9", mac(9), arp=True, ndp=True, carrier=True)
     found = list_macs([bond, other], {"bond0": OWN})
@@ -189,7 +194,7 @@ print("same", len(kernel))
 
 
 @pytest.mark.netns
-def test_lost_events_and_interrupted_answers_leave_nothing_out() -> None:
+def test_lost_events_and_interrupted_dumps_leave_nothing_out() -> None:
     with lan(["a"]) as (a,):
         assert a.run(sys.executable, "-c", COMMON + OVERFLOW + COMPARE).startswith("same")
         a.ip("link", "set", "eth0", "up")

@@ -1,4 +1,8 @@
-"""Interfaces and addresses from netlink, compared with pyroute2 and the kernel."""
+"""Tests how netlink messages become the table of interfaces, compared with pyroute2 and the kernel.
+
+`link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
+`AddressSeen` is (interface index, address, flags).  An interface *qualifies* if it can announce VIPs.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,7 @@ from tests.speaker.dataplane.l2.link_tables import (
 )
 from tests.speaker.lan import lan
 
+NEWLINK, DELLINK, NEWADDR, DUMP_INTERRUPTED = 16, 17, 20, 0x10
 LINK_LOCAL = bytes.fromhex("fe80000000000000") + bytes(7) + b"\1"
 GLOBAL = bytes.fromhex("20010db800000000") + bytes(7) + b"\1"
 
@@ -214,7 +219,7 @@ def message(
 def test_messages_of_pyroute2_are_decoded() -> None:
     link = message(
         ifinfmsg,
-        16,
+        NEWLINK,
         {"family": 0, "ifi_type": 1, "index": 7, "flags": UP | LOWER_UP, "change": 0},
         IFLA_MTU=1500,
         IFLA_IFNAME="eth7",
@@ -224,34 +229,34 @@ def test_messages_of_pyroute2_are_decoded() -> None:
     )
     address = message(
         ifaddrmsg,
-        20,
-        {"family": socket.AF_INET6, "prefixlen": 64, "flags": 0x80, "scope": 253, "index": 7},
+        NEWADDR,
+        {"family": socket.AF_INET6, "prefixlen": 64, "flags": PERMANENT, "scope": 253, "index": 7},
         IFA_ADDRESS="fe80::1",
-        IFA_FLAGS=0x40,
+        IFA_FLAGS=TENTATIVE,
     )
     assert netlink.decode(link + address) == [
         LinkSeen(7, "eth7", 1, UP | LOWER_UP, MAC, 3, "dummy"),
-        AddressSeen(7, LINK_LOCAL, 0x40, 64),
+        AddressSeen(7, LINK_LOCAL, TENTATIVE, 64),
     ]
     ipv4: dict[str, object] = {
         "family": socket.AF_INET,
         "prefixlen": 24,
-        "flags": 0x80,
+        "flags": PERMANENT,
         "scope": 0,
         "index": 7,
     }
     assert netlink.decode(
-        message(ifaddrmsg, 20, ipv4, IFA_ADDRESS="192.0.2.1")
-        + message(ifaddrmsg, 20, ipv4, IFA_ADDRESS="192.0.2.2", IFA_LOCAL="192.0.2.3")
-    ) == [AddressSeen(7, bytes((192, 0, 2, last)), 0x80, 24) for last in (1, 3)]
-    bridge = message(ifinfmsg, 17, {"family": socket.AF_BRIDGE, "index": 7}, IFLA_IFNAME="eth7")
+        message(ifaddrmsg, NEWADDR, ipv4, IFA_ADDRESS="192.0.2.1")
+        + message(ifaddrmsg, NEWADDR, ipv4, IFA_ADDRESS="192.0.2.2", IFA_LOCAL="192.0.2.3")
+    ) == [AddressSeen(7, bytes((192, 0, 2, last)), PERMANENT, 24) for last in (1, 3)]
+    bridge = message(ifinfmsg, DELLINK, {"family": socket.AF_BRIDGE, "index": 7}, IFLA_IFNAME="eth7")
     assert netlink.decode(bridge) == [], "a port leaving its bridge is no link going away"
 
 
 @given(st.integers(0, 2**32))
 def test_damaged_messages_are_decoded_or_raise_bad_netlink(seed: int) -> None:
     rng = random.Random(seed)
-    data = bytearray(message(ifinfmsg, 16, {"family": 0, "index": 7}, IFLA_IFNAME="eth7", IFLA_MASTER=3))
+    data = bytearray(message(ifinfmsg, NEWLINK, {"family": 0, "index": 7}, IFLA_IFNAME="eth7", IFLA_MASTER=3))
     for _ in range(rng.randrange(1, 4)):
         data[rng.randrange(len(data))] = rng.randrange(256)
     with suppress(BadNetlink):
@@ -265,10 +270,10 @@ def test_an_interrupted_dump_is_requested_again() -> None:
     follower = LinkFollower(LinkTable(Excluded([])))
     assert follower.ask() == netlink.encode_link_dump(1)
     assert netlink.decode(done(1)) == [DumpDone(1, intact=True)]
-    assert follower.handle(done(99)) is None, "the answer to another request"
+    assert follower.handle(done(99)) is None, "the reply to another request"
     assert follower.handle(done(1)) == netlink.encode_address_dump(2)
     assert not follower.synced
-    assert follower.handle(done(2, flags=0x10)) == netlink.encode_link_dump(3)
+    assert follower.handle(done(2, flags=DUMP_INTERRUPTED)) == netlink.encode_link_dump(3)
     assert follower.handle(done(3)) == netlink.encode_address_dump(4)
     assert follower.handle(done(4)) is None
     assert follower.synced

@@ -1,4 +1,4 @@
-"""Changes the networks of random nodes, and checks that a connected node answers for each VIP afterwards.
+"""Changes the networks of random nodes, and checks that a connected node responds for each VIP afterwards.
 
 Three nodes are on two LANs.  Their reports to the API, the plans of all speakers and the choice of the
 interfaces are those of the real programs.  `tests/e2e/long/network_changes.py` does the same on real
@@ -104,7 +104,7 @@ class Station:
         return self.found.select(ip_address(vip.address).packed, None, in_subnet=vip.in_subnet, lan=lan)
 
     def is_connected(self, interface: str, addresses: Iterable[str]) -> bool:
-        """Return whether the node can answer there, and has a route to the clients."""
+        """Return whether the node can respond there, and has a route to the clients."""
         needs_ipv6 = any(":" in address for address in addresses)
         networks = [ip_network(text) for text in self.subnets[interface]]
         has_route = all(
@@ -192,7 +192,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_a_connected_node_answers_for_each_vip_after_any_change(seed: int) -> None:
+def test_a_connected_node_responds_for_each_vip_after_any_change(seed: int) -> None:
     rng, cluster, diary = random.Random(seed), Cluster(), list[str]()
     assert cluster.settle() == {}
     for _ in range(12):

@@ -1,4 +1,7 @@
-"""Responses to single frames.  scapy encodes the requests and decodes the replies."""
+"""Tests the response to single ARP and NDP frames.  scapy encodes the requests and decodes the replies.
+
+This interface responds for `VIP4` and `VIP6`, and another one of this node for `ELSEWHERE4` and `ELSEWHERE6`.
+"""
 
 from __future__ import annotations
 
@@ -130,7 +133,7 @@ def test_arp_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
     ],
     ids=["multicast", "unicast", "unicast without option"],
 )
-def test_a_solicitation_is_answered(to: str, destination: str, option: bool) -> None:
+def test_a_solicitation_gets_an_advertisement(to: str, destination: str, option: bool) -> None:
     outcome = respond_ndp(bytes(solicit(to=to, destination=destination, option=option)), tables())
     assert isinstance(outcome, Reply)
     assert outcome.address == packed(VIP6)
@@ -165,7 +168,7 @@ def test_options_can_have_any_order() -> None:
         (Ether(dst=OWN_MAC, type=0x86DD) / b"short", Drop.MALFORMED),
     ],
 )
-def test_neighbour_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
+def test_neighbor_messages_that_get_no_reply(packet: Packet, why: Drop) -> None:
     assert respond_ndp(bytes(packet), tables()) is why
 
 
@@ -175,7 +178,7 @@ def test_a_gratuitous_arp_of_another_sender_is_reported(op: int, target: str) ->
     outcome = respond_arp(bytes(request(target, op=op, ip=target, sender=OTHER_HOST)), tables())
     assert isinstance(outcome, UsedByOther)
     assert (outcome.address, outcome.mac) == (packed(target), packed(OTHER_HOST))
-    # like any request, a gratuitous one is answered by who owns the address here: its sender learns of
+    # like any request, a gratuitous one gets a reply where this node responds, so its sender learns of
     # the conflict
     assert (outcome.reply is not None) is (op == 1 and target == VIP4)
 
@@ -208,7 +211,7 @@ def test_an_arp_reply_from_a_vip_to_this_node_is_reported(claimed: str) -> None:
 
 
 @pytest.mark.parametrize("target", [VIP6, ELSEWHERE6])
-def test_an_advertisement_to_this_node_alone_is_an_answer(target: str) -> None:
+def test_an_advertisement_to_this_node_alone_is_a_reply(target: str) -> None:
     heard = UsedByOther(packed(target), packed(OTHER_HOST), Use.ANSWERED)
     assert respond_ndp(bytes(advertise(target, to=OWN_MAC)), tables()) == heard
 

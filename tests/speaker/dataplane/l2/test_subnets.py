@@ -1,4 +1,9 @@
-"""Tests which interfaces answer for a VIP: one in its subnet, if this node has one."""
+"""Tests which interfaces respond for a VIP: one in its subnet, if this node has one.
+
+`select(address, allowed, in_subnet=...)` returns their names.  `allowed` is the list of an L2Advertisement;
+there and in the result, None means all.  `in_subnet` says that the VIP is known to lie in a subnet of the
+nodes.  The last test runs a real data plane in a network namespace.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +73,7 @@ NODE = subnets(
         ("2001:db8:1::9", None, False, None),
     ],
 )
-def test_one_interface_in_the_vips_subnet_answers(
+def test_one_interface_in_the_vips_subnet_responds(
     address: str, allowed: set[str] | None, in_subnet: bool, wanted: set[str] | None
 ) -> None:
     interfaces: Interfaces = None if allowed is None else frozenset(allowed)
@@ -152,7 +157,7 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
     }
 
 
-def test_the_announcer_follows_a_change_of_the_subnets() -> None:
+def test_the_speaker_follows_a_change_of_the_subnets() -> None:
     ownership = joined_speaker("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
     assert actions(ownership.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
@@ -169,7 +174,7 @@ def plug(station: Station, interface: str, state: str) -> None:
 
 @pytest.mark.netns
 @pytest.mark.system
-def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tmp_path: Path) -> None:
+def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_responds(tmp_path: Path) -> None:
     with lan(["client", "a"]) as (client, a):
         a.attach("eth1", mac="02:00:00:00:0a:01")
         a.ip("address", "add", "10.77.0.52/24", "dev", "eth1")

@@ -1,4 +1,9 @@
-"""Interfaces of pods and overlays lead to no LAN, whatever their names are."""
+"""Interfaces of pods and overlays lead to no LAN, whatever their names are.
+
+`link_seen` builds the netlink message for an interface, by default eth0 with the index 2 and a carrier.
+`link_table` returns a `LinkTable` that has handled such messages.  `master` is the index of a bridge, and
+`lower` that of a veth's peer or a VLAN's parent.
+"""
 
 from __future__ import annotations
 
@@ -79,9 +84,7 @@ BRIDGE_WITH_A_LOOP = (
         (BRIDGE_WITH_A_LOOP, Reach.PODS, Reach.PODS),
     ],
 )
-def test_an_interface_leads_where_those_below_it_lead(
-    links: tuple[LinkSeen, ...], without_subnet: Reach, with_subnet: Reach
-) -> None:
+def test_an_interface_leads_where_those_below_it_lead(links, without_subnet, with_subnet):
     table = link_table(*links)
     assert find_reach(table) == without_subnet
     table.handle(address(SUBNET))

@@ -52,6 +52,7 @@ class Node:
         return self.ownership.apply_changes({VIP: (vip_entry(order, **fields),)}, self.now)
 
     def receive_record(self, node: str, speaker: str, sender: str | None = None) -> list[Effect]:
+        """Deliver the next version of the record, with this owner and this responder."""
         return self.ownership.handle_records(
             [(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender
         )
@@ -102,7 +103,7 @@ def settled_speaker(me: str, order: str = "abcd", others: Ability = ABILITIES, *
 
 
 def stand_in(order: str = "abcd") -> Node:
-    """Return speaker b, which answers for node a."""
+    """Return speaker b, which responds for node a."""
     node = settled_speaker("b", order)
     effects = node.set_reachable("bd", away="a")
     assert (actions(effects), events(effects)) == ([STANDS_IN], [("stands_in", "")])

@@ -1,4 +1,10 @@
-"""Defence of an owned VIP against other senders that announce it."""
+"""Tests how the owner of a VIP defends it when another sender announces it by ARP.
+
+`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
+`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
+last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.
+`OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +14,7 @@ import pytest
 
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.effects import Effect, RepeatGratuitous, SendRecord
+from speaker.dataplane.ownership.effects import RepeatGratuitous, SendRecord
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.ownership_helpers import (
@@ -51,30 +57,24 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
         (ConflictPolicy.REPORT, []),
     ],
 )
-def test_another_host_is_reported_and_the_policy_decides_about_the_defence(
-    policy: ConflictPolicy, reaction: list[Effect]
-) -> None:
+def test_another_host_is_reported_and_the_policy_decides_about_the_defence(policy, reaction):
     ownership = joined_speaker("a", policy=policy)
     assert ownership.handle_frame(VIP, OTHER_HOST, 10.0) == []
     effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert actions(effects) == reaction
     assert events(effects) == [("conflict", MAC)]
     vip = ownership.vip(VIP)
-    assert vip is not None
     assert (vip.claimed_by, vip.claimed_at) == (MAC, 10.0)
 
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
 @pytest.mark.parametrize(("sender", "event"), [(SPEAKER_B, "contradicted"), (UNKNOWN_SENDER, "conflict")])
-def test_a_sender_that_may_be_a_speaker_is_always_answered(
-    policy: ConflictPolicy, sender: Sender, event: str
-) -> None:
+def test_the_vip_is_always_defended_against_a_sender_that_may_be_a_speaker(policy, sender, event):
     ownership = joined_speaker("a", policy=policy)
     ownership.handle_frame(VIP, sender, 10.0)
     effects = ownership.tick(10.0 + DEFEND_DELAY)
     assert (actions(effects), events(effects)) == ([RepeatGratuitous(VIP, 1)], [(event, MAC)])
     vip = ownership.vip(VIP)
-    assert vip is not None
     assert vip.claimed_by == ""
 
 

@@ -1,6 +1,8 @@
-"""Properties of clusters of any size, with the control planes and announcers of all nodes in one process.
+"""Tests that each VIP ends with one owner, in simulated clusters of several sizes.
 
-`tests/e2e` checks fewer sizes on a LAN of network namespaces.
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
+speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
+the speakers that reply to ARP.  `tests/e2e` checks fewer sizes on a real LAN.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ class Cluster:
         self.update_members(0.0)
 
     def update_members(self, now: float) -> dict[str, list[Effect]]:
-        """Report all nodes as members to every announcer, and do everything that is due."""
+        """Report all nodes as members to every speaker, and do everything that is due."""
         effects: dict[str, list[Effect]] = {}
         for name, ownership in self.ownerships.items():
             effects[name] = set_reachable(ownership, set(self.ownerships), now)
@@ -123,7 +125,7 @@ def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:
 
 
 def check_only_responder(lan: SpeakerSimulation, owner: str) -> None:
-    """Check that only this node answers, and that no other one has heard a later announcement."""
+    """Check that only this node responds, and that no other one has heard a later announcement."""
     assert lan.responders(VIP) == [owner]
     assert {lan.last_heard[VIP][name] for name in lan.running if name != owner} == {owner}
 

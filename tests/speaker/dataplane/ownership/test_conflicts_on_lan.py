@@ -1,4 +1,9 @@
-"""Tests conflicts about VIPs with other hosts, on a LAN of network namespaces."""
+"""Tests conflicts about VIPs with other hosts, on a LAN of network namespaces.
+
+`lan` makes network namespaces on a bridge, and `dataplane` runs the real program in one of them.
+`set_vips(*vips("a"))` gives it the VIPs `V4` and `V6` with the candidate a.  `vip` and `events` return its
+reports.  `wait_for_arp` and `wait_for_ndp` return who replies to the client.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +73,7 @@ def test_forged_announcements_of_a_dead_node_do_not_silence_the_owner(tmp_path: 
         assert not second.events("handed_over") + second.events("withdrew"), "it never stopped"
 
 
-def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path: Path) -> None:
+def test_an_address_of_the_node_itself_gets_replies_from_its_kernel_alone(tmp_path: Path) -> None:
     with owner(tmp_path, "defend") as (client, a, running):
         a.ip("address", "add", f"{V6}/128", "dev", "lo")
         a.ip("address", "add", f"{V4}/32", "dev", "eth0")
@@ -84,7 +89,7 @@ def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path:
 
 
 @pytest.mark.parametrize("policy", ["defend", "report", "yield"])
-def test_another_host_is_reported_with_its_hardware_address(tmp_path: Path, policy: str) -> None:
+def test_another_host_is_reported_with_its_mac_address(tmp_path: Path, policy: str) -> None:
     """Without gossip, it could be another speaker."""
     with owner(tmp_path, policy, gossip=True) as (client, a, running):
         announce_from(client, client.mac())
@@ -109,12 +114,12 @@ def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> Non
         dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "2"}) as running,
     ):
         running.set_vips(*vips("a"))
-        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # more than after a take-over
+        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # more than after a takeover
 
 
 @pytest.mark.parametrize("policy", ["defend", "yield"])
-def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: Path, policy: str) -> None:
-    """The other host's kernel answers the probe.  A free address is answered after the probes."""
+def test_an_address_of_another_host_is_found_before_the_first_reply(tmp_path: Path, policy: str) -> None:
+    """The other host's kernel replies to the probe.  A free address gets replies after the probes."""
     environ = {"CRIER_CONFLICT_POLICY": policy, "CRIER_PROBE_TIME": "300"}
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", environ=environ) as running:
         for address in (f"{V4}/24", f"{V6}/64"):
@@ -147,7 +152,7 @@ def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: P
         assert about[:4] == [("0.0.0.0", 1)] * 3 + [("10.77.0.98", 1)], "three probes, then the announcement"
 
 
-def test_other_nodes_report_a_vip_that_is_answered_twice_and_its_end(tmp_path: Path) -> None:
+def test_other_nodes_report_a_vip_for_which_two_hosts_reply_and_the_end_of_that(tmp_path: Path) -> None:
     environ = {"CRIER_SELF_CHECK_INTERVAL": "1", "CRIER_CONFLICT_POLICY": "report"}
     with (
         lan(["client", "a", "b"]) as (client, a, b),

@@ -1,4 +1,9 @@
-"""Tests the probes for a new VIP, and the cases in which a node answers without probes."""
+"""Tests the probes for a new VIP, and the cases in which a node responds without probes.
+
+`apply_state(ownership, desired_state(*candidates), now)` gives speaker a one VIP, and `set_reachable` says
+which peers gossip reaches.  Both return effects.  `actions` leaves out events, records and the gratuitous ARP
+of a takeover.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ STARTS = [StartResponding(VIP, None)]
 def speaker_without_vips(
     me: str = "a", others: Iterable[str] = ("b",), policy: ConflictPolicy = ConflictPolicy.DEFEND
 ) -> Ownership:
-    """Return an announcer whose first desired state had no VIPs."""
+    """Return a speaker whose first desired state had no VIPs."""
     ownership = Ownership(me, has_gossip=True, policy=policy, probe_time=PROBE_TIME)
     ownership.handle_gossip_start(0.0)
     set_reachable(ownership, set(others), 0.0)
@@ -51,7 +56,7 @@ def speaker_without_vips(
 
 
 def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str] = ("b",)) -> Ownership:
-    """Return an announcer that has started to probe for a VIP at time 1.0."""
+    """Return a speaker that has started to probe for a VIP at time 1.0."""
     ownership = speaker_without_vips(others=others, policy=policy)
     assert apply_state(ownership, desired_state("a", "b", generation=2), 1.0) == [SendProbe(VIP, None)]
     assert not ownership.is_responding
@@ -66,7 +71,7 @@ def until_idle(ownership: Ownership, end: float = 10.0) -> list[tuple[float, Eff
     return timed
 
 
-def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
+def test_a_new_vip_is_probed_for_three_times_before_the_speaker_responds() -> None:
     assert until_idle(probing()) == [
         (1.2, SendProbe(VIP, None)),
         (1.4, SendProbe(VIP, None)),
@@ -80,7 +85,7 @@ def test_a_probe_time_of_zero_disables_probes() -> None:
     assert actions(apply_state(ownership, desired_state("a", generation=2), 1.0)) == STARTS
 
 
-def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_parts() -> None:
+def test_the_first_desired_state_gets_replies_without_probes_even_if_it_comes_in_parts() -> None:
     ownership = Ownership("a", has_gossip=False, probe_time=PROBE_TIME)
     first = {f"192.0.2.{n}": (Vip(f"192.0.2.{n}", ("n/s",), ("a",)),) for n in range(4)}
     effects = [
@@ -90,7 +95,7 @@ def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_
     assert actions(effects) == [StartResponding(address, None) for address in first]
 
 
-def test_a_take_over_never_waits_for_probes() -> None:
+def test_a_takeover_never_waits_for_probes() -> None:
     """The VIP is new, but another node had to probe for it."""
     for change in (set[str](), {"b"}):
         ownership = speaker_without_vips()
@@ -114,14 +119,11 @@ def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
 @pytest.mark.parametrize("also_probing", [False, True])
-def test_an_address_of_another_host_is_reported_and_the_policy_decides(
-    policy: ConflictPolicy, also_probing: bool
-) -> None:
+def test_an_address_of_another_host_is_reported_and_the_policy_decides(policy, also_probing):
     ownership = probing(policy)
     effects = ownership.handle_frame(VIP, OTHER_HOST, 1.1, probing=also_probing)
     assert events(effects)[0] == ("conflict", MAC)
     vip = ownership.vip(VIP)
-    assert vip is not None
     assert vip.claimed_by == MAC
     assert actions(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else STARTS)
     assert until_idle(ownership) == []
@@ -154,7 +156,7 @@ def test_an_address_that_another_speaker_has_is_taken_over() -> None:
     assert until_idle(ownership) == []
 
 
-def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_answer() -> None:
+def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_reply() -> None:
     ownership = probing()
     assert actions(ownership.handle_frame(VIP, UNKNOWN_SENDER, 1.1)) == STARTS
     assert events(ownership.tick(2.0)) == [("conflict", MAC)]

@@ -1,4 +1,8 @@
-"""After a partition into equal halves, neither side had a majority."""
+"""Tests who keeps the VIPs after a partition in which no side had a majority.
+
+`SpeakerSimulation` runs speakers in virtual time; with `equal`, no candidate is preferred.  `owners(vip)` are
+the nodes that get the packets.  A `partition` leaves each side its clients, but `unplug` does not.
+"""
 
 from __future__ import annotations
 

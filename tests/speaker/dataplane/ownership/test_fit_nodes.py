@@ -1,4 +1,9 @@
-"""A VIP goes to a node that can serve it: one with kube-proxy, whose answers the others hear."""
+"""Tests that a VIP goes to a node that can serve it: one with kube-proxy, whose ARP replies arrive.
+
+Strings have a letter for each node.  `tiers` has the sizes of the groups of equally good candidates.  The
+second half tests how an owner concludes that its replies get lost.  A *witness* is a peer that has got no
+reply for the VIP.  A *control* is an ARP request for a node's own address, which shows whether the LAN works.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ WITH_PROXY, NO_PROXY, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ab
 
 
 class Cluster:
-    """The announcers of the nodes a, b and c, between which no message is lost."""
+    """The speakers of the nodes a, b and c.  No message is lost.  `order`: the candidates of the VIP."""
 
     def __init__(self, order: str, tiers: tuple[int, ...] = (3,), **running: Ability) -> None:
         self.now = 0.0
@@ -37,7 +42,7 @@ class Cluster:
         self.run_speakers(**running)
 
     def run_speakers(self, unheard: str = "", **running: Ability) -> str:
-        """Start and end speakers, and return the nodes that answer afterwards."""
+        """Let only these speakers run, and return those that respond.  `unheard`: their replies get lost."""
         before = self.ownerships
         self.ownerships = {name: before.get(name) or Ownership(name, has_gossip=True) for name in running}
         records = [vip_record for each in before.values() for vip_record in each.records()]
@@ -45,7 +50,7 @@ class Cluster:
         pairs = {(name, 0) for name in unheard}
         effects = {}
         for name, each in self.ownerships.items():
-            effects[name] = set_reachable(each, set(running), self.now, None, None, speakers, pairs)
+            effects[name] = set_reachable(each, set(running), self.now, speakers=speakers, unheard=pairs)
             effects[name] += apply_state(each, self.state, self.now) + each.handle_records(records, self.now)
             effects[name] += each.handle_first_contact(self.now)
         for name in running:
@@ -53,7 +58,7 @@ class Cluster:
         return self._rest()
 
     def set_candidates(self, order: str) -> str:
-        """Name other candidates in the API, and return the nodes that answer afterwards."""
+        """Name other candidates in the API, and return the nodes that respond afterwards."""
         self.state = desired_state(*order, tiers=(len(order),))
         for name, each in self.ownerships.items():
             self._perform(name, apply_state(each, self.state, self.now))
@@ -99,7 +104,7 @@ def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
     assert cluster.set_candidates("b") == "b", "no other one is left"
 
 
-def test_a_take_over_prefers_a_node_with_kube_proxy() -> None:
+def test_a_takeover_prefers_a_node_with_kube_proxy() -> None:
     assert (
         Cluster("abc", a=WITH_PROXY, b=NO_PROXY, c=WITH_PROXY).run_speakers(b=NO_PROXY, c=WITH_PROXY) == "c"
     )
@@ -112,9 +117,9 @@ def test_an_owner_keeps_its_vip_while_kube_proxy_restarts_because_the_rules_stay
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)])
 def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[int, ...]) -> None:
     cluster = Cluster("abc", tiers, a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY)
-    assert cluster.run_speakers("a", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
-    assert cluster.run_speakers("abc", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
-    assert cluster.run_speakers("abc", a=WITH_PROXY) == "a"
+    assert cluster.run_speakers(unheard="a", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
+    assert cluster.run_speakers(unheard="abc", a=WITH_PROXY, b=WITH_PROXY, c=WITH_PROXY) == "b"
+    assert cluster.run_speakers(unheard="abc", a=WITH_PROXY) == "a"
 
 
 # ------------------------------------------------------------------------------------------- the evidence
@@ -203,7 +208,7 @@ def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bo
     assert monitor.is_isolated(VIP) is not control_works
 
 
-def test_a_witness_speaks_after_the_second_query_and_after_each_further_one() -> None:
+def test_a_witness_reports_after_the_second_query_and_after_each_further_one() -> None:
     monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
     for now in range(3):
         monitor.sent(query, now)

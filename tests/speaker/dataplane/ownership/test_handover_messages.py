@@ -1,4 +1,4 @@
-"""Gossip messages of a hand-over: encoding and hostile input."""
+"""Gossip messages of a handover: encoding and hostile input."""
 
 from __future__ import annotations
 
@@ -27,9 +27,7 @@ ADDRESSES = tuple(bytes(15) + bytes((number,)) for number in range(MAX_ADDRESSES
 @pytest.mark.parametrize(
     "message", [OwnershipQuery(1, "b" * 63, ADDRESSES), OwnershipReply(2**63 - 1, ADDRESSES)]
 )
-def test_a_message_with_the_most_addresses_fits_into_a_datagram(
-    message: OwnershipQuery | OwnershipReply,
-) -> None:
+def test_a_message_with_the_most_addresses_fits_into_a_datagram(message):
     payload = encode(message)
     assert len(payload) < 1300
     assert decode(payload) == message
@@ -41,9 +39,12 @@ def test_messages_of_other_programs_are_ignored() -> None:
 
 
 @given(st.binary(max_size=100))
-def test_no_input_does_worse_than_the_declared_exception(body: bytes) -> None:
+def test_any_bytes_decode_or_raise_bad_peer_message(body: bytes) -> None:
     with suppress(BadPeerMessage):
         decode(encode(OwnershipQuery(1, "a", ()))[:7] + body)
+
+
+def test_a_query_with_too_many_addresses_is_refused() -> None:
     with pytest.raises(BadPeerMessage):
         decode(encode(OwnershipQuery(1, "a", (*ADDRESSES, ADDRESSES[0]))))
 

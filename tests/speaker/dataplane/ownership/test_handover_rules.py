@@ -1,4 +1,11 @@
-"""Tests the rare cases of hand-overs, also to and from speakers without records."""
+"""Tests the rare cases of handovers, also with MetalLB and with releases that keep no VIP records.
+
+A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
+responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
+The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `handing_over()`, which
+is a after it has asked b to take the VIP.  An *offer* is such a query, as the successor sees it.
+"""
 
 from __future__ import annotations
 
@@ -39,17 +46,17 @@ from tests.speaker.dataplane.ownership.one_speaker import (
 )
 from tests.speaker.ownership_helpers import MAC, OLDER_RELEASE, OTHER_HOST, SPEAKER_B, VIP, actions
 
-# --------------------------------------------------------------------------------------------- hand-overs
+# ---------------------------------------------------------------------------------------------- handovers
 
 
-def test_the_time_between_two_questions_doubles() -> None:
+def test_the_time_between_two_queries_doubles() -> None:
     node = handing_over()
     for factor in (1, 2, 4):
         assert node.wait(0.9 * factor * QUERY_INTERVAL) == []
         assert node.wait(0.1 * factor * QUERY_INTERVAL) == [QuerySuccessor(VIP, "b")]
 
 
-def test_only_the_reply_of_an_older_successor_ends_the_hand_over() -> None:
+def test_only_the_reply_of_an_older_successor_ends_the_handover() -> None:
     node = handing_over(OLDER_RELEASE)
     node.receive_arp(SPEAKER_B)
     assert set(node.wait(10)) == {QuerySuccessor(VIP, "b")}
@@ -75,21 +82,19 @@ def test_the_successor_gets_only_messages_that_it_understands(others: Ability, m
 @pytest.mark.parametrize(
     ("others", "effects"), [(ABILITIES, [StopGratuitous(VIP)]), (OLDER_RELEASE, handover_to("b"))]
 )
-def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_records(
-    others: Ability, effects: list[Effect]
-) -> None:
+def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_records(others, effects):
     node = settled_speaker("a", others=others)
     assert node.ownership.leave(node.now, node_stays=True) == effects
 
 
-def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_successor() -> None:
+def test_queries_become_rare_but_never_end_and_are_quick_again_for_another_successor() -> None:
     node, times = handing_over(), []
     for _ in range(1100):
         node.now = node.ownership.next_deadline()
         assert node.ownership.tick(node.now) == [QuerySuccessor(VIP, "b")]
         times.append(node.now)
     assert max(after - before for before, after in pairwise(times)) == pytest.approx(MAX_QUERY_INTERVAL)
-    assert node.set_reachable("abc") == [], "another change does not start the hand-over again"
+    assert node.set_reachable("abc") == [], "another change does not start the handover again"
     node.set_candidates("cabd")
     assert node.wait(QUERY_INTERVAL) == [QuerySuccessor(VIP, "c")]
 
@@ -100,10 +105,10 @@ def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
     node.wait(HANDOVER_TIMEOUT / 2)
     node.set_reachable("abc")
     assert STOPS in node.wait(HANDOVER_TIMEOUT / 2)
-    assert node.recorded == ("a", "a"), "it does not claim that b answers"
+    assert node.recorded == ("a", "a"), "it does not claim that b responds"
 
 
-def test_a_vip_is_not_defended_during_its_hand_over() -> None:
+def test_a_vip_is_not_defended_during_its_handover() -> None:
     node = settled_speaker("a")
     node.receive_arp(OTHER_HOST)
     node.set_candidates("bacd")
@@ -111,22 +116,22 @@ def test_a_vip_is_not_defended_during_its_hand_over() -> None:
     assert set(node.wait(1)) == {QuerySuccessor(VIP, "b")}
 
 
-def test_a_successor_that_does_not_answer_yet_gets_the_record() -> None:
+def test_a_successor_that_does_not_respond_yet_gets_the_record() -> None:
     node = handing_over()
     assert node.receive_reply("b", responds=False) == [SendRecord(VIP, "b")]
-    assert node.receive_reply("b", responds=True) == [], "only its record ends the hand-over"
+    assert node.receive_reply("b", responds=True) == [], "only its record ends the handover"
 
 
 def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     node = handing_over(OLDER_RELEASE)
     assert node.receive_reply("b", responds=False) == []
     node.now += 2
-    assert node.receive_arp(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
+    assert node.receive_arp(Sender(MAC, "c")) == [], "a query to c would end the handover"
     assert actions(node.receive_reply("b", responds=True)) == [STOPS]
     assert (node.recorded, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
 
 
-def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> None:
+def test_announcements_of_metallb_end_the_handover_however_many_there_are() -> None:
     node = handing_over(METALLB)
     node.receive_arp(SPEAKER_B)
     node.wait(MIN_QUERY_INTERVAL / 2)
@@ -136,20 +141,25 @@ def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> 
     node.set_candidates("bacd", tiers=())
     node.wait(5)
     assert node.record == written
-    assert actions(node.set_candidates("abcd", tiers=())) == [STARTS], "MetalLB stops without a question"
+    assert actions(node.set_candidates("abcd", tiers=())) == [STARTS], "MetalLB stops without a query"
 
 
 @pytest.mark.parametrize(
     ("speaker", "wants_to_start", "answers"),
     [("c", True, False), ("a", True, True), ("c", False, True), ("a", False, False)],
 )
-def test_the_reply_during_a_hand_over(speaker: str, wants_to_start: bool, answers: bool) -> None:
+def test_an_owner_that_hands_over_says_that_it_responds_unless_the_sender_should(
+    speaker: str, wants_to_start: bool, responds: bool
+) -> None:
     """The successor may begin.  Of two speakers that want to stop, the first by name goes on."""
     node = settled_speaker("b")
     node.set_reachable("bcd")
     node.set_reachable("abcd")
     node.set_candidates("cabd")
-    assert node.receive_query(speaker, wants_to_start=wants_to_start) == (answers, [SendRecord(VIP, speaker)])
+    assert node.receive_query(speaker, wants_to_start=wants_to_start) == (
+        responds,
+        [SendRecord(VIP, speaker)],
+    )
 
 
 def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterwards() -> None:
@@ -171,9 +181,7 @@ def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_c
 
 
 @pytest.mark.parametrize(("order", "wants_to_start"), [("cbad", False), ("bacd", True)])
-def test_a_question_is_no_offer_if_it_is_the_turn_of_another_speaker(
-    order: str, wants_to_start: bool
-) -> None:
+def test_a_query_is_no_offer_if_it_is_the_turn_of_another_speaker(order, wants_to_start):
     node = settled_speaker("b")
     node.set_candidates(order)
     node.receive_query("a", wants_to_start=wants_to_start)
@@ -187,7 +195,7 @@ def test_a_speaker_accepts_no_offer_before_it_has_joined() -> None:
     assert node.wait(1) == []
 
 
-def test_the_kernel_answers_for_an_address_of_the_node() -> None:
+def test_the_kernel_responds_for_an_address_of_the_node() -> None:
     node = settled_speaker("b")
     node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
     assert node.receive_query("a") == (True, [])
@@ -196,7 +204,7 @@ def test_the_kernel_answers_for_an_address_of_the_node() -> None:
 # ----------------------------------------------------------------------------------------- older speakers
 
 
-def test_a_later_hand_over_asks_only_the_successor() -> None:
+def test_a_later_handover_asks_only_the_successor() -> None:
     node = Node("a", OLDER_RELEASE)
     node.set_candidates("abc")
     node.receive_record("", "")
@@ -237,7 +245,7 @@ def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Abilit
 def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(insists: bool) -> None:
     node = settled_speaker("a", others=OLDER_RELEASE)
     assert node.receive_arp(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
-    for _ in range(2):  # a question may be repeated before its reply arrives
+    for _ in range(2):  # a query may be repeated before its reply arrives
         assert node.receive_reply("c", responds=True) == []
     node.wait(YIELD_TIMEOUT * 0.75)
     assert node.receive_arp(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
@@ -246,7 +254,7 @@ def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(i
     assert node.recorded == (("c", "c") if insists else ("a", "a"))
 
 
-def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_answers() -> None:
+def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_responds() -> None:
     node = settled_speaker("b", others=OLDER_RELEASE)
     node.set_reachable("bcd")
     node.set_reachable("abcd")

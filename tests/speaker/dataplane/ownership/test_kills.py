@@ -1,7 +1,9 @@
 """Tests speakers that are killed and restarted, with lost packets and slow machines.
 
-A VIP may only be unanswered from the kill until the other nodes have detected it.  CRIER_SEEDS=n runs n
-simulations of each kind.
+A VIP may lack replies only from the kill until the other nodes have detected it.  `SpeakerSimulation` runs
+the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a speaker, and `power_off` its
+node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)` the speakers that reply to ARP.
+`outages` lists (VIP, begin, end).  CRIER_SEEDS=n runs n simulations of each kind.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ def kill_and_restart(lan: SpeakerSimulation, rng: random.Random, *, kills: int) 
 
 
 def check_first_candidates_respond(lan: SpeakerSimulation) -> None:
-    """Check that in the end only the first candidate answers for each VIP."""
+    """Check that in the end only the first candidate responds for each VIP."""
     lan.end_load()
     lan.network.loss = lan.tcp_delay = 0.0
     lan.run(40.0)
@@ -49,9 +51,7 @@ def check_first_candidates_respond(lan: SpeakerSimulation) -> None:
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize(("loss", "lateness"), [(0.0, 0.0), (0.05, 0.0), (0.0, 0.2), (0.02, 0.05)])
 @pytest.mark.variants
-def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(
-    seed: int, size: int, loss: float, lateness: float
-) -> None:
+def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(seed, size, loss, lateness):
     rng = random.Random(f"kills {seed} {size} {loss} {lateness}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=4, lateness=lateness)
     lan.network.loss = loss
@@ -82,7 +82,7 @@ def test_a_kill_on_busy_machines_causes_one_short_outage(seed: int) -> None:
 @pytest.mark.parametrize("take", [1.5, 2.9, 8.0])
 @pytest.mark.variants
 def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take: float) -> None:
-    """It answers pings at once, but for VIPs only when it has joined.  The old owner must wait for it."""
+    """It replies to pings at once, but for VIPs only when it has joined.  The old owner must wait for it."""
     lan = SpeakerSimulation(seed=seed, size=3, vips=3)
     lan.run(3.0)
     victim = lan.responders(lan.state.vips[0].address)[0]
@@ -99,10 +99,8 @@ def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take:
 
 @seeds
 @pytest.mark.parametrize("away", [RESTART_TIME, 1.5, 6.0])
-def test_a_speaker_that_returns_with_another_ip_address_shares_no_vip_for_long(
-    seed: int, away: float
-) -> None:
-    """The node was reinstalled.  The other nodes must accept its new address, otherwise two nodes answer."""
+def test_a_speaker_that_returns_with_another_ip_address_shares_no_vip_for_long(seed, away):
+    """The node was reinstalled.  The other nodes must accept its new address, otherwise two nodes respond."""
     lan = SpeakerSimulation(seed=seed, size=3, vips=3)
     lan.run(3.0)
     vip = lan.state.vips[0]

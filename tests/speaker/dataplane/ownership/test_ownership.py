@@ -1,4 +1,12 @@
-"""Tests `Ownership`: which node answers for a VIP, and when it starts and stops."""
+"""Tests `Ownership`: which node responds for a VIP, and when it starts and stops.
+
+`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
+`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
+last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.  A
+`Record` is (version, owner, responder).  `away` names nodes that work without their speaker, and `unable` the
+IDs of the networks on which a node has no interface; that of the VIP is 0.  A speaker with `Ability(0)` is
+one of MetalLB.  `OTHER_HOST`, `SPEAKER_B` and `UNKNOWN_SENDER` are senders of an ARP frame.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +80,7 @@ def until_idle(ownership: Ownership, now: float) -> list[Effect]:
     return effects
 
 
-def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
+def test_the_owner_responds_at_once_and_reports_the_cause() -> None:
     ownership = Ownership("a", has_gossip=False)
     assert apply_state(ownership, desired_state("a", "b"), 0.0) == [
         StartResponding(VIP, None),
@@ -82,7 +90,7 @@ def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
     assert apply_state(ownership, desired_state("a", "b", generation=2), 1.0) == []
 
 
-def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> None:
+def test_a_speaker_waits_for_its_bpf_program_until_a_timeout_or_the_failure_of_a_node() -> None:
     """Its kernel would not know where to send the packets of open connections."""
 
     def start() -> Ownership:
@@ -102,7 +110,7 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
     assert after_failure.next_deadline() > 6.0
 
 
-def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
+def test_a_starting_speaker_responds_when_it_has_joined_or_waited_long_enough() -> None:
     ownership = Ownership("a", has_gossip=True)
     assert apply_state(ownership, desired_state("a"), 0.0) == []
     assert ownership.tick(100.0) == [], "gossip is not open yet"
@@ -126,7 +134,7 @@ def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
 
 
 def test_the_successor_of_a_stand_in_is_known_too() -> None:
-    """The stand-in answers, although the VIP belongs to `a`, which works without its speaker."""
+    """The stand-in responds, although the VIP belongs to `a`, which works without its speaker."""
     ownership = joined_speaker("c", "a", "b", "c", "d", others=["a", "b", "d"])
     ownership.handle_records([(VIP, Record(1, "a", "b"))], 1.0)
     set_reachable(ownership, {"b", "d"}, 1.0, away={"a": {"eth0"}})
@@ -152,7 +160,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(searched) <= SUCCESSOR_SAMPLE_SIZE
 
 
-# ------------------------------------------------------------------------------------------------ hand-over
+# ------------------------------------------------------------------------------------------------- handover
 
 
 def handing_over(abilities: Ability = ABILITIES) -> Ownership:
@@ -162,7 +170,7 @@ def handing_over(abilities: Ability = ABILITIES) -> Ownership:
     return ownership
 
 
-def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
+def test_the_old_owner_responds_until_the_new_owner_confirms() -> None:
     ownership = handing_over()
     assert ownership.is_responding
     effects = receive_record_from(ownership, "b", 1.2)
@@ -170,7 +178,7 @@ def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
     assert actions(until_idle(ownership, 1.2)) == []
 
 
-def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
+def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_handover() -> None:
     ownership = handing_over(OLDER_RELEASE)
     assert ownership.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
     set_reachable(ownership, set(), 1.2)
@@ -180,7 +188,7 @@ def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_ha
 
 
 @pytest.mark.parametrize("sender", SENDERS)
-def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) -> None:
+def test_no_frame_ends_a_handover_to_a_speaker_that_confirms(sender: Sender) -> None:
     ownership = handing_over()
     effects = [
         effect for number in range(1000) for effect in ownership.handle_frame(VIP, sender, 2.1 + number / 1e4)
@@ -189,15 +197,15 @@ def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) ->
     assert ownership.is_responding
 
 
-def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answer() -> None:
+def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_respond() -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"], abilities=Ability(0))
     assert actions(apply_state(ownership, desired_state("b", "a"), 1.0)) == HANDS_OVER
     assert actions(ownership.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
     assert ownership.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
 
 
-def test_one_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
-    """It answers gossip pings up to `JOIN_TIMEOUT` seconds before it answers for VIPs."""
+def test_a_speaker_of_metallb_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
+    """It replies to gossip pings up to `JOIN_TIMEOUT` seconds before it responds for VIPs."""
     ownership = handing_over(Ability(0))
     while UNCONFIRMED[0] not in ownership.tick(now := ownership.next_deadline()):
         assert ownership.is_responding
@@ -222,7 +230,7 @@ def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     assert actions(until_idle(ownership, 1.1)) == []
 
 
-def test_a_hand_over_goes_on_with_another_new_owner() -> None:
+def test_a_handover_goes_on_with_another_new_owner() -> None:
     ownership = joined_speaker("a", "b", "c", "a")
     set_reachable(ownership, {"b", "c"}, 1.0)
     assert actions(set_reachable(ownership, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
@@ -242,7 +250,7 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
     assert actions(without_gossip.leave(1.0)) == [StopResponding(VIP)]
 
 
-def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
+def test_a_handover_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
     for sender, ends in (
         (Sender(MAC, "b"), True),
         (UNKNOWN_SENDER, True),
@@ -254,11 +262,11 @@ def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() ->
         assert (StopResponding(VIP) in ownership.tick(1.5 + MIN_QUERY_INTERVAL)) is ends
 
 
-def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
+def test_during_a_handover_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
     ownership = joined_speaker("a", "b", "a")
     assert ResolveVip(VIP, None) in set_reachable(ownership, {"b"}, 1.0, speakers={})
-    ownership.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its answer
+    ownership.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its reply
     assert StopResponding(VIP) in ownership.tick(1.1 + MIN_QUERY_INTERVAL)
 
 
@@ -277,7 +285,7 @@ def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
 
 
 @pytest.mark.parametrize("candidates", [("b",), ("z",)], ids=["a live one", "a dead one"])
-def test_other_candidates_in_the_desired_state(candidates: tuple[str, ...]) -> None:
+def test_an_owner_that_is_no_candidate_any_more_hands_over_or_stops(candidates: tuple[str, ...]) -> None:
     ownership = joined_speaker("a", "a", "b", others=["b"])
     effects = actions(apply_state(ownership, desired_state(*candidates), 1.0))
     assert effects == (HANDS_OVER if candidates == ("b",) else [StopResponding(VIP)])
@@ -298,7 +306,7 @@ def test_a_change_of_interfaces_is_passed_on() -> None:
 
 
 def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
-    """Their candidates can differ, but only one node can answer."""
+    """Their candidates can differ, but only one node can respond."""
     ownership = joined_speaker("a", "a", others=["b"])
     both = DesiredState(
         2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), interfaces=("eth1",)))
@@ -322,7 +330,7 @@ def test_a_vip_that_an_interface_of_the_node_has_is_left_to_the_kernel() -> None
     assert actions(ownership.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
 
 
-def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
+def test_a_speaker_does_not_respond_for_a_node_address_that_becomes_a_vip() -> None:
     ownership = joined_speaker("a", "b")
     ownership.update_node_addresses({VIP: "eth0"}, 1.0)
     assert apply_state(ownership, desired_state("a"), 2.0) == []
@@ -334,9 +342,9 @@ def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
 
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
     ownership = joined_speaker("b", "a", "b", others={"a"})
-    assert set_reachable(ownership, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
-    assert actions(set_reachable(ownership, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
-    assert actions(set_reachable(ownership, {"a"}, 3.0, {})) == [
+    assert set_reachable(ownership, {"a"}, 1.0, unable={"a": {7}}) == [], "other interfaces than the VIP's"
+    assert actions(set_reachable(ownership, {"a"}, 2.0, unable={"a": {0}})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"a"}, 3.0, unable={})) == [
         StopGratuitous(VIP),
         QuerySuccessor(VIP, "a"),
     ]
@@ -345,16 +353,16 @@ def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> N
 @pytest.mark.parametrize("others", [{"b"}, set()])
 def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
     ownership = joined_speaker("a", "a", "b", others={"b"})
-    effects = set_reachable(ownership, others, 1.0, {"a": {0}})
+    effects = set_reachable(ownership, others, 1.0, unable={"a": {0}})
     assert actions(effects) == [StopResponding(VIP)]
     assert ownership.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert actions(set_reachable(ownership, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
+    assert actions(set_reachable(ownership, {"b"}, 9.0, unable={})) == [StartResponding(VIP, None)]
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
     ownership = Ownership("a", has_gossip=False)
     apply_state(ownership, desired_state("a", "b"), 0.0)
-    assert set_reachable(ownership, set(), 1.0, {"a": {0}}) == []
+    assert set_reachable(ownership, set(), 1.0, unable={"a": {0}}) == []
     assert phase_of(ownership) is Owned
 
 
@@ -362,9 +370,7 @@ def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
     st.lists(st.permutations(["a", "b", "c", "d"]), min_size=1, max_size=5),
     st.dictionaries(st.sampled_from("abcd"), st.sets(st.integers(0, 2))),
 )
-def test_all_nodes_agree_on_the_first_candidate_that_works(
-    rankings: list[list[str]], unable: dict[str, set[int]]
-) -> None:
+def test_all_nodes_agree_on_the_first_candidate_that_works(rankings, unable):
     vips = tuple(
         Vip(f"192.0.2.{n}", ("n/s",), tuple(ranking), interfaces=None, network_id=n % 3)
         for n, ranking in enumerate(rankings)
@@ -374,7 +380,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
         ownership = nodes[name] = Ownership(name, has_gossip=True)
         ownership.handle_gossip_start(0.0)
         apply_state(ownership, DesiredState(1, vips), 0.0)
-        set_reachable(ownership, set("abcd"), 0.0, unable)
+        set_reachable(ownership, set("abcd"), 0.0, unable=unable)
         ownership.handle_first_contact(0.0)
         ownership.tick(RECORD_SYNC_TIME)
     for vip in vips:
@@ -388,9 +394,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
 @pytest.mark.parametrize("sender", [*SENDERS, Sender(MAC, "a"), Sender(MAC, "z")])
 @pytest.mark.parametrize("probing", [False, True])
-def test_no_frame_makes_an_owner_stop_answering(
-    policy: ConflictPolicy, sender: Sender, probing: bool
-) -> None:
+def test_no_frame_makes_an_owner_stop_responding(policy, sender, probing):
     """The better candidate `a` is dead; any host can send frames with its MAC address."""
     ownership = joined_speaker("b", "a", "b", "c", others={"a", "c"}, policy=policy)
     set_reachable(ownership, {"c"}, 1.0)
@@ -402,7 +406,7 @@ def test_no_frame_makes_an_owner_stop_answering(
     assert {type(effect) for effect in effects} <= {RepeatGratuitous, ReportEvent, SendRecord}
 
 
-def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
+def test_a_stand_in_that_may_not_respond_any_more_leaves_the_vip_with_its_node() -> None:
     """Otherwise a third node would take it, which ends its connections."""
     ownership = joined_speaker("b", "a", "c", others="ac", tiers=(2,))
     set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})

@@ -1,4 +1,8 @@
-"""Tests changes of 10,000 VIPs: each call of `Ownership` does a limited part of the work."""
+"""Tests changes of thousands of VIPs: each call of `Ownership` handles at most a batch of them.
+
+`set_reachable` says which peers gossip reaches, and `apply_state` sets the VIPs.  Both take the time last,
+and return effects.  A `Record` is (version, owner, responder).
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,7 @@ def run_due_work(ownership: Ownership, now: float) -> list[Effect]:
     return all_effects
 
 
-def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
+def test_a_takeover_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
     assert not ownership.is_responding
     first = [e.address for e in set_reachable(ownership, set(), 1.0) if isinstance(e, StartResponding)]
@@ -78,7 +82,7 @@ def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
     assert sorted(first + rest) == sorted(address(n) for n in range(VIP_COUNT))
 
 
-def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
+def test_a_takeover_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
     ownership = cluster_of_two("b", "a", "a", "b")
     own = many_vips("b", "a", count=VIP_COUNT // 2).vips
     apply_state(ownership, DesiredState(2, own + many_vips("a", "b").vips[len(own) :]), 1.0)
@@ -113,7 +117,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     assert ownership.vip("192.0.2.1") is None
 
 
-def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
+def test_many_unconfirmed_handovers_end_in_slices() -> None:
     ownership = cluster_of_two("a", "b", "a", "b")
     effects = [*ownership.leave(1.0), *run_due_work(ownership, 1.0)]
     assert sum(isinstance(e, StopGratuitous) for e in effects) == VIP_COUNT
@@ -126,7 +130,7 @@ def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
 
 
 def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
-    """Otherwise two speakers would answer."""
+    """Otherwise two speakers would respond."""
     ownership = joined_speaker("b", "b", "a", others="a")
     addresses = [address(number) for number in range(3 * BATCH_SIZE)]
     ownership.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
@@ -139,7 +143,7 @@ def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
     ]
 
 
-def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
+def test_a_record_that_comes_before_the_decision_ends_the_handover_at_once() -> None:
     ownership = cluster_of_two("b", "a", "b", "a")
     set_reachable(ownership, {"a"}, 0.5)  # a speaker that keeps records
     apply_state(ownership, many_vips("a", "b", generation=2), 1.0)
@@ -152,7 +156,7 @@ def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() ->
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 2**32))
 def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int) -> None:
-    """Compare an announcer that gets inputs between slices with one that finishes everything first."""
+    """Compare a speaker that gets inputs between slices with one that finishes everything first."""
     rng = random.Random(seed)
     count = 5 * BATCH_SIZE
     interrupted, uninterrupted = (Ownership("a", has_gossip=True) for _ in range(2))

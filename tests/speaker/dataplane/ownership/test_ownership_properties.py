@@ -1,4 +1,8 @@
-"""Properties of `Ownership` after any history, and clusters of announcers on a simulated LAN."""
+"""Tests that speakers with the same records and members agree on the owner, whatever they saw before.
+
+`set_reachable` tells an `Ownership` which peers gossip reaches, and `apply_state` gives it VIPs.  `tiers` has
+the sizes of the groups of equally good candidates.  A `Record` is (version, owner, responder).
+"""
 
 from __future__ import annotations
 
@@ -24,12 +28,7 @@ TIERS = st.sampled_from([(), (5,), (2, 3), (1, 3, 1)])
     st.dictionaries(st.integers(0, 3), NAMES),
     st.data(),
 )
-def test_nodes_with_the_same_view_agree_on_one_owner(
-    rankings: list[tuple[list[str], tuple[int, ...]]],
-    alive: set[str],
-    holders: dict[int, str],
-    data: st.DataObject,
-) -> None:
+def test_nodes_with_the_same_view_agree_on_one_owner(rankings, alive, holders, data):
     """The result depends on the newest records, and not on earlier states.
 
     `holders`: the nodes of some VIPs, as the records say.
@@ -82,9 +81,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
 
 
 @given(RANKINGS, st.sets(NAMES), NAMES, NAMES)
-def test_the_loss_of_another_node_than_the_owner_moves_nothing(
-    ranking: list[str], alive: set[str], me: str, lost: str
-) -> None:
+def test_the_loss_of_another_node_than_the_owner_moves_nothing(ranking, alive, me, lost):
     alive |= {me}
     ownership = joined_speaker(me, *ranking, others=alive)
     owner = next(name for name in ranking if name in alive)

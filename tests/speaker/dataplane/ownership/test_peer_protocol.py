@@ -1,4 +1,8 @@
-"""Two speakers exchange questions and records.  The test carries their messages."""
+"""Tests the gossip messages about who responds for a VIP.  The test plays the peers of speaker a.
+
+`joined_speaker(me, *candidates)` returns an `Ownership` with one VIP.  A `Record` is (version, owner,
+responder).  Speakers of the `OLDER_RELEASE` keep no records, and confirm a handover by an `OwnershipReply`.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,7 @@ class Speaker:
 
 
 def handing_over():
-    """Return a speaker that waits for the confirmation of b, and its question."""
+    """Return a speaker that waits for the confirmation of b, and its query."""
     ownership = joined_speaker("a", "a", "b", abilities=OLDER_RELEASE)
     set_reachable(ownership, {"b"}, 0.0, speakers={"b": OLDER_RELEASE})
     a = Speaker(ownership)
@@ -62,7 +66,7 @@ def handing_over():
     return a, query
 
 
-def test_a_speaker_replies_for_which_vips_it_answers():
+def test_a_speaker_replies_for_which_vips_it_responds():
     a = Speaker(joined_speaker("a"))
     assert a.messages_for(a.receive(OwnershipQuery(7, "b", (PACKED, bytes(4)), wants_to_start=True))) == [
         OwnershipReply(7, (PACKED,))
@@ -74,14 +78,14 @@ def test_a_speaker_that_starts_gives_no_reply():
     assert a.receive(OwnershipQuery(7, "b", (PACKED,), wants_to_start=True), 0.1) == []
 
 
-def test_a_confirmation_ends_the_hand_over():
+def test_a_confirmation_ends_the_handover():
     a, query = handing_over()
     a.receive(OwnershipReply(query.number, (PACKED,)), 1.1)
     assert not a.ownership.is_responding
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
-def test_only_the_first_answer_to_a_recent_question_counts(fault):
+def test_only_the_first_reply_to_a_recent_query_counts(fault):
     a, query = handing_over()
     if fault == "repeated":
         a.receive(OwnershipReply(query.number, ()), 1.1)
@@ -90,7 +94,7 @@ def test_only_the_first_answer_to_a_recent_question_counts(fault):
     assert a.ownership.is_responding
 
 
-def test_a_report_of_missing_answers_causes_a_check():
+def test_a_report_of_missing_replies_causes_a_check():
     a = Speaker(joined_speaker("a"))
     assert a.receive(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
     assert a.receive(VipRepliesMissing("b", bytes(4))) == []
@@ -111,10 +115,10 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 @pytest.mark.parametrize(
     ("told", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
 )
-def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_it(told, announces):
+def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_responded_for_it(received, announces):
     a = Speaker(joined_speaker("a", "a", "b"))
     a.ownership.tick(1.0), a.ownership.tick(2.0)
     set_reachable(a.ownership, {"b"}, 5.0)
-    if told is not None:
-        a.receive(Records("b", group({PACKED: told})), 5.0)
+    if received is not None:
+        a.receive(Records("b", group({PACKED: received})), 5.0)
     assert (RepeatGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

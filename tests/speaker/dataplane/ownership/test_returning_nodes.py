@@ -1,6 +1,10 @@
 """Nodes that return after a failure: their VIPs stay with the nodes that took them over.
 
-CRIER_SEEDS=n runs n simulations of each kind.
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
+speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
+the speakers that reply to ARP.  With `equal`, no candidate is preferred, so VIPs do not move back.
+`place_vips_on_owners` does the controller's part, and makes each owner the first candidate.  CRIER_SEEDS=n
+runs n simulations of each kind.
 """
 
 from __future__ import annotations
@@ -111,9 +115,7 @@ def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size:
 @seeds
 @pytest.mark.parametrize(("cut_off", "other"), [("n0", "n1"), ("n1", "n0")])
 @pytest.mark.parametrize("seconds", [1.0, 12.0])
-def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
-    seed: int, cut_off: str, other: str, seconds: float
-) -> None:
+def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(seed, cut_off, other, seconds):
     lan = start_cluster(seed, 2)
     lan.unplug(cut_off)
     lan.run(seconds)
@@ -124,7 +126,7 @@ def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
 
 @seeds
 @pytest.mark.parametrize("older", ["n0", "n1", "n2"])
-def test_one_owner_remains_beside_a_speaker_whose_take_overs_are_all_final(seed: int, older: str) -> None:
+def test_one_owner_remains_beside_a_speaker_whose_takeovers_are_all_final(seed: int, older: str) -> None:
     lan = start_cluster(seed, 3)
     lan.speakers[older].ownership._election.provisional.add = lambda *_: None
     lan.unplug(*lan.speakers)
@@ -263,9 +265,7 @@ def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
 
 
 @given(NODES, st.integers(1, 5), st.sets(st.sampled_from("abcdef"), min_size=1), st.sampled_from("abcdef"))
-def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(
-    candidates: list[str], size: int, reachable: set[str], present: str
-) -> None:
+def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(candidates, size, reachable, present):
     tiers = (size, 6 - size)
     speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))

@@ -1,12 +1,14 @@
-"""Speakers that are killed, stopped and restarted on nodes that live or die, simulated as whole clusters.
+"""Tests that a VIP stays on its node while only the speaker restarts, and moves when the node dies.
 
-A VIP stays on its node while the node lives.  CRIER_SEEDS=n runs n simulations of each kind.
+`SpeakerSimulation` runs the speakers n0, n1 and so on in virtual time.  `crash` and `stop` end only a
+speaker, and `power_off` its node.  `owners(vip)` are the nodes that get the packets, and `responders(vip)`
+the speakers that reply to ARP.  `outages` and `overlaps` list (VIP, begin, end) of the times with no owner
+and with two.  CRIER_SEEDS=n runs n simulations of each kind.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -17,11 +19,11 @@ from tests.speaker.dataplane.ownership.kills import DETECTION_TIME, DOWNTIMES, E
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 ARP_PING_TIME = 0.04
-"""Seconds that the questions to a node's kernel take after its speaker was found unreachable."""
+"""Seconds that the ARP pings to a node's kernel take after its speaker was found unreachable."""
 STAND_IN_DETECTION_TIME = 0.16
 """Seconds until the stand-in finds out that a node died that had lived without its speaker."""
 MAX_OVERLAP = 1.1
-"""Seconds for which the old and the new owner may both answer during a hand-over."""
+"""Seconds for which the old and the new owner may both respond during a handover."""
 
 
 @dataclass
@@ -109,7 +111,7 @@ def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
 @pytest.mark.parametrize("whole", [False, True], ids=["speakers", "nodes"])
 @pytest.mark.variants
 def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, whole: bool) -> None:
-    """A busy speaker gets 0.5 s, because the kernel of its node answers.  A whole node gets 50 ms."""
+    """A busy speaker gets 0.5 s, because the kernel of its node responds.  A whole node gets 50 ms."""
     rng = random.Random(f"stand still {seed} {size} {whole}")
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
@@ -148,7 +150,7 @@ def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lat
 
 @seeds
 @pytest.mark.parametrize("size", [3, 10])
-def test_the_new_owner_answers_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
+def test_the_new_owner_responds_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
     """It has already asked the kernel of the old owner, even if it is not one of its watchers."""
     lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
     lan.run(5.0)
@@ -196,9 +198,7 @@ def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leav
 @pytest.mark.parametrize("later", [0.0, 0.02, 0.1])
 @pytest.mark.parametrize("end", [SpeakerSimulation.stop, SpeakerSimulation.crash])
 @pytest.mark.variants
-def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(
-    seed: int, later: float, end: Callable[[SpeakerSimulation, str], None]
-) -> None:
+def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(seed, later, end):
     """The new speaker learns from the others which nodes work without their speakers."""
     lan = SpeakerSimulation(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
     lan.run(5.0)

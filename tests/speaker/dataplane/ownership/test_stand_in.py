@@ -1,4 +1,9 @@
-"""VIPs stay on their node while it lives without its speaker.  Real speakers and kernels on a LAN."""
+"""Tests that a VIP stays on its node while only the speaker is down, and a peer does proxy ARP for it.
+
+`three_nodes` runs a client and the real data planes a, b and c in network namespaces; a owns `V4` and an IPv6
+VIP.  `vip` and `events` return their reports.  `arping` returns the sender of the reply's frame, and `ndisc6`
+the MAC address in the reply.  A `Prober` sends ARP requests without a pause.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ NEIGHBOUR_TIMERS = {"base_reachable_time_ms": 300, "retrans_time_ms": 50, "delay
 
 
 def receive_packets(node: DataPlane) -> None:
-    """Give the node's kernel the VIPs, which it answers pings for but not ARP and NDP, as with kube-proxy."""
+    """Let the node's kernel accept pings for the VIP, but not reply to ARP for it, as with kube-proxy."""
     node.station.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1")
     node.station.ip("address", "add", f"{V4}/32", "dev", "lo")
 
@@ -114,7 +119,7 @@ def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path
             nodes["a"].start()
             prober.probe_until(lambda: len(nodes["a"].events("took_over")) > owned)
             prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])
-            wait_until(prober.read)  # the last question answered
+            wait_until(prober.read)  # the last request has its reply
         assert {who for _, who in prober.replies} == {mac["a"]}
         assert set(prober.requests) <= {asker for asker, _ in prober.replies}, "each question had an answer"
         assert nodes["b"].events("took_over") == before
@@ -144,7 +149,7 @@ def test_a_speaker_whose_node_leaves_hands_its_vips_over(tmp_path: Path) -> None
         assert wait_for_arp(client) == {mac["b"]}
 
 
-def test_a_vip_moves_where_a_switch_drops_the_answers_of_the_stand_in(tmp_path: Path) -> None:
+def test_a_vip_moves_where_a_switch_drops_the_replies_of_the_stand_in(tmp_path: Path) -> None:
     """The switch accepts only ARP replies whose sender sends the frame.  A third speaker notices."""
     with three_nodes(tmp_path, stand_in_time=300) as (client, nodes):
         mac, before = macs(nodes), nodes["b"].events("took_over")

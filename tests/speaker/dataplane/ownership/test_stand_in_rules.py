@@ -1,4 +1,11 @@
-"""Tests the rare cases of a speaker that answers for another node."""
+"""Tests the rare cases of a stand-in, which does proxy ARP for a node whose speaker is down.
+
+A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
+responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
+The tests start from `settled_speaker(me)`, which knows that a owns the VIP, or from `stand_in()`, which is b
+while it responds for a.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +15,6 @@ import pytest
 
 from speaker.dataplane.ownership.decision import TURN_TIMEOUT
 from speaker.dataplane.ownership.effects import (
-    Effect,
     SendRecord,
     StartResponding,
 )
@@ -30,7 +36,7 @@ def test_a_stand_in_that_stops_asks_another_speaker() -> None:
     assert actions(node.ownership.leave(node.now)) == handover_to("d")
 
 
-def test_the_take_over_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
+def test_the_takeover_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
     node = stand_in()
     assert node.ownership.frame_count_due_at == inf
     node.set_reachable("bd")
@@ -102,16 +108,14 @@ def test_a_stand_in_announces_nothing() -> None:
     assert (node.vip.phase, node.vip.stand_in_for) == (IDLE, None)
 
 
-def test_a_stand_in_that_takes_the_vip_during_a_hand_over_announces_it_only_once() -> None:
+def test_a_stand_in_that_takes_the_vip_during_a_handover_announces_it_only_once() -> None:
     node = stand_in()
     node.set_reachable("abd")
     assert actions(node.set_reachable("bd")) == [STARTS]
 
 
 @pytest.mark.parametrize(("away", "effects", "speaker"), [("", [], "a"), ("a", [STANDS_IN], "b")])
-def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(
-    away: str, effects: list[Effect], speaker: str
-) -> None:
+def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(away, effects, speaker):
     node = Node("b")
     node.set_reachable("bcd" if away else "abcd", away)
     node.receive_record("a", "b")
@@ -119,7 +123,7 @@ def test_a_stand_in_that_starts_again_goes_on_only_if_the_node_needs_it(
     assert node.recorded == ("a", speaker)
 
 
-def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_does() -> None:
+def test_the_speaker_in_the_record_responds_after_its_start_until_the_right_one_does() -> None:
     node = Node("b")
     node.receive_record("b", "b")
     assert actions(node.set_candidates("abcd", tiers=())) == [STARTS, *handover_to("a")]

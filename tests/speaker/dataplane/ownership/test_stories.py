@@ -1,6 +1,9 @@
-"""Exactly one living node has each VIP, whatever happens.  CRIER_SEEDS=10000 tells so many stories.
+"""Tests that exactly one working node has each VIP, after random faults in simulated clusters.
 
-docs/ownership.md names these limits ("How long can it take?").
+A `Story` has two to five speakers and two VIPs.  `play_faults` causes crashes, hangs, power losses,
+partitions, cordons and outages of the API, and then repairs all.  `outages` and `overlaps` list the times
+with no owner and with two.  `StoryWithBadNodes` also breaks interfaces and kube-proxy for good.
+CRIER_SEEDS=n runs n stories.  docs/ownership.md names the limits ("How long can it take?").
 """
 
 from __future__ import annotations
@@ -15,9 +18,9 @@ from tests.speaker.stories import Story, StoryWithBadNodes
 SEEDS = int(os.environ.get("CRIER_SEEDS", "20"))
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 MAX_OUTAGE = 2.0
-"""Longest time in seconds without an answer after each event.  A speaker hangs twice in a row."""
+"""Longest time in seconds without a reply after each event.  A speaker hangs twice in a row."""
 MAX_OVERLAP = 1.0
-"""Longest time in seconds for which two nodes answer after each event, if packets are lost."""
+"""Longest time in seconds for which two nodes respond after each event, if packets are lost."""
 SELF_CHECK_TIME = 15.0
 """Seconds in which the self-checks find the last faults of the LAN."""
 

@@ -1,6 +1,10 @@
-"""Each row of the state table prevents the failure that it names.
+"""Tests each row of the state table of `Ownership`.  `prevents` names a test's row by its failure.
 
-Each check below passes with the real table, and must fail if its row is broken.
+A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
+responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
+The tests start from `settled_speaker(me)`, which knows that a owns the VIP, from `handing_over()`, which is a
+after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.
 """
 
 from __future__ import annotations
@@ -33,32 +37,24 @@ from tests.speaker.dataplane.ownership.one_speaker import (
 )
 from tests.speaker.ownership_helpers import OLDER_RELEASE, OTHER_HOST, VIP, actions, events, record_receivers
 
-CHECKS: dict[str, Callable[[], None]] = {}
+TEST_OF_FAILURE: dict[str, Callable[[], None]] = {}
 PROBE = SendProbe(VIP, None)
 PROBE_TIME = 0.6
 ETH1 = frozenset({"eth1"})
 
 
 def prevents(failure: str):
-    return lambda check: CHECKS.setdefault(failure, check)
+    return lambda test: TEST_OF_FAILURE.setdefault(failure, test)
 
 
-rows = pytest.mark.parametrize("row", TABLE, ids=lambda row: row.prevents)
-
-
-@rows
-def test_the_row_prevents_its_failure(row: Row) -> None:
-    CHECKS[row.prevents]()
-
-
-@rows
-def test_the_check_fails_if_the_row_does_nothing(row: Row, monkeypatch) -> None:
+@pytest.mark.parametrize("row", TABLE, ids=lambda row: row.prevents)
+def test_each_row_has_a_test_that_fails_if_the_row_does_nothing(row: Row, monkeypatch) -> None:
     # A row that keeps its phase and has no action can only break by entering the phase anew.
     broken = row._replace(actions=()) if row.actions else row._replace(next_phase=row.phases[0])
     for key in [key for key, each in ROWS.items() if each is row]:
         monkeypatch.setitem(ROWS, key, broken)
     with pytest.raises(AssertionError):
-        CHECKS[row.prevents]()
+        TEST_OF_FAILURE[row.prevents]()
 
 
 def probing() -> Node:
@@ -67,11 +63,11 @@ def probing() -> Node:
     return node
 
 
-# ---------------------------------------------------------------------------- this speaker does not answer
+# ---------------------------------------------------------------------------- this speaker does not respond
 
 
 @prevents("Split brain, or all speakers wait for a peer that never starts.")
-def follow_or_await_turn() -> None:
+def test_a_speaker_follows_a_record_or_waits_for_its_turn() -> None:
     node = probing()
     assert actions(node.receive_record("b", "b") + node.wait(5)) == [STOPS]
     third = settled_speaker("c")
@@ -80,21 +76,21 @@ def follow_or_await_turn() -> None:
 
 
 @prevents("All peers follow a speaker that runs, but does not respond.")
-def release_while_silent() -> None:
+def test_a_speaker_that_is_no_candidate_releases_a_record_that_names_it() -> None:
     node = settled_speaker("d", "abc")
     assert None in record_receivers(node.receive_record("d", "d"))
     assert node.recorded == ("", "")
 
 
 @prevents("The VIP leaves a node whose speaker runs.")
-def appoint() -> None:
+def test_a_stand_in_names_the_owners_speaker_if_that_runs() -> None:
     node = settled_speaker("b")
     assert actions(node.receive_record("a", "b")) == []
     assert node.recorded == ("a", "a")
 
 
 @prevents("A node that returns takes its VIPs back.")
-def await_record() -> None:
+def test_a_new_speaker_responds_only_if_no_record_arrives() -> None:
     for record_comes in (True, False):
         node = Node("a", joined=False)
         assert actions(node.set_candidates("abcd") + node.ownership.handle_first_contact(node.now)) == []
@@ -104,7 +100,7 @@ def await_record() -> None:
 
 
 @prevents("A speaker that has failed delays the failover.")
-def stop_asking_a_failed_speaker() -> None:
+def test_a_failed_speaker_is_not_queried_again() -> None:
     node = Node("a", OLDER_RELEASE)
     assert actions(node.set_candidates("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     node.set_reachable("ab")
@@ -116,12 +112,12 @@ def stop_asking_a_failed_speaker() -> None:
 
 
 @prevents("A new Service takes the address of another host unnoticed.")
-def probe() -> None:
+def test_a_probe_finds_another_host() -> None:
     assert events(probing().receive_arp(OTHER_HOST)) == [("conflict", OTHER_HOST.mac)]
 
 
 @prevents("Each change of the members starts the probes again.")
-def go_on_probing() -> None:
+def test_the_probes_go_on_after_other_changes() -> None:
     node = probing()
     effects = (
         node.set_reachable("abc") + node.set_candidates("abcd", interfaces=("eth1",)) + node.wait(PROBE_TIME)
@@ -130,14 +126,14 @@ def go_on_probing() -> None:
 
 
 @prevents("The other host loses its address, or the Service never gets it.")
-def yield_address() -> None:
+def test_an_address_is_left_to_another_host_and_probed_again() -> None:
     node = probing()
     assert actions(node.receive_arp(OTHER_HOST) + node.wait(RETRY_INTERVAL - 1)) == [STOPS]
     assert actions(node.wait(1 + PROBE_TIME)) == [PROBE] * PROBES + [STARTS]
 
 
 @prevents("Each change of the members delays the next probes.")
-def go_on_yielding() -> None:
+def test_other_changes_do_not_delay_the_next_probes() -> None:
     node = probing()
     node.receive_arp(OTHER_HOST)
     node.wait(RETRY_INTERVAL - 1)
@@ -145,11 +141,11 @@ def go_on_yielding() -> None:
     assert actions(effects) == [SendProbe(VIP, ETH1)]
 
 
-# ------------------------------------------------------------------------------------ it begins to answer
+# ------------------------------------------------------------------------------------ it begins to respond
 
 
 @prevents("No node gets the packets.")
-def take_over() -> None:
+def test_a_takeover_responds_and_sends_gratuitous_arp() -> None:
     for node in (settled_speaker("b"), stand_in()):
         effects = node.set_reachable("bd")
         assert (actions(effects), events(effects), node.recorded) == (
@@ -162,7 +158,7 @@ def take_over() -> None:
 
 
 @prevents("The restart of a speaker moves a VIP, or leaves it without ARP replies.")
-def begin_to_stand_in() -> None:
+def test_a_stand_in_responds_without_gratuitous_arp() -> None:
     node = settled_speaker("b")
     effects = node.set_reachable("bcd", away="a")
     assert (actions(effects), events(effects), node.recorded) == (
@@ -174,7 +170,7 @@ def begin_to_stand_in() -> None:
 
 
 @prevents("A successor that is no longer wanted starts later, or keeps the clients.")
-def cancel_hand_over() -> None:
+def test_a_cancelled_handover_writes_a_higher_record() -> None:
     node = handing_over()
     offered, effects = node.record, node.set_candidates("abcd")
     assert (actions(effects), events(effects)) == ([STARTS], [("took_over", "")])
@@ -187,7 +183,7 @@ def cancel_hand_over() -> None:
 
 
 @prevents("A node that was alone keeps the VIPs of its peers.")
-def go_on_answering() -> None:
+def test_an_owner_keeps_its_vip_against_a_node_that_was_alone() -> None:
     lonely, owner = settled_speaker("b"), settled_speaker("a")
     lonely.set_reachable("bc")
     lonely.set_reachable("b")
@@ -197,7 +193,7 @@ def go_on_answering() -> None:
 
 
 @prevents("A new interface gets no ARP replies.")
-def go_on_standing_in() -> None:
+def test_a_stand_in_follows_a_change_of_the_interfaces() -> None:
     node = stand_in()
     for names in (("eth0",), ("eth0", "eth1")):
         assert actions(node.set_candidates("abcd", interfaces=names)) == [
@@ -206,7 +202,7 @@ def go_on_standing_in() -> None:
 
 
 @prevents("This speaker yields to a rival that has failed.")
-def await_failed_rival() -> None:
+def test_an_owner_does_not_yield_to_a_failed_speaker() -> None:
     node = settled_speaker("a")
     node.set_reachable("acd")
     assert STOPS not in node.receive_record("b", "b") + node.wait(TURN_TIMEOUT)
@@ -214,7 +210,7 @@ def await_failed_rival() -> None:
 
 
 @prevents("The VIP ends on the side of a partition that had no clients.")
-def insist() -> None:
+def test_the_owner_on_the_larger_side_of_a_partition_keeps_the_vip() -> None:
     node = settled_speaker("a")
     node.set_reachable("acd")
     node.wait(5)
@@ -227,7 +223,7 @@ def insist() -> None:
 
 
 @prevents("A move leaves a gap.")
-def hand_over() -> None:
+def test_a_speaker_responds_until_its_successor_does() -> None:
     owner, standing_in = settled_speaker("a"), stand_in()
     assert (actions(owner.set_candidates("bacd")), actions(standing_in.set_reachable("abd"))) == (
         handover_to("b"),
@@ -237,21 +233,21 @@ def hand_over() -> None:
 
 
 @prevents("This speaker waits for a successor that has failed.")
-def ask_next_successor() -> None:
+def test_the_next_successor_is_asked_if_the_first_fails() -> None:
     node = settled_speaker("a")
     node.set_candidates("bcd")
     assert actions(node.set_reachable("acd")) == handover_to("c")
 
 
 @prevents("Split brain after a handover.")
-def finish_hand_over() -> None:
+def test_the_record_of_the_successor_ends_a_handover() -> None:
     node = handing_over()
     effects = node.receive_record("b", "b", "b") + node.wait(5)
     assert (actions(effects), events(effects)) == ([STOPS], [("handed_over", "")])
 
 
 @prevents("Split brain after a partition, or hosts keep the loser's MAC address.")
-def lose_partition() -> None:
+def test_the_owner_on_the_smaller_side_of_a_partition_stops() -> None:
     node = settled_speaker("a")
     node.set_reachable("a")
     effects = node.receive_record("b", "b", "b")
@@ -261,7 +257,7 @@ def lose_partition() -> None:
 
 
 @prevents("All peers follow a speaker that cannot respond.")
-def release_while_answering() -> None:
+def test_a_speaker_without_an_interface_stops_and_releases_the_vip() -> None:
     for node, away_owner in ((settled_speaker("a"), ""), (handing_over(), ""), (stand_in(), "a")):
         effects = node.set_reachable("bd", away=away_owner, unable={node.ownership.me: {0}})
         assert (actions(effects), events(effects), node.recorded) == (

@@ -1,4 +1,8 @@
-"""A speaker announces no untried address that another host has.  The controller chooses another one."""
+"""Tests that a speaker leaves an untried address to a host that has it already.
+
+An address is *untried* while the controller would still choose another one for the Service.  `apply_state`
+gives speaker a its VIPs, and returns effects.  `actions` leaves out events, records and gratuitous ARP.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ from tests.speaker.ownership_helpers import (
 )
 
 PROBE, STARTS = SendProbe(VIP, None), StartResponding(VIP, None)
+UNTRIED, TRIED = True, False
 
 
 def desired_state(*untried: bool, candidates: tuple[str, ...] = ("a", "b")) -> DesiredState:
@@ -39,52 +44,50 @@ def speaker_without_vips(policy: ConflictPolicy = ConflictPolicy.DEFEND) -> Owne
 
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
-def test_it_is_left_to_the_host_whatever_the_policy(policy: ConflictPolicy) -> None:
+def test_an_untried_address_is_left_to_another_host_whatever_the_policy(policy: ConflictPolicy) -> None:
     ownership = speaker_without_vips(policy)
-    assert apply_state(ownership, desired_state(True), 5.0) == [PROBE]
+    assert apply_state(ownership, desired_state(UNTRIED), 5.0) == [PROBE]
     effects = ownership.handle_frame(VIP, OTHER_HOST, 5.1)
     assert (events(effects), actions(effects)) == ([("taken", MAC)], [StopResponding(VIP)])
 
 
 def test_the_policy_decides_if_the_controller_has_no_other_address() -> None:
     ownership = speaker_without_vips()
-    apply_state(ownership, desired_state(True), 5.0)
+    apply_state(ownership, desired_state(UNTRIED), 5.0)
     ownership.handle_frame(VIP, OTHER_HOST, 5.1)
-    assert actions(apply_state(ownership, desired_state(False), 5.2)) == []
+    assert actions(apply_state(ownership, desired_state(TRIED), 5.2)) == []
     assert actions(ownership.tick(5.1 + RETRY_INTERVAL)) == [PROBE]
     assert actions(ownership.handle_frame(VIP, OTHER_HOST, 5.2 + RETRY_INTERVAL)) == [STARTS]
 
 
 def test_the_policy_decides_if_one_of_its_services_asks_for_it() -> None:
     ownership = speaker_without_vips()
-    apply_state(ownership, desired_state(True, False), 5.0)
+    apply_state(ownership, desired_state(UNTRIED, TRIED), 5.0)
     assert actions(ownership.handle_frame(VIP, OTHER_HOST, 5.1)) == [STARTS]
 
 
-def test_it_is_probed_even_if_it_is_older_than_the_speaker() -> None:
+def test_an_untried_address_is_probed_even_if_it_is_older_than_the_speaker() -> None:
     ownership = Ownership("a", has_gossip=True, probe_time=0.6)
     ownership.handle_gossip_start(0.0)
-    apply_state(ownership, desired_state(True), 0.0)
+    apply_state(ownership, desired_state(UNTRIED), 0.0)
     effects = [*set_reachable(ownership, {"b"}, 0.0), *ownership.handle_first_contact(0.0)]
     while not actions(effects):
         effects = ownership.tick(ownership.next_deadline())
     assert actions(effects) == [PROBE]
 
 
-def test_it_is_probed_each_time_a_service_gets_it() -> None:
+def test_an_untried_address_is_probed_each_time_a_service_gets_it() -> None:
     ownership = speaker_without_vips()
-    apply_state(ownership, desired_state(True), 5.0)
+    apply_state(ownership, desired_state(UNTRIED), 5.0)
     ownership.handle_frame(VIP, OTHER_HOST, 5.1)
     apply_state(ownership, desired_state(), 5.2)
-    assert actions(apply_state(ownership, desired_state(True), 4000.0)) == [PROBE]
+    assert actions(apply_state(ownership, desired_state(UNTRIED), 4000.0)) == [PROBE]
 
 
 @pytest.mark.parametrize(("was_answered", "first_step"), [(False, PROBE), (True, STARTS)])
-def test_a_take_over_waits_for_probes_only_if_no_node_has_answered(
-    was_answered: bool, first_step: object
-) -> None:
+def test_a_takeover_waits_for_probes_only_if_no_node_has_responded(was_answered, first_step):
     ownership = speaker_without_vips()
-    apply_state(ownership, desired_state(True, candidates=("b", "a")), 5.0)
+    apply_state(ownership, desired_state(UNTRIED, candidates=("b", "a")), 5.0)
     if was_answered:
         receive_record_from(ownership, "b", 5.6)
     assert actions(set_reachable(ownership, set(), 7.0)) == [first_step]

@@ -1,4 +1,12 @@
-"""Tests what the records decide: who answers for a VIP after failures, returns and partitions."""
+"""Tests what the records decide: who responds for a VIP after failures, returns and partitions.
+
+A VIP's `Record` is (version, owner, responder); speakers exchange it by gossip, and the highest wins.
+`joined_speaker(me, *candidates, others=...)` returns the `Ownership` of a speaker with one VIP.
+`set_reachable` says which peers gossip reaches, and `apply_state` sets the candidates.  Both take the time
+last, and return effects.  `actions` leaves out events, records and the gratuitous ARP of a takeover.
+`record_receivers` lists who gets the record, with None for all.  `away` names nodes that work without their
+speaker, and `tiers=(3,)` makes three candidates equally good.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +61,7 @@ OTHERS = {"a", "b", "c"}
 
 
 def follower(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
-    """Return an announcer that knows from the record that another node has the VIP."""
+    """Return a speaker that knows from the record that another node has the VIP."""
     ownership = joined_speaker(me, *candidates, others=OTHERS - {me}, tiers=tiers)
     ownership.handle_records([(VIP, Record(5, owner, owner))], 0.0)
     assert phase_of(ownership) is Idle
@@ -73,7 +81,7 @@ def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
     assert ownership.next_deadline() == float("inf")
 
 
-def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
+def test_if_the_next_candidate_does_not_respond_the_others_do_one_after_another() -> None:
     """It may know another order of the candidates, because the API server failed during a change."""
     for name, turns in (("c", 1), ("d", 2)):
         ownership = joined_speaker(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
@@ -111,7 +119,7 @@ def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
     assert actions(ownership.tick(7.1 + OFFER_DELAY)) == STARTS, "a user moves the VIP back"
 
 
-def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() -> None:
+def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_handover() -> None:
     ownership = follower("b", "a", "b", "c")
     apply_state(ownership, desired_state("b", "a", "c", tiers=(3,), generation=2), 1.0)
     assert ownership.handle_query([VIP], "a", 1.0, wants_to_start=False) == ([], [])
@@ -174,21 +182,20 @@ def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
     ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
-    effects = set_reachable(ownership, {"b"}, 1.0, {"a": {0}})
+    effects = set_reachable(ownership, {"b"}, 1.0, unable={"a": {0}})
     assert (actions(effects), record_receivers(effects)) == ([StopResponding(VIP)], [None])
     released = record_of(ownership)
     other = follower("b", "a", "b", "c")
-    assert released is not None
     assert (released.node, released.speaker) == ("", "")
     effects = other.handle_records([(VIP, Record(6, "", ""))], 1.0)
     assert actions(effects) == [], "a works, as far as b knows"
-    assert actions(set_reachable(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
+    assert actions(set_reachable(other, {"a", "c"}, 1.1, unable={"a": {0}})) == STARTS
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
 
 
-def test_a_stand_in_answers_with_the_nodes_address_and_hands_back() -> None:
+def test_a_stand_in_responds_with_the_nodes_address_and_hands_back() -> None:
     ownership = follower("b", "a", "b", "c")
     effects = set_reachable(ownership, {"c"}, 1.0, away={"a": {"eth0"}})
     assert actions(effects) == [StartResponding(VIP, None, "a")]
@@ -324,7 +331,7 @@ def test_a_record_can_come_before_its_vip() -> None:
         )
 
 
-def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
+def test_records_of_unknown_vips_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
     monkeypatch.setattr("speaker.dataplane.ownership.record.MAX_RECORDS", 2)
     early = UnknownVipRecords()
     for second, (address, version) in enumerate([("1", 5), ("2", 1), ("1", 4), ("3", 1)]):
@@ -372,7 +379,7 @@ def test_speakers_that_know_different_orders_take_turns_for_a_released_vip() -> 
 
 
 def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
-    """Its kernel answers now, so no other speaker must."""
+    """Its kernel responds now, so no other speaker must."""
     ownership = joined_speaker("a", "a", "b", others={"b"}, tiers=(2,))
     assert ownership.update_node_addresses({VIP: "eth0"}, 1.0)[0] == StopResponding(VIP)
     set_reachable(ownership, {"b", "c"}, 2.0)
@@ -380,7 +387,7 @@ def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
     assert actions(ownership.update_node_addresses({}, 3.0)) == STARTS
 
 
-def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
+def test_an_owner_that_stops_without_a_handover_tells_why() -> None:
     """The record may come from a third speaker, and the one that it names may not know it."""
     ownership = joined_speaker("a", "a", "b", others=OTHERS, tiers=(2,))
     effects = ownership.handle_records([(VIP, Record(5, "b", "b"))], 2.0, "c")
@@ -408,7 +415,7 @@ def test_a_speaker_that_starts_asks_those_that_keep_no_records() -> None:
     assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=False)) == STARTS
 
 
-def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over() -> None:
+def test_a_new_speaker_leaves_the_vip_to_an_older_one_until_that_hands_it_over() -> None:
     ownership = starting(a=OLDER_RELEASE, c=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
     assert actions(ownership.handle_reply([VIP], "c", 0.1, responds=True)) == []
@@ -418,7 +425,7 @@ def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over(
     assert actions(ownership.tick(3.0 + OFFER_DELAY)) == STARTS
 
 
-def test_it_answers_if_they_do_not_reply() -> None:
+def test_a_new_speaker_responds_if_the_older_ones_do_not_reply() -> None:
     ownership = starting(a=OLDER_RELEASE)
     ownership.handle_first_contact(0.0)
     while (now := ownership.next_deadline()) < HANDOVER_TIMEOUT:
@@ -443,7 +450,7 @@ def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
     assert record_of(ownership) == Record(6, "b", "b")
 
 
-def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
+def test_if_an_older_speaker_responds_too_the_first_by_name_remains() -> None:
     for name, other in ("ab", "ba"):
         ownership = joined_speaker(name, name, other, others={other}, abilities=OLDER_RELEASE)
         if phase_of(ownership) is Waiting:

@@ -1,4 +1,13 @@
-"""Tests the rare cases of the decisions about one VIP, as the LAN and the other speakers see them."""
+"""Tests the rare cases of the decisions about one VIP, as the LAN and the other speakers see them.
+
+A `Node` is one of the speakers a to d; strings have a letter for each node.  Its methods return effects, and
+`actions` leaves out events, records and the gratuitous ARP of a takeover.  `recorded` is the owner and the
+responder in the VIP's record, as in `receive_record(owner, responder)`.  `away`: only the speaker is down.
+The tests start from `settled_speaker(me)`, which knows that a owns the VIP, from `handing_over()`, which is a
+after it has asked b to take the VIP, or from `stand_in()`, which is b while it responds for a.  `unable` and
+`unheard` name nodes without an interface on network 0, and those whose ARP replies get lost there.  A
+takeover is provisional while `frame_count_due_at` is finite.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +108,7 @@ def test_a_vip_stays_when_the_failed_node_returns_after_other_changes() -> None:
     assert actions(node.set_reachable("abc")) == []
 
 
-def test_only_a_take_over_from_a_failed_node_is_provisional() -> None:
+def test_only_a_takeover_from_a_failed_node_is_provisional() -> None:
     first, again, moved, failed = Node("a"), settled_speaker("a"), settled_speaker("b"), settled_speaker("b")
     first.set_candidates("abcd")
     moved.set_candidates("bacd")
@@ -124,7 +133,7 @@ def test_the_status_follows_each_change_of_the_owner() -> None:
     assert first < second < third < node.ownership.decided
 
 
-def test_the_event_names_the_change_that_caused_a_take_over() -> None:
+def test_the_event_names_the_change_that_caused_a_takeover() -> None:
     node = settled_speaker("b")
     node.set_reachable("abcd", unable={"d": {0}})
     assert (
@@ -148,7 +157,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
     ]
 
 
-def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
+def test_an_old_handover_does_not_count_after_a_later_partition() -> None:
     node = handing_over()
     node.receive_record("b", "b")
     assert actions(node.set_reachable("acd")) == [STARTS]
@@ -166,7 +175,7 @@ def test_probes_end_when_another_node_becomes_the_first_candidate() -> None:
 
 
 @pytest.mark.parametrize(("probing", "text"), [(False, "has it already"), (True, "also probes for it")])
-def test_nothing_makes_a_speaker_answer_for_the_address_of_another_host(probing: bool, text: str) -> None:
+def test_nothing_makes_a_speaker_respond_for_the_address_of_another_host(probing: bool, text: str) -> None:
     node = Node("a", probe_time=0.6, policy=ConflictPolicy.YIELD)
     node.set_candidates("abcd")
     assert text in event_reasons(node.receive_arp(OTHER_HOST, probing=probing))
@@ -188,7 +197,7 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 # ----------------------------------------------------------------------------------------------- election
 
 
-def test_a_hand_over_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
+def test_a_handover_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
     node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
     node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
     effects = node.set_reachable("abcd")
@@ -259,7 +268,7 @@ def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> Non
     assert node.vip.owner == "b"
 
 
-def test_a_provisional_take_over_matters_only_while_this_node_has_the_vip() -> None:
+def test_a_provisional_takeover_matters_only_while_this_node_has_the_vip() -> None:
     node = settled_speaker("b")
     node.set_reachable("b")
     node.ownership.handle_frame_count(0, node.now)

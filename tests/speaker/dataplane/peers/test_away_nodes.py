@@ -1,8 +1,13 @@
-"""Questions to the kernels of nodes whose speaker is away, and the nodes that keep their VIPs."""
+"""Tests the ARP pings with which speaker a finds out whether node b works although its speaker is down.
+
+Such a node is *away*, and keeps its VIPs.  `nodes.nodes` has the away nodes with their MAC address on each
+interface, and `nodes.present` those whose speaker still counts as running.  `update` takes the peers, the
+nodes that leave the cluster, and the time.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given
@@ -36,7 +41,7 @@ def away_nodes(stand_in_time: float = 300.0) -> AwayNodes:
 
 
 def run_pings(nodes: AwayNodes, begin: float, end: float, gets_reply: Callable[[float], bool]) -> int:
-    """Let time pass; return the number of questions."""
+    """Let time pass, and return the number of ARP pings.  `gets_reply(now)`: whether node b replies."""
     now, count = begin, 0
     while (now := max(now, nodes.next_deadline())) < end:
         for target in nodes.tick(now):
@@ -54,14 +59,14 @@ def is_silent(_: float) -> bool:
     return False
 
 
-def test_nothing_is_sent_while_all_speakers_answer() -> None:
+def test_nothing_is_sent_while_all_speakers_reply() -> None:
     assert away_nodes().next_deadline() == float("inf")
 
 
-def test_a_node_that_answers_keeps_its_vips_until_its_kernel_falls_silent() -> None:
+def test_a_node_that_replies_keeps_its_vips_until_its_kernel_falls_silent() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
-    assert "b" in nodes.present, "there was no time for an answer"
+    assert "b" in nodes.present, "there was no time for a reply"
     run_pings(nodes, 1.0, 5.0, replies)
     assert nodes.present == {"a", "c"}
     assert nodes.nodes == {"b": {"eth0": B.mac}}
@@ -70,7 +75,7 @@ def test_a_node_that_answers_keeps_its_vips_until_its_kernel_falls_silent() -> N
     assert nodes.next_deadline() == float("inf")
 
 
-def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_answers() -> None:
+def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_replies() -> None:
     nodes, second = AwayNodes("a", 300.0), Target(b"\x0a\x00\x00\x03", b"cccccc")
     for reachable, now in ((True, 0.0), (False, 1.0)):
         nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
@@ -88,7 +93,7 @@ def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_answers() -> 
     assert nodes.nodes == {"b": {"eth0": second.mac}}
 
 
-def test_a_hardware_address_counts_only_on_the_interface_where_it_answers() -> None:
+def test_a_mac_address_counts_only_on_the_interface_where_it_replies() -> None:
     nodes, second = AwayNodes("a", 300.0), Target(b"\x0a\x07\x00\x02", b"cccccc")
     for reachable, now in ((True, 0.0), (False, 1.0)):
         nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
@@ -100,7 +105,7 @@ def test_a_hardware_address_counts_only_on_the_interface_where_it_answers() -> N
 
 
 def test_a_node_that_was_lost_keeps_no_vip_until_its_speaker_is_back() -> None:
-    """A machine that boots answers ARP long before it forwards packets."""
+    """A machine that boots replies to ARP long before it forwards packets."""
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
@@ -113,17 +118,17 @@ def test_a_node_that_was_lost_keeps_no_vip_until_its_speaker_is_back() -> None:
     assert "b" in nodes.nodes
 
 
-def test_a_suspected_node_is_asked_before_gossip_has_decided() -> None:
+def test_a_suspected_node_is_pinged_before_gossip_has_decided() -> None:
     nodes = away_nodes()
     nodes.update(peers(suspected=True), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.1, is_silent)
     assert "b" in nodes.present
     nodes.update(peers(reachable=False), frozenset(), 1.1)
-    assert "b" not in nodes.present, "the answer is known already"
+    assert "b" not in nodes.present, "the reply is known already"
     assert nodes.nodes == {}
 
 
-def test_the_first_speaker_that_suspects_a_node_lets_the_others_ask_it_too() -> None:
+def test_the_first_speaker_that_suspects_a_node_lets_the_others_ping_it_too() -> None:
     nodes = away_nodes()
     assert nodes.handle_silent_speaker("b", 1.0)
     assert not nodes.handle_silent_speaker("b", 1.01), "the others ask it already"
@@ -148,9 +153,7 @@ def test_short_delays_of_this_process_do_not_add_up() -> None:
     ],
     ids=["it left", "MetalLB's speaker is a member", "the node leaves", "disabled"],
 )
-def test_the_vips_move_at_once_where_no_speaker_may_stand_in(
-    members: Iterable[Peer], leaving: set[str], stand_in_time: float
-) -> None:
+def test_the_vips_move_at_once_where_no_speaker_may_stand_in(members, leaving, stand_in_time):
     nodes = away_nodes(stand_in_time)
     nodes.update(members, frozenset(leaving), 1.0)
     assert nodes.present == {"a", "c"}
@@ -182,7 +185,7 @@ def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
 
 
 def started(*living: str) -> AwayNodes:
-    """Return the nodes as seen by a speaker that starts while c answers for these nodes."""
+    """Return the nodes as seen by a speaker that starts while c responds for these nodes."""
     nodes = AwayNodes("a", 300.0)
     nodes.update([Peer("c", away_nodes=tuple((name, B) for name in living))], frozenset(), 1.0)
     return nodes
@@ -205,7 +208,7 @@ def test_a_node_that_falls_silent_is_not_learned_again() -> None:
     assert nodes.nodes == {}
 
 
-def test_if_the_first_answers_are_lost_a_stand_in_knows_better() -> None:
+def test_if_the_first_replies_are_lost_a_stand_in_knows_better() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 1.0 + DETECTION_TIME, is_silent)
@@ -216,7 +219,7 @@ def test_if_the_first_answers_are_lost_a_stand_in_knows_better() -> None:
 
 
 def test_a_node_on_another_network_is_learned_again_only_once() -> None:
-    """Its neighbors stand in for it, but this node never gets an answer."""
+    """Its neighbors stand in for it, but this node never gets a reply."""
     nodes, count = away_nodes(), 0
     stand_in = Peer("c", away_nodes=(("b", B),))
     for number in range(100):
@@ -226,7 +229,7 @@ def test_a_node_on_another_network_is_learned_again_only_once() -> None:
     assert count == 2
 
 
-def test_an_answer_counts_only_from_the_hardware_address_that_gossip_names() -> None:
+def test_a_reply_counts_only_from_the_mac_address_that_gossip_names() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     for now in (1.0, 1.01, 1.02, 1.03):
@@ -237,7 +240,7 @@ def test_an_answer_counts_only_from_the_hardware_address_that_gossip_names() -> 
 
 @given(st.floats(ArpPingTimes().late * 1.1, 60.0))
 def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) -> None:
-    """The answers wait in the socket, and are read after the first timers."""
+    """The replies wait in the socket, and are read after the first timers."""
     nodes = away_nodes(1000.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)
@@ -248,7 +251,7 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
     assert "b" in nodes.nodes
 
 
-def test_a_lost_ping_causes_few_questions() -> None:
+def test_a_lost_ping_causes_few_arp_pings() -> None:
     nodes = away_nodes()
     nodes.handle_silent_speaker("b", 1.0)
     assert 0 < run_pings(nodes, 1.0, 60.0, replies) <= MAX_EARLY_PINGS
@@ -257,7 +260,7 @@ def test_a_lost_ping_causes_few_questions() -> None:
 
 
 @pytest.mark.parametrize("speakers", [100, 1000])
-def test_only_the_stand_in_of_a_large_cluster_asks_often(speakers: int) -> None:
+def test_only_the_stand_in_of_a_large_cluster_pings_often(speakers: int) -> None:
     nodes = away_nodes()
     nodes.update([Peer(f"n{number}") for number in range(speakers)], frozenset(), 0.0)
     nodes.update(peers(reachable=False), frozenset(), 1.0)
@@ -268,7 +271,7 @@ def test_only_the_stand_in_of_a_large_cluster_asks_often(speakers: int) -> None:
     assert nodes.nodes == {}
 
 
-def test_the_word_of_another_speaker_counts_only_for_a_moment() -> None:
+def test_the_report_of_another_speaker_counts_only_for_a_moment() -> None:
     nodes = AwayNodes("a", 300.0)
     assert nodes.handle_away_report("b", B, 1.0)
     nodes.update([Peer("c")], frozenset(), 1.0 + AWAY_REPORT_TTL)
@@ -279,7 +282,7 @@ def test_the_word_of_another_speaker_counts_only_for_a_moment() -> None:
     assert nodes.nodes == {"b": {"eth0": B.mac}}
 
 
-def test_new_times_count_from_the_next_query() -> None:
+def test_new_times_count_from_the_next_ping() -> None:
     nodes = away_nodes()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     run_pings(nodes, 1.0, 2.0, replies)

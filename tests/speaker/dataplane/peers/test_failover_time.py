@@ -1,4 +1,7 @@
-"""Tests which failover time a speaker applies to each other node."""
+"""Tests which failover time a speaker applies to each other node.
+
+Each speaker publishes its `--failover-time` by gossip.  `for_member` returns None for the default, 0.1 s.
+"""
 
 import pytest
 
@@ -20,10 +23,10 @@ def node(name: str, meta: bytes | None) -> Node:
     return Node(name, "192.0.2.1", 7946, State.ALIVE, reachable=True, incarnation=1, meta=meta, changed_at=0)
 
 
-def speaker(setting: float, *, keeping: str = "abc", with_vips: str = "abc") -> FailoverTimes:
+def speaker(setting: float, *, persistent: str = "abc", with_vips: str = "abc") -> FailoverTimes:
     """Return the times of the speaker a, in a cluster with b and c."""
     times = FailoverTimes(setting, lambda name: name in with_vips)
-    times.update(PeerView(frozenset("abc"), abilities=dict.fromkeys(keeping, Ability.KEEPS_CONNECTIONS)))
+    times.update(PeerView(frozenset("abc"), abilities=dict.fromkeys(persistent, Ability.KEEPS_CONNECTIONS)))
     return times
 
 
@@ -40,16 +43,16 @@ def test_an_older_speaker_counts_as_one_with_the_default() -> None:
     assert speaker(2.0).for_member(node("b", None)) == 2.0
 
 
-@pytest.mark.parametrize("keeping", ["bc", "ac", "ab"])
-def test_a_short_time_needs_all_speakers_to_keep_connections(keeping: str) -> None:
-    times = speaker(0.02, keeping=keeping)
+@pytest.mark.parametrize("persistent", ["bc", "ac", "ab"])
+def test_a_short_time_needs_all_speakers_to_keep_connections(persistent: str) -> None:
+    times = speaker(0.02, persistent=persistent)
     assert times.in_use == 0.1
     assert times.for_member(member("b", 0.02)) is None
     assert times.derive_arp_ping_times() == ArpPingTimes()
 
 
-def test_a_long_time_needs_no_keeping_and_no_vips() -> None:
-    assert speaker(2.0, keeping="", with_vips="").for_member(member("b", 2.0)) == 2.0
+def test_a_long_time_needs_no_persistence_and_no_vips() -> None:
+    assert speaker(2.0, persistent="", with_vips="").for_member(member("b", 2.0)) == 2.0
 
 
 def test_only_nodes_with_vips_get_a_short_time() -> None:

@@ -110,9 +110,7 @@ async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_cloc
     ],
     ids=["replaced", "new one first", "second one", "missing", "moved to a bridge", "all vanish in turn"],
 )
-async def test_gossip_gives_up_only_an_address_that_was_replaced(
-    steps: list[dict[str, str]], is_lost: bool, autojump_clock: object
-) -> None:
+async def test_gossip_gives_up_only_an_address_that_was_replaced(steps, is_lost, autojump_clock):
     gossip = make("192.0.2.1")
     for addresses in ({"192.0.2.1": "eth0"}, *steps):
         gossip.set_node_addresses(addresses)

@@ -1,7 +1,8 @@
+"""Tests how flags, variables and MetalLB's file of timings become the configuration of gossip."""
+
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
@@ -82,7 +83,7 @@ def test_a_missing_directory_is_named_and_a_missing_key_can_arrive_later(tmp_pat
     assert config.keyring.keys == ()
 
 
-def test_metallbs_file_of_timings(tmp_path: Path) -> None:
+def test_each_field_of_metallbs_file_of_timings_is_used(tmp_path: Path) -> None:
     (tmp_path / "config.json").write_text(json.dumps({**DURATIONS, **NUMBERS}))
     config = gossip_config.make(settings(tmp_path, "--ml-wan-config"))
     assert (config.tcp_timeout, config.push_pull_interval, config.probe_interval) == (10.0, 60.0, 1.5)
@@ -123,9 +124,7 @@ def test_the_file_of_timings_is_read_as_go_reads_it(tmp_path: Path) -> None:
         ({"ProbeTimeout": "10s"}, "probe_timeout"),
     ],
 )
-def test_a_bad_file_is_one_error_that_names_it(
-    tmp_path: Path, change: Mapping[str, object], why: str
-) -> None:
+def test_a_bad_file_is_one_error_that_names_it(tmp_path, change, why):
     text = {key: value for key, value in {**DURATIONS, **NUMBERS, **change}.items() if value is not None}
     (tmp_path / "config.json").write_text(json.dumps(text))
     with pytest.raises(SettingsError) as caught:

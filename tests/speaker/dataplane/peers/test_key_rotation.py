@@ -61,9 +61,7 @@ def test_frequent_key_changes_do_not_fill_the_keyring(numbers: list[int]) -> Non
         st.lists(st.floats(0, USE_AFTER / 2 - READ_INTERVAL), min_size=3, max_size=3), min_size=2, max_size=4
     ),
 )
-def test_all_nodes_can_decrypt_each_other_during_a_rotation(
-    pauses: list[float], delays: list[list[float]]
-) -> None:
+def test_all_nodes_can_decrypt_each_other_during_a_rotation(pauses, delays):
     """Each kubelet updates its node's file after a different delay."""
     changes = [sum(pauses[: number + 1]) for number in range(len(pauses))]
     rings = [Keyring([OLD]) for _ in delays]
@@ -105,9 +103,7 @@ async def test_the_keyring_follows_the_file(tmp_path: Path, autojump_clock: trio
         nursery.cancel_scope.cancel()
 
 
-async def test_a_speaker_waits_for_a_key_that_does_not_exist_yet(
-    tmp_path: Path, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_a_speaker_waits_for_a_key_that_does_not_exist_yet(tmp_path, autojump_clock):
     ring, file = Keyring(), tmp_path / "secretkey"
     async with trio.open_nursery() as nursery:
         nursery.start_soon(key_rotation.wait_for_key, ring, file)

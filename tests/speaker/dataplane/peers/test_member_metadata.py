@@ -70,7 +70,7 @@ def test_any_input_is_decoded_or_raises_bad_metadata(encoded: bytes, ours: bool)
         member_metadata.decode(member_metadata.encode(MemberMetadata())[:7] + encoded if ours else encoded)
 
 
-def test_bounds() -> None:
+def test_metadata_beyond_its_bounds_is_refused() -> None:
     for bad in (
         MemberMetadata((b"12345",)),
         MemberMetadata((b"123456",) * 17),

@@ -1,4 +1,4 @@
-"""The data plane tells the control plane when it may answer for VIPs."""
+"""The data plane tells the control plane when it may respond for VIPs."""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Tests the queue of reports for the control plane.  A snapshot is only marked, and made when it is read."""
+
 from __future__ import annotations
 
 import pytest

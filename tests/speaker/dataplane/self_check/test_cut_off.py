@@ -1,4 +1,7 @@
-"""Speakers that gossip over a second network find out which of them is cut off from the LAN."""
+"""Speakers that gossip over a second network find out which of them is cut off from the LAN.
+
+Strings have a letter for each node: `lan.run(90, "a", "bc")` keeps a in another VLAN than b and c for 90 s.
+"""
 
 from __future__ import annotations
 
@@ -108,9 +111,7 @@ def test_a_node_in_the_wrong_vlan_is_cut_off_until_its_port_is_corrected(owners:
     ],
     ids=["the whole LAN", "a split", "a split with idle nodes", "no third opinion"],
 )
-def test_no_node_blames_itself_if_the_fault_may_be_elsewhere(
-    nodes: str, owners: str, vlans: list[str]
-) -> None:
+def test_no_node_blames_itself_if_the_fault_may_be_elsewhere(nodes, owners, vlans):
     lan = Lan(nodes, owners)
     for _ in range(30):
         assert lan.run(10, *vlans) == ""

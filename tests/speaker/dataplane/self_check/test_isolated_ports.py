@@ -1,4 +1,8 @@
-"""Nodes that do not hear each other on the clients' LAN, while gossip uses a second one.  Real speakers."""
+"""Nodes that do not hear each other on the clients' LAN, while gossip uses a second one.  Real speakers.
+
+The fixture `cluster` has a client and the data planes a, b and c in network namespaces; a owns `V4`.  `vip`
+and `events` return their reports, and `wait_for_arp` the MAC addresses that reply to the client.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def test_a_node_that_loses_its_speaker_and_its_port_loses_the_vip(cluster) -> No
     assert wait_for_arp(client) == {b.station.mac()}
 
 
-def test_the_only_owner_gives_its_vip_away_if_only_the_answers_for_vips_are_lost(cluster) -> None:
+def test_the_only_owner_gives_its_vip_away_if_only_the_replies_for_vips_are_lost(cluster) -> None:
     client, (a, b, _) = cluster
     rules = (
         "add table bridge wifi",

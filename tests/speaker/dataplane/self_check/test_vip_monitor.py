@@ -1,4 +1,7 @@
-"""Queries for VIPs, and findings from their answers."""
+"""Tests the self-check that sends ARP requests for VIPs, and reports missing, double and wrong replies.
+
+`A`, `B` and `C` are the speakers as senders of a reply.  `query(*senders)` runs one round with their replies.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ class MonitoredVip:
         return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
 
     def query_twice(self, *senders: Sender) -> list[Finding]:
-        assert self.query(*senders) == [], "once may be a hand-over"
+        assert self.query(*senders) == [], "once may be a handover"
         return self.query(*senders)
 
 
@@ -65,9 +68,7 @@ class MonitoredVip:
         ("a", "a", (STRANGER,), CheckResult.TWICE, STRANGER.mac),
     ],
 )
-def test_a_fault_is_reported_once_and_so_is_its_end(
-    me: str, owner: str, senders: tuple[Sender, ...], result: CheckResult, mac: str
-) -> None:
+def test_a_fault_is_reported_once_and_so_is_its_end(me, owner, senders, result, mac):
     monitored = MonitoredVip(me, owner)
     (finding,) = monitored.query_twice(*senders)
     assert isinstance(finding, Finding)
@@ -86,7 +87,7 @@ def test_a_fault_is_reported_once_and_so_is_its_end(
 @pytest.mark.parametrize(
     "senders", [(A,), (A, A_TOO), (UNKNOWN,)], ids=["owner", "two interfaces", "unknown"]
 )
-def test_correct_answers_are_not_reported(senders: tuple[Sender, ...]) -> None:
+def test_correct_replies_are_not_reported(senders: tuple[Sender, ...]) -> None:
     monitored = MonitoredVip("b", "a")
     for _ in range(5):
         assert monitored.query(*senders) == []
@@ -117,14 +118,14 @@ def test_two_different_faults_do_not_confirm_each_other() -> None:
     assert monitored.query() == []
 
 
-def test_answers_without_a_query_are_ignored() -> None:
+def test_replies_without_a_query_are_ignored() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
     monitor.handle_reply(VIP, B)
     assert monitor.evaluate(ROUND_INTERVAL, lambda _: "a") == []
     assert monitor.state(VIP) == ((), "")
 
 
-def test_the_number_of_answers_is_bounded() -> None:
+def test_the_number_of_replies_is_bounded() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
     for number in range(1000):
@@ -171,12 +172,12 @@ def test_pauses_between_rounds_vary() -> None:
     assert all(0.8 * ROUND_INTERVAL <= pause <= 1.2 * ROUND_INTERVAL for pause in pauses)
 
 
-def test_the_next_round_comes_sooner_while_answers_are_awaited_or_a_vip_must_be_checked() -> None:
+def test_the_next_round_comes_sooner_while_replies_are_awaited_or_a_vip_must_be_checked() -> None:
     monitor = VipMonitor("b", 60.0, random.Random(1))
     monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
     assert REPLY_TIMEOUT < monitor.time_to_next_round() < 1
     assert monitor.evaluate(REPLY_TIMEOUT, lambda _: "a") == []
-    assert monitor.time_to_next_round() < 1, "no host has answered, so the VIP is queried again"
+    assert monitor.time_to_next_round() < 1, "no host has replied, so the VIP is queried again"
     assert monitor.choose({VIP}, RECHECK_AFTER + REPLY_TIMEOUT) == [VIP]
     assert monitor.time_to_next_round() > 1
     monitor.check_soon(VIP, 9.0)
@@ -197,7 +198,7 @@ def test_each_vip_is_queried_once_per_interval() -> None:
 
 
 def test_each_query_has_its_time() -> None:
-    """An old answer shows nothing about the present."""
+    """An old reply shows nothing about the present."""
     monitored = MonitoredVip("b", "a")
     assert monitored.monitor.evaluated_at(VIP) is None
     for _ in range(3):
@@ -207,14 +208,14 @@ def test_each_query_has_its_time() -> None:
         assert monitored.monitor.changed == {VIP}
 
 
-def test_another_host_that_no_longer_answers_has_given_the_vip_up() -> None:
+def test_another_host_that_no_longer_replies_has_given_the_vip_up() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.query(A, STRANGER)
     assert not monitored.monitor.refutes(VIP, STRANGER.mac, 0.0)
     claimed_at = monitored.now
-    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "the answers are older"
+    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "the replies are older"
     monitored.query()
-    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no answer shows nothing"
+    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no reply shows nothing"
     monitored.query(A)
     assert monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at)
 

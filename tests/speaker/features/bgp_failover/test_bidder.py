@@ -1,4 +1,9 @@
-"""Tests the rules for the MED that the search does not reach, and their cost in a large cluster."""
+"""Tests the MED with which a speaker announces its routes, for BGP failover by gossip.
+
+When a node dies, the others *outbid* it: they lower their MED, so that its stale routes lose at the router.
+Each publishes its `MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  An
+`AWAY` node works without its speaker.  test_search.py covers the common cases.
+"""
 
 from __future__ import annotations
 

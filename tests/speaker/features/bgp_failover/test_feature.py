@@ -1,4 +1,9 @@
-"""Tests failover by gossip in a running control plane, from the annotation to the BGP backend."""
+"""Tests failover by gossip in a running control plane, from the annotation to the BGP backend.
+
+Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  Each publishes its
+`MedBid` by gossip: a hash of its BGPPeers, the MED, and whether its routes have it.  `running` runs the
+control plane of iris1 with a fake data plane, through which the test plays the speaker of iris2.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Searches all cases of one or two faults: failover by gossip must never be worse than none."""
+"""Searches all cases of one or two faults: failover by gossip must never be worse than none.
+
+Speakers lower the MED of their routes when a node dies, so that its stale routes lose.  A `World` has some
+speakers and a router, which sends traffic to the nodes `in_use`; a node's `route` is its MED there.  `search`
+lets each fault happen at any node and moment, and yields the final states with their stories.  `toggle` turns
+the feature on or off, and `expire` lets the router drop stale routes.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +60,7 @@ def test_the_router_drops_a_dead_node(start: str, size: int) -> None:
         assert world.in_use == world.select(State.RUNNING), story
 
 
-def test_it_drops_each_further_one() -> None:
+def test_the_router_drops_a_second_dead_node_too() -> None:
     for after_first, _ in final_states(make_world(3), die):
         for world, story in final_states(after_first, die):
             assert world.in_use == world.select(State.RUNNING), story
@@ -75,7 +81,7 @@ def test_no_side_of_a_partition_wins(size: int) -> None:
 
 @pytest.mark.parametrize("size", [2, extended(3)])
 @pytest.mark.parametrize("start", ["on after a failure", "off", "one old speaker"])
-def test_all_running_nodes_share_after_any_two_faults(start: str, size: int) -> None:
+def test_all_running_nodes_get_traffic_after_any_two_faults(start: str, size: int) -> None:
     pairs = [*product(FAULTS, FAULTS), (die, come_back), (stop, come_back)]
     for first, second in pairs:
         if size == 2 and first in (die, stop) and second is false_alarm:
@@ -96,7 +102,7 @@ def test_a_bid_that_gossip_never_carried_wins_only_while_its_node_works() -> Non
 
 @pytest.mark.parametrize("size", [2, extended(3)])
 @pytest.mark.parametrize("fault", [die, restart, roll_back, toggle])
-def test_all_running_nodes_share_after_a_partition_with_a_fault(fault: Fault, size: int) -> None:
+def test_all_running_nodes_get_traffic_after_a_partition_with_a_fault(fault: Fault, size: int) -> None:
     for during, _ in final_states(STARTS["on after a failure"](size), partition):
         check_all_running_nodes_get_traffic(during, fault, heal)
 

@@ -59,7 +59,7 @@ def leases(**texts):
 
 
 def update_planner(planner, sources, pods, **others):
-    """Give planner `a` these Services and pods, and return its questions at once.  `others`: their claims."""
+    """Give planner `a` these Services and pods, and let it get its ports.  `others`: claims by node."""
     planner.sources = sources
     planner.set_pods(pods)
     for _ in range(3):

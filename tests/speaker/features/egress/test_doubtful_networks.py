@@ -1,4 +1,8 @@
-"""Shows which networks of a node have a doubtful return path to a VIP."""
+"""Shows which networks of a node have a doubtful return path to a VIP.
+
+A network is *doubtful* if pods send to it from the VIP, but its hosts may have no route back.  `service`
+builds a Service with egress from 10.20.30.5; `to` and `except_to` are its annotations for the destinations.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Plays scans of conntrack, five seconds apart, and checks the verdict and the problems that follow."""
+"""Tests how a node concludes from conntrack whether the replies to its egress VIP arrive.
+
+A pod sends from `VIP`.  `open_flows` adds conntrack entries, by default with only a SYN, and each `scan`
+takes five seconds.  A *doubtful* network is one whose hosts may have no route back to the VIP.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +45,7 @@ class Node:
         return flow
 
     def see_reply(self, flow, flags=SYN):
+        """Let the BPF program see a reply at the interface.  Conntrack does not get it."""
         self.arrivals[flow.id] = Arrival(second=int(self.now) + 1, tcp_flags=flags)
 
     def scan(self, times=2, *, is_snated=True):
@@ -180,7 +185,7 @@ def test_all_destinations_fail_although_they_have_replied_before(node):
     assert node.scan().replied_at is None
 
 
-def test_in_a_doubtful_network_one_server_is_enough_if_it_answers_arp(node):
+def test_in_a_doubtful_network_one_server_is_enough_if_it_replies_to_arp(node):
     node.doubts = (STORAGE,)
     node.open_flows(DATABASE)
     assert (node.list_faults(), node.count_alerts()) == ([], {})

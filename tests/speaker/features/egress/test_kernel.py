@@ -1,4 +1,10 @@
-"""Lets pods send through the real table: pod --- node --- server.  The server routes the VIPs to the node."""
+"""Tests the SNAT to a VIP in a real kernel: pod --- node --- server.  The server routes the VIPs to the node.
+
+`service()` is `mail` with egress, the VIP 10.20.30.5 and an IPv6 one, and `pod` one of its pods.  `send`
+returns the source address and port that the server sees, and `sweep` the number of stale UDP entries that it
+deletes.  Pairs of addresses are (IPv4, IPv6).  A node's claim of source ports reads
+VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256 ports.
+"""
 
 from __future__ import annotations
 
@@ -106,6 +112,7 @@ class Network:
         return netns.inside(self.node, work)
 
     def write_table(self, *pods, services=None, published="", own=OWN, **others):
+        """Write the table.  By default `PODS` belong to the Service with egress, and `OTHER_PODS` do not."""
         pods = pods or (pod("mail", *PODS), pod("web", *OTHER_PODS, app="web"))
         update_planner(self.planner, sources_of(*services or [service()]), pods, **others)
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
@@ -209,7 +216,7 @@ def test_on_a_single_node_a_source_port_stays_if_it_is_free(network, version):
 
 
 @both_versions
-def test_destinations_limit_it(network, version):
+def test_only_the_annotated_destinations_see_the_vip(network, version):
     network.write_table(services=[service(to="192.0.2.0/24, 2001:db8::/32")])
     assert network.send(PODS[version])[0] == NODES[version]
     network.write_table(services=[service(to=f"192.0.2.0/24 10.20.30.0/25 {SERVERS[1]}")])

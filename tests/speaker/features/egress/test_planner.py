@@ -1,4 +1,10 @@
-"""Shows which pods send from which address, and what a speaker says if they cannot."""
+"""Shows which pods send from which address, and what a speaker says if they cannot.
+
+`service()` is `mail` with egress, the VIP 10.20.30.5 and an IPv6 one, and `pod` one of its pods.
+`planner_for(sources_of(*services), *pods, b=claim)` is the planner of node a after it has got its ports.  A
+node's claim of source ports reads VIP=SERIAL/HELD/REQUESTED, with a hexadecimal bit for each block of 256
+ports.
+"""
 
 from __future__ import annotations
 
@@ -139,7 +145,7 @@ def test_no_flow_gets_the_port_of_a_service_with_the_same_address(others):
     assert not any(port in each for port in closed for each in ports.assignable + ports.preserved)
 
 
-def test_only_the_single_node_with_pods_gets_the_answers_for_the_udp_port_of_the_service():
+def test_only_the_single_node_with_pods_gets_the_replies_for_the_udp_port_of_the_service():
     neighbor = service("dns", ports=[("UDP", 53)], egress=False)
     sources = sources_of(service(ports=[("UDP", 5060), ("TCP", 5060)]), neighbor)
 

@@ -1,4 +1,9 @@
-"""Shows that nodes get source ports of their own, however late their watches are."""
+"""Shows that nodes get source ports of their own, however late their watches are.
+
+All nodes SNAT to one VIP, so each claims blocks of 256 source ports in its Lease.  A node that is alone holds
+`CATCH_ALL`, which stands for all unclaimed blocks.  The VIP's owner forwards each reply by its port.
+`leases` builds the Leases from the claims, and a node's `flows` are the source ports in use.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +46,12 @@ class Node:
         self.planner.update_ports(self.dead, self.cluster.now, self.cluster.restarting)
 
     def watch(self, count=1 << 30):
+        """Let the watch deliver so many further versions of the Leases."""
         self.seen = min(self.seen + count, len(self.cluster.history))
         self.decide()
 
     def write(self):
+        """Write the node's claim into its Lease."""
         leases = self.cluster.history[-1] | {self.name: self.planner.describe_claims()}
         if leases != self.cluster.history[-1]:
             self.cluster.history.append(leases)
@@ -83,6 +90,7 @@ class Cluster:
         self.nodes = [Node(self, f"node-{number}") for number in range(count)]
 
     def rest(self, nodes=None):
+        """Let the nodes watch, scan and write until no Lease changes any more."""
         for _ in range(30):
             before = len(self.history)
             for node in nodes or self.nodes:
@@ -100,7 +108,7 @@ class Cluster:
         self.rest(nodes)
 
     def steering(self):
-        """Return a function that says to which node an owner passes the answers for a port."""
+        """Return a function that says to which node an owner passes the replies for a port."""
         owner = EgressPlanner("owner", self.rng)
         owner.claims.update(leases(**self.history[-1]))
         table = owner.plan_steering(SOURCES, set()).senders.get(address_key(str(VIP)), bytes(2048))
@@ -362,7 +370,7 @@ def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
     cluster.check_flows()
 
 
-def test_the_format_of_the_annotation():
+def test_a_claim_is_written_as_vip_serial_held_and_requested_blocks():
     text = f"10.20.30.5=7/1{'0' * 64}/f0"
     assert parse_claims(text) == {VIP: Claim(7, CATCH_ALL, 0xF0)}
     assert format_claims(parse_claims(text)) == text

@@ -11,6 +11,7 @@ from crier.net import conntrack
 from speaker.features.handovers.idle_vips import IdleVips
 
 VIP = "10.20.30.1"
+TCP_ESTABLISHED, TCP_TIME_WAIT = 3, 7
 
 
 def entry(port: int, tcp_state: int, protocol: int = socket.IPPROTO_TCP) -> conntrack.Entry:
@@ -27,7 +28,11 @@ def test_a_vip_is_idle_without_open_and_new_connections(monkeypatch: pytest.Monk
         monkeypatch.setattr(conntrack, "dump", lambda _: entries)
         return VIP in idle_vips.scan([VIP, "10.20.30.2"])
 
-    closed, established, udp = entry(1, 7), entry(2, 3), entry(3, 0, socket.IPPROTO_UDP)
+    closed, established, udp = (
+        entry(1, TCP_TIME_WAIT),
+        entry(2, TCP_ESTABLISHED),
+        entry(3, 0, socket.IPPROTO_UDP),
+    )
     assert [is_idle(), is_idle(), idle_vips.has_seen_dnat] == [False, True, False]
     assert [is_idle(closed), is_idle(closed), idle_vips.has_seen_dnat] == [False, True, True]
     assert is_idle(entry(4, 0, socket.IPPROTO_ICMP))

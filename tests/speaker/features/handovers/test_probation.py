@@ -1,4 +1,7 @@
-"""Tests when the new owner of a VIP reports clients without replies, and when the former owner confirms."""
+"""Tests when the new owner of a VIP reports clients without replies, and when the former owner confirms.
+
+After a move, the VIP is on *probation*: its new owner samples whether the attempts of clients get replies.
+"""
 
 from __future__ import annotations
 

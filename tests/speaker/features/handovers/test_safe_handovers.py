@@ -1,4 +1,9 @@
-"""Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first."""
+"""Tests to which node a speaker offers a VIP that should leave it, and how it tests that node first.
+
+A `Review` lists the handovers whose target has passed (`tested`), needs a test (`to_test`) or keeps failing
+(`failed`), in this order.  The test sends SYNs for the VIP to the target.  Strings have a letter for each
+node.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +96,7 @@ def targets(handovers: list[Handover]) -> str:
 
 def test_a_handover_to_the_pods_is_offered_only_after_a_test(a: NodeA) -> None:
     a.put_service(ready="bb")
-    assert a.review()[:2] == ([], [TO_B])
+    assert (a.review().tested, a.review().to_test) == ([], [TO_B])
     assert a.run_tests().tested == [TO_B]
 
 
@@ -168,7 +173,7 @@ def test_an_eviction_repeats_only_the_tests_that_have_failed(a: NodeA) -> None:
     assert targets(a.review().to_test) == "b"
     a.run_tests()
     a.put_service(ready="b")
-    assert a.review()[:2] == ([TO_B], [])
+    assert (a.review().tested, a.review().to_test) == ([TO_B], [])
 
 
 def test_even_a_pinned_vip_has_the_node_of_its_pods_as_its_successor(a: NodeA) -> None:

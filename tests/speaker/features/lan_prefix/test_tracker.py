@@ -1,4 +1,7 @@
-"""Tests which prefixes count as advertised, with simulated routers."""
+"""Tests which prefixes count as advertised, with simulated routers.
+
+A prefix counts while routers refresh it.  When another one appears, the node sends router solicitations.
+"""
 
 from __future__ import annotations
 

@@ -1,3 +1,5 @@
+"""Fixtures with the BPF programs of three nodes: `cluster` on a real LAN, and `lan` without a network."""
+
 from __future__ import annotations
 
 from contextlib import ExitStack

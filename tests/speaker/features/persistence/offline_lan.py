@@ -27,7 +27,7 @@ _LOOPBACK = 1
 
 
 class Trace(NamedTuple):
-    """The way of a packet."""
+    """Where a packet has gone."""
 
     ends_at: str
     """The node whose kernel has got it, "client", "dropped", or "lost" for a MAC address that no host has."""

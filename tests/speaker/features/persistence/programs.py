@@ -87,9 +87,9 @@ class LoadedProgram:
         self.configure(spreads=bool(wanted))
         self._shares = wanted
 
-    def set_shares(self, weights, *, sticky=False, more=None):
-        """Spread two Services, on `PORT` and the next one.  `more`: other weights for the second."""
-        ports = {PORT: weights, PORT + 1: more or weights}
+    def set_shares(self, weights, *, sticky=False, of_second=None):
+        """Balance two Services, on `PORT` and the next one, by these weights of the nodes."""
+        ports = {PORT: weights, PORT + 1: of_second or weights}
         self.write_shares(
             {
                 Port(vip, protocol, port): Share(weigh(each), sticky)
@@ -106,7 +106,7 @@ class LoadedProgram:
         self.write_shares(self._shares)
 
     def set_peers(self, others, silent=(), ready=NODES, *, confirm=False, first=()):
-        """Write the entries that `Paths` makes if these nodes have answered its tests.
+        """Write the entries that `Paths` makes if these nodes have replied to its tests.
 
         `confirm`: they know the signal CONFIRM.  `first`: the nodes that a search asks first, in this order.
         """
@@ -143,6 +143,9 @@ class LoadedProgram:
         for key, flow in self.read(name).items():
             self.program.maps[name].put(key.pack(), change(flow).pack())
 
-    def count(self, kind):
-        """Return the number of connections that the node serves (`mine`) or has found elsewhere (`moved`)."""
-        return sum((flow.node == NO_NODE) == (kind == "mine") for flow in self.read("connections").values())
+    def count_served(self):
+        return sum(flow.node == NO_NODE for flow in self.read("connections").values())
+
+    def count_forwarded(self):
+        """Return the number of connections that a search has found on another node."""
+        return sum(flow.node != NO_NODE for flow in self.read("connections").values())

@@ -1,4 +1,8 @@
-"""Tests that the program is first at an interface, and leaves all other programs alone."""
+"""Tests that the program is first at an interface, and leaves all other programs alone.
+
+`LoadedProgram` loads the BPF program of connection persistence.  Each test gets eth0 of a new network
+namespace, once with tcx and once with classic tc.  `put_first` returns where the program was before.
+"""
 
 from __future__ import annotations
 

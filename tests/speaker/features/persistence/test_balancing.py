@@ -1,4 +1,11 @@
-"""Tests `--balance` with real packets.  The VIPs are on node a at first."""
+"""Tests `--balance`, with which the owner of a VIP passes new flows to nodes by their weights (*shares*).
+
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
+`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
+IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  `udp_flow`
+returns a function that does so with a datagram.  `wire.hops` lists sender, receiver and TTL of the frames
+between nodes; the TTL is a `Signal`.
+"""
 
 from __future__ import annotations
 
@@ -43,13 +50,13 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
     served = Counter(serving_nodes(opened))
     assert served["c"] > 2 * max(served["a"], served["b"]) > 0
     owner = cluster["a"]
-    assert (owner.count("mine"), owner.count("moved")) == (served["a"], 0)
+    assert (owner.count_served(), owner.count_forwarded()) == (served["a"], 0)
     traffic = owner.program.read_traffic()
     assert {name: traffic[node_id(name)].connections for name in NODES} == served
     assert all(each.packets >= 3 * each.connections for each in traffic.values())
 
 
-def test_a_flow_gets_the_node_that_the_nftables_rules_of_400494e_gave_it(cluster):
+def test_a_flow_gets_the_node_that_the_nftables_rules_of_earlier_releases_gave_it(cluster):
     """Otherwise each connection would need a search while versions mix, and clients would lose their pod."""
     set_shares(cluster, ALL)
     found = [
@@ -93,7 +100,7 @@ def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(clust
     assert set(nodes_of(opened)) == set(NODES)
 
 
-def test_connections_stay_when_spreading_is_turned_on_and_off(cluster):
+def test_connections_stay_when_balancing_is_turned_on_and_off(cluster):
     opened = cluster.connect(3)
     set_shares(cluster, {"b": 1, "c": 1})
     opened += cluster.connect(3)
@@ -142,7 +149,7 @@ def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip)
 
 
 def test_services_that_share_an_address_have_their_own_nodes(cluster):
-    set_shares(cluster, {"b": 1}, more={"c": 1})
+    set_shares(cluster, {"b": 1}, of_second={"c": 1})
     assert nodes_of(cluster.connect() + cluster.connect(port=PORT + 1)) == ["b", "b", "c", "c"]
 
 
@@ -218,7 +225,7 @@ def test_an_icmp_error_follows_the_shares(cluster, vip):
 
 
 @pytest.mark.parametrize("vip", [None, *VIPS])
-def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip):
+def test_only_a_node_that_serves_over_the_real_path_replies_to_a_test(cluster, vip):
     """The switch drops frames of node b with a foreign source address."""
     set_shares(cluster, ALL)
     node, port = cluster["a"], vip and Port(vip, "TCP", PORT)

@@ -1,4 +1,9 @@
-"""Shows that a packet causes a bounded number of frames, whatever the maps contain."""
+"""Shows that a packet causes a bounded number of frames, whatever the maps contain.
+
+`OfflineLan` carries frames between the real BPF programs of the nodes a, b and c, without a network.  It
+returns a trace with the `hops` between nodes, and the place where the packet ends.  A node *searches* for an
+unknown flow by forwarding the packet to its peers in turn, with a `Signal` such as ASK or NO as its TTL.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +38,7 @@ from tests.speaker.features.persistence.programs import NODES, PORT, VIPS
 
 pytestmark = pytest.mark.root
 MOST_FRAMES = 2 * (2 * Bound.MAX_ASKED + 1) + 1
-"""A question and its answer for the guess, and twice for each place of the list; then one frame to take."""
+"""An ASK and its NO for the first guess, two such pairs for each node of the search order, and one TAKE."""
 IDS = [node_id(name) for name in (*NODES, "d")]
 TABLE = b"shares!!"
 

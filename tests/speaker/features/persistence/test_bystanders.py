@@ -1,4 +1,15 @@
-"""Shows that a node that neither owns nor serves a flow cannot harm it.  Node a is the owner."""
+"""Shows that a node that neither owns nor serves a flow cannot harm it.  Node a is the owner.
+
+Node a *searches* for an unknown flow by forwarding its packet to the peers in turn.  The fixture `lan` has
+the real BPF programs of the nodes a, b and c, and carries frames between them without a network.
+`send(packet, node)`, by default to a, returns a trace: `ends_at` is the node that serves the packet, and
+`hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal` such as ASK or NO.
+`lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.  A `stray_segment`
+belongs to no connection.
+
+The UDP tests use `cluster`, the same nodes in network namespaces.  A *spare* is the copy of a datagram that
+the speaker holds during a search, and resends in case a node has lost the original.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +35,7 @@ LARGE = bytes(1000)
 
 
 def set_search_order(lan, first, silent=""):
+    """Let node a search these nodes in this order.  It knows that the nodes in `silent` do not reply."""
     lan["a"].set_peers(lan.nodes.values(), silent, first=first)
 
 

@@ -1,4 +1,12 @@
-"""Tests for how long a node has a flow, with hand-made frames."""
+"""Tests how long the BPF program tracks a flow, and what happens when its tables are full.
+
+The fixture `lan` has the real BPF programs of the nodes a, b and c, and carries frames between them without a
+network.  `send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is the node that
+serves the packet, and `hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal`
+such as ASK or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.
+With `silent`, `send` loses the frames for these nodes, and `set_peers` tells a node of that.  The maps
+`connections`, `streams` and `recent` hold TCP, UDP, and connections that begin or have ended.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +73,7 @@ def test_a_half_closed_connection_lasts_as_long_as_in_conntrack(lan):
 
 def test_a_drain_does_not_wait_for_a_connection_that_the_server_has_closed(lan):
     lan.connect(VIP).reply("FA")
-    assert (lan["a"].count("mine"), count_open(lan["a"])) == (1, 0)
+    assert (lan["a"].count_served(), count_open(lan["a"])) == (1, 0)
 
 
 def test_the_packets_of_the_client_are_enough(lan):
@@ -90,7 +98,7 @@ def test_a_syn_alone_takes_no_room_and_a_flood_does_not_wait_for_a_silent_node(l
     lan["a"].configure(handshakes=limit_rate(1 / 86400, 5))
     for _ in range(20):
         lan.send(stray_segment(VIP, "S"))
-    assert lan["a"].count("mine") == 0 < lan["a"].counters.opening_full
+    assert lan["a"].count_served() == 0 < lan["a"].counters.opening_full
     assert lan.send(stray_segment(VIP), silent="c").ends_at == "a"
 
 
@@ -118,7 +126,7 @@ def test_a_node_without_the_pod_has_its_flows_no_longer(lan):
 
 
 @pytest.mark.parametrize("pod_returns", [False, True])
-def test_a_connection_ends_if_its_pod_does_not_answer_for_longer_than_the_wait(lan, pod_returns):
+def test_a_connection_ends_if_its_pod_does_not_reply_for_longer_than_the_wait(lan, pod_returns):
     opened = lan.connect(VIP)
 
     def repeat(seconds_later):
@@ -158,7 +166,7 @@ def test_an_expired_flow_is_not_claimed_and_a_sweep_deletes_it(lan):
     new = lan.connect(VIP)
     assert [old.send("A", "b").ends_at, new.send("A", "b").ends_at] == ["b", "a"]
     assert lan["a"].tables.sweep() == 1
-    assert (lan["a"].count("mine"), lan["a"].read("streams")) == (1, {})
+    assert (lan["a"].count_served(), lan["a"].read("streams")) == (1, {})
 
 
 def test_without_a_speaker_the_program_finds_a_dead_node_by_itself(lan):
@@ -237,7 +245,7 @@ def test_a_restart_beside_full_tables_leaves_room_for_a_speaker_that_starts(limi
     assert limit - memory.ENTRY * flows >= 110 * MIB
 
 
-def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_take_over():
+def test_with_the_shipped_memory_limit_a_million_flows_are_adopted_before_the_takeover():
     assert memory.count_flows_beside_predecessor(512 * MIB) > 1 << 20
 
 

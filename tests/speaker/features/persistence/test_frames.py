@@ -1,4 +1,14 @@
-"""Sends hand-made frames through the real program (BPF_PROG_TEST_RUN)."""
+"""Tests what the BPF program does with single frames of each kind.
+
+A node *searches* for an unknown flow by forwarding its packet to the peers in turn.  The fixture `lan` has
+the real BPF programs of the nodes a, b and c, and carries frames between them without a network.
+`send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is the node that serves the
+packet, and `hops` has receiver and TTL of each frame between nodes, where the TTL is a `Signal` such as ASK
+or NO.  `lan.connect(vip, node)` opens a connection, whose `send` takes TCP flags and a node.  With `silent`,
+`send` loses the frames for these nodes, and `set_peers` tells a node of that.  A `stray_segment` belongs to
+no connection.  `receive` and `transmit` run one program on ingress and egress; the first returns its verdict
+and the frame.
+"""
 
 from __future__ import annotations
 
@@ -184,7 +194,7 @@ def test_a_search_asks_each_node_once_and_ends_at_the_own_kernel(lan, vip):
         ("b", Signal.ASK_LAST),
         ("c", Signal.ASK_LAST),
     ]
-    assert lan["a"].count("moved") == 0
+    assert lan["a"].count_forwarded() == 0
 
 
 @both_versions
@@ -201,7 +211,7 @@ def test_later_packets_go_to_the_node_at_once_and_a_wrong_memory_corrects_itself
 @pytest.mark.parametrize("ttl", [1, *Signal])
 @both_versions
 def test_a_client_cannot_send_signals(lan, vip, ttl):
-    """A question may also come from a node that this one does not know yet.  So it gets no reset."""
+    """An ASK may also come from a node that this one does not know yet.  So it gets no reset."""
     packet = stray_segment(vip, ttl=ttl)
     end = "dropped" if ttl in (Signal.ASK, Signal.ASK_LAST, Signal.CONFIRM) else "a"
     assert lan.send(packet) == (end, [], make_frame(packet, MACS["a"]))
@@ -228,7 +238,7 @@ def test_in_a_flood_of_stray_packets_the_own_kernel_gets_them(lan):
     assert opened.send().ends_at == lan.connect(IPV4).node == "a"
 
 
-def test_a_test_frame_returns_and_only_an_expected_answer_is_noted(lan):
+def test_a_test_frame_returns_and_only_an_expected_reply_is_noted(lan):
     def send(number):
         kind, packet = probes.encode(probes.Probe(number, lan["a"].link, MACS["b"]), ())
         return lan.deliver(MACS["b"] + MACS["a"] + kind + packet)
@@ -240,7 +250,7 @@ def test_a_test_frame_returns_and_only_an_expected_answer_is_noted(lan):
 
 
 @both_versions
-def test_only_the_answer_to_a_test_is_taken_from_the_syn_acks_of_a_vip(lan, vip):
+def test_only_the_reply_to_a_test_is_taken_from_the_syn_acks_of_a_vip(lan, vip):
     lan["a"].set_shares({"b": 1})
     lan["a"].program.expect_reply(1)
     ends = [lan.send(ip_from(vip) / TCP(sport=PORT, dport=0xFF01, flags="SA", ack=n)).ends_at for n in (1, 2)]
@@ -261,7 +271,7 @@ def test_in_standby_the_program_learns_but_changes_no_frame(lan):
     assert opened.send("A", "b").ends_at == "a"
 
 
-def test_during_a_take_over_the_predecessor_gets_each_packet_as_one_to_serve(lan):
+def test_during_a_takeover_the_predecessor_gets_each_packet_as_one_to_serve(lan):
     lan["a"].configure(mode=Mode.TAKING_OVER)
     assert IP(lan.send(stray_segment(IPV4, "S")).frame[14:]).ttl == Signal.TAKE
 
@@ -317,7 +327,7 @@ def test_a_busy_udp_port_harms_no_other(lan):
 
 
 @both_versions
-def test_a_vip_answers_pings_if_the_speaker_says_so(lan, vip):
+def test_a_vip_replies_to_pings_if_the_speaker_says_so(lan, vip):
     assert lan.send(ip_to(vip) / echo(vip)).ends_at == "a"
     lan["a"].services.vips[vip] = VipFlag.PINGS
     lan["a"].configure(pings=limit_rate(ONCE_A_DAY, 2))
@@ -328,7 +338,7 @@ def test_a_vip_answers_pings_if_the_speaker_says_so(lan, vip):
 
 
 @both_versions
-def test_only_clients_in_the_source_ranges_get_an_answer_to_a_ping(lan, vip):
+def test_only_clients_in_the_source_ranges_get_a_reply_to_a_ping(lan, vip):
     inside, outside = ip_to(vip), ip_to(vip)
     outside.src = "fd78::1" if ":" in vip else "10.78.0.1"
     allowed = PingRange(128 + (64 if ":" in vip else 120), address_key(vip), address_key(inside.src))

@@ -1,4 +1,7 @@
-"""Tests the decisions about the program's life, without a kernel."""
+"""Tests when a new BPF program takes over, and when the node may attract packets.  Needs no kernel.
+
+`review` returns messages: `ConnectionRules` tells the data plane whether to wait for the program.
+"""
 
 from __future__ import annotations
 

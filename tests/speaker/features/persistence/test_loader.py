@@ -1,4 +1,7 @@
-"""Tests what the speaker needs to load its program, and which capabilities it keeps."""
+"""Tests what the speaker needs to load its program, and which capabilities it keeps.
+
+`LoadedProgram` loads it in this process, and `open_bpffs` gives a BPF file system for its pinned maps.
+"""
 
 from __future__ import annotations
 

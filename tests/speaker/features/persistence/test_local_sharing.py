@@ -1,4 +1,8 @@
-"""The Events for Local Services that share an address where that cannot work."""
+"""The Events for Local Services that share an address where that cannot work.
+
+`dns` has its pod on node a, which owns the address, and `mail` on b.  So a must forward the packets for
+`mail`.
+"""
 
 from dataclasses import replace
 

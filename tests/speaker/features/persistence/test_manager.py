@@ -1,4 +1,11 @@
-"""Runs the control plane's driver of the program on node a, with a virtual clock and the real kernel."""
+"""Tests how the control plane attaches, replaces and removes the BPF program, in the real kernel.
+
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
+`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
+IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  The speakers
+run on node a, on a virtual clock.  `speaker.sent` has their messages to the data plane, and `take_over` waits
+until the new program is active.
+"""
 
 from __future__ import annotations
 
@@ -309,7 +316,7 @@ async def test_a_new_control_plane_goes_on_with_the_program_also_without_the_api
 
 
 @on_node_a
-async def test_the_tables_of_earlier_releases_go_after_the_take_over_and_no_others(node, cluster):
+async def test_the_tables_of_earlier_releases_go_after_the_takeover_and_no_others(node, cluster):
     netns.nft(node.station.namespace, f"{OLD_TABLES}; add table inet firewall")
     async with node.speaker() as speaker:
         await trio.sleep(2.0)
@@ -374,7 +381,7 @@ async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_prog
 
 
 @on_node_a
-async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_answers(node, cluster):
+async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_replies(node, cluster):
     async with node.speaker() as speaker:
 
         def is_drained():

@@ -1,4 +1,11 @@
-"""Sends real connections through the attached program.  The VIPs are on node a at first."""
+"""Tests that open connections stay with their node when the VIP moves.
+
+The fixture `cluster` has a client and the nodes a, b and c in network namespaces, with the real program.
+`move` lets the client send to another node, at first a.  `connect` opens a connection to the IPv4 and the
+IPv6 VIP.  `serving_nodes` sends a byte on each, and returns the node that gets it or "reset".  A node
+*searches* for an unknown flow by forwarding its packet to the peers in turn.  `wire.hops` lists sender,
+receiver and TTL of these frames; the TTL is a `Signal`.  A `stray_segment` belongs to no connection.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +40,7 @@ def test_connections_stay_with_their_nodes_wherever_the_packets_arrive(cluster):
     for name in "abcba":
         cluster.move(name)
         assert serving_nodes(opened) == [name for name in NODES for _ in range(6)]
-    assert [cluster[name].count("mine") for name in NODES] == [6, 6, 6], "a node stores only its own"
+    assert [cluster[name].count_served() for name in NODES] == [6, 6, 6], "a node stores only its own"
 
 
 def test_only_the_first_packet_after_a_move_causes_a_search(cluster):
@@ -68,7 +75,7 @@ def test_a_half_closed_connection_finishes_its_download(cluster):
 def test_an_ended_connection_is_forgotten(cluster, how):
     opened = cluster.connect()
     assert serving_nodes(opened) == ["a", "a"]
-    assert cluster["a"].count("mine") == 2
+    assert cluster["a"].count_served() == 2
     for each in opened:
         first, second = (each.client, each.server) if "client" in how else (each.server, each.client)
         each.abort(first) if "resets" in how else first.close()
@@ -76,7 +83,7 @@ def test_an_ended_connection_is_forgotten(cluster, how):
         second.close()
     for attempt in eventually():
         with attempt:
-            assert cluster["a"].count("mine") == 0
+            assert cluster["a"].count_served() == 0
 
 
 @pytest.mark.parametrize("ends", ["client", "server"])
@@ -236,7 +243,8 @@ def router(cluster):
 
 
 def receive_routed(wire, vip):
-    return wire.receive(lambda packet: b"for " in packet and packet[9 if "." in vip else 6] == 17)
+    protocol_at = 9 if "." in vip else 6
+    return wire.receive(lambda packet: b"for " in packet and packet[protocol_at] == socket.IPPROTO_UDP)
 
 
 @pytest.mark.parametrize("vip", IDLE_VIPS)

@@ -1,4 +1,9 @@
-"""Tests to which nodes the program may pass packets, with simulated answers."""
+"""Tests to which peers the BPF program may forward packets, with simulated replies to test frames.
+
+A *path* leads from an interface to a MAC address of a peer, and counts once a test frame has returned.  A
+peer that stops replying is *silent*: its connections wait.  After `WAIT` it is *dead*, and they are reset.
+`search_order` lists the peers that are asked for an unknown flow.  A *share* is a part of the new flows.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,7 @@ def mac(name):
 
 @dataclass
 class Lan:
-    """Node a, and others whose kernels answer at the MAC addresses in `answering`."""
+    """Node a, and others whose kernels reply at the MAC addresses in `replying`."""
 
     names: list[str] = field(default_factory=lambda: ["b", "c"])
     links: tuple[LanLink, ...] = (ETH0,)
@@ -56,6 +61,7 @@ class Lan:
         self.gossip()
 
     def gossip(self, unreachable="", away="", shut_down="", **more):
+        """Tell `Paths` the members.  `away`: only the speaker is down.  All nodes that are not named run."""
         states = {"balances": self.balances, "keeps": True, **more}
         away, shut_down = set(away), set(shut_down)
         members = [
@@ -124,11 +130,11 @@ class Lan:
             name for name, entry in entries.items() if entry and getattr(Peer.unpack(entry), field)
         )
 
-    def ready(self):
+    def taking_new(self):
         return self.nodes_with("takes_new")
 
 
-def test_a_node_is_asked_only_after_it_has_answered():
+def test_a_node_is_asked_only_after_it_has_replied():
     lan = Lan()
     lan.cut("c")
     assert lan.search_order() == []
@@ -209,7 +215,7 @@ def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
     assert lan.nodes_with("answers") == "bc"
 
 
-def test_a_node_whose_kernel_answers_keeps_its_connections_without_a_speaker():
+def test_a_node_whose_kernel_replies_keeps_its_connections_without_a_speaker():
     lan = Lan()
     lan.run(1.0)
     lan.gossip(unreachable="b")
@@ -341,7 +347,7 @@ def test_a_pause_of_this_process_declares_no_node_dead():
 
 
 def test_a_node_that_hears_nothing_declares_no_node_dead():
-    """It answers for all VIPs when it is back, for a moment, and must not reset their connections."""
+    """It responds for all VIPs when it is back, for a moment, and must not reset their connections."""
     lan = Lan()
     lan.run(1.0)
     lan.replying, lan.hears_lan = set(), False
@@ -358,10 +364,10 @@ def test_a_node_that_hears_nothing_declares_no_node_dead():
 def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
     lan = Lan(balances=True)
     lan.run(1.0)
-    assert lan.ready() == "bc"
+    assert lan.taking_new() == "bc"
     lan.cut("b")
     lan.run(11.0)
-    assert (lan.ready(), lan.search_order()) == ("c", ["c", "b"])
+    assert (lan.taking_new(), lan.search_order()) == ("c", ["c", "b"])
 
 
 def test_a_speaker_that_starts_goes_on_with_the_paths_of_the_last_one():
@@ -383,10 +389,10 @@ def test_a_node_has_a_share_only_while_it_accepts_a_syn():
     lan.refused = {(mac("c"), WEB)}
     assert lan.paths.find_serving() == set()
     lan.run(2.0)
-    assert (lan.paths.find_serving(), lan.ready(), lan.paths.find_refusing()) == ({"b"}, "b", ["c"])
+    assert (lan.paths.find_serving(), lan.taking_new(), lan.paths.find_refusing()) == ({"b"}, "b", ["c"])
     lan.refused = {(mac("b"), WEB)}
     lan.run(5.0)
-    assert (lan.paths.find_serving(), lan.ready(), lan.paths.find_refusing()) == ({"c"}, "c", ["b"])
+    assert (lan.paths.find_serving(), lan.taking_new(), lan.paths.find_refusing()) == ({"c"}, "c", ["b"])
     assert lan.nodes_with("answers") == "bc", "open connections go on"
 
 
@@ -397,7 +403,7 @@ def test_one_broken_service_takes_no_share():
     lan.refused = {(mac("b"), WEB)}
     for _ in range(100):
         lan.run(0.1)
-        assert lan.ready() == "bc"
+        assert lan.taking_new() == "bc"
 
 
 def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
@@ -405,7 +411,7 @@ def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
     lan.run(1.0)
     lan.cut("b")
     lan.gossip(unreachable="b", away="c")
-    assert (lan.ready(), lan.paths.find_serving()) == ("c", {"b", "c"})
+    assert (lan.taking_new(), lan.paths.find_serving()) == ("c", {"b", "c"})
     lan.run(WAIT + 1.0)
     assert lan.paths.find_serving() == {"c"}
 
@@ -473,7 +479,7 @@ def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
     assert (lan.search_order(), list(lan.map_entries()["listening"])) == (["b"], [mac("eth1")])
 
 
-def test_datagrams_get_spares_only_if_all_nodes_that_answer_would_say_yes():
+def test_datagrams_get_spares_only_if_all_nodes_that_reply_would_say_yes():
     lan = Lan()
 
     def confirms():

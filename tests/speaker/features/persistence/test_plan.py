@@ -1,4 +1,9 @@
-"""Tests which nodes get the connections of a Service (speaker/features/persistence)."""
+"""Tests which nodes get the new connections of a Service with `--balance`, and with which weights (*shares*).
+
+`view` builds what a control plane knows of the cluster.  `slice_of(name, endpoint("a"))` gives a Service a
+pod on node a, and `ad_object` is an L2Advertisement.  The nodes are a, b and c, and a plans.  The last tests
+cover what the BPF program learns about each VIP.
+"""
 
 from __future__ import annotations
 
@@ -194,7 +199,7 @@ def test_new_endpoints_serve_at_once_if_there_is_no_other():
     assert shares(planned, waiting=waiting)[HTTP].weights == (("c", 1),)
 
 
-def test_an_annotation_turns_spreading_off_for_a_service():
+def test_an_annotation_turns_balancing_off_for_a_service():
     assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "false"})) == {}
     assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "true"}))
 

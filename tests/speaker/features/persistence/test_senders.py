@@ -1,4 +1,10 @@
-"""Shows how the BPF program passes on the answers to pods.  Node a is the owner, and the pods are on c."""
+"""Tests how the BPF program forwards replies to pods that send from a VIP (egress).
+
+Node a owns the VIP, and each node claims blocks of 256 source ports.  `lan` carries frames between the real
+programs of a, b and c.  `send(packet, node)`, by default to a, returns (ends_at, hops, frame): `ends_at` is
+the node whose kernel gets the packet, and `hops` has receiver and TTL (a `Signal`) of each frame between
+nodes.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +75,7 @@ def list_replies(vip, port):
 
 
 @both_versions
-def test_each_answer_goes_to_the_node_of_its_port_without_a_search(lan, vip):
+def test_each_reply_goes_to_the_node_of_its_port_without_a_search(lan, vip):
     for node, port in (("b", OF_B), ("c", OF_C + 255)):
         for reply in list_replies(vip, port):
             assert lan.send(reply)[:2] == (node, [(node, Signal.TAKE)]), reply.summary()
@@ -80,7 +86,7 @@ def test_each_answer_goes_to_the_node_of_its_port_without_a_search(lan, vip):
 
 
 @both_versions
-def test_all_fragments_of_an_answer_follow_the_first(lan, vip):
+def test_all_fragments_of_a_reply_follow_the_first(lan, vip):
     for whole in list_replies(vip, OF_C)[2:4]:
         if ":" in vip:
             pieces = fragment6(
@@ -109,7 +115,7 @@ def test_a_flow_from_the_udp_port_of_the_service_outlasts_a_second_node(lan, vip
 
 
 @both_versions
-def test_an_answer_that_came_before_the_claim_does_not_tie_its_flow_to_the_owner(lan, vip):
+def test_a_reply_that_came_before_the_claim_does_not_tie_its_flow_to_the_owner(lan, vip):
     segment = ip_to(vip) / TCP(sport=25, dport=0x4000, flags="A")
     assert [lan.send(segment).ends_at for _ in range(3)] == ["a"] * 3
     steer(lan.nodes.values(), c=claim(0x4000))
@@ -129,7 +135,7 @@ def test_an_owner_without_egress_finds_the_node_by_its_search(lan, vip):
 
 
 @both_versions
-def test_an_answer_that_no_pod_wants_does_not_return_to_the_lan(lan, vip):
+def test_a_reply_that_no_pod_wants_does_not_return_to_the_lan(lan, vip):
     reply = list_replies(vip, OF_C)[2]
     assert lan.send(reply, "c").ends_at == "c"
     assert lan["c"].transmit(ip_to(vip, 63) / reply.payload) == DROP

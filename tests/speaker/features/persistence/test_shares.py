@@ -1,4 +1,7 @@
-"""Tests properties of the tables of shares."""
+"""Tests the hash tables with which `--balance` divides new flows among nodes by their weights.
+
+`divide(weights, size)` returns the rows of a table.  Each names a node, and a second one in case it fails.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Shows when a node lets a UDP flow go, and that two CPUs lose no flag of a flow."""
+"""Shows when a node lets a UDP flow go, and that two CPUs lose no flag of a flow.
+
+The fixture `lan` carries frames between the real BPF programs of the nodes a, b and c.  Datagrams arrive at
+a, the new owner of the VIP, and `ends_at` is the node that serves them: b while it keeps the flow.
+"""
 
 from __future__ import annotations
 
@@ -50,20 +54,20 @@ class Stream:
 
 
 @both_versions
-def test_a_moved_flow_leaves_a_node_that_has_stopped_answering(lan, vip):
+def test_a_moved_flow_leaves_a_node_that_has_stopped_replying(lan, vip):
     stream = Stream(lan, vip)
     assert stream.try_for(2) == "b"
     assert stream.try_for(4) == "a"
 
 
-def test_a_flow_that_is_answered_stays(lan):
+def test_a_flow_that_gets_replies_stays(lan):
     stream = Stream(lan, VIPS[0])
     for _ in range(5):
         assert stream.try_for(2) == "b"
         stream.reply()
 
 
-def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(lan):
+def test_a_burst_after_a_pause_gives_the_pod_time_to_reply(lan):
     stream = Stream(lan, VIPS[0])
     stream.send()
     stream.wait(25)
@@ -72,8 +76,8 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(lan):
 
 @pytest.mark.parametrize("answers", ["never", "rarely"])
 @pytest.mark.parametrize(("drained", "end"), [((), "b"), (VIPS[1:], "b"), (VIPS[:1], "a"), (["*"], "a")])
-def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(lan, answers, drained, end):
-    lan.connect(VIPS[0], "b")  # the program sees the answers of other flows
+def test_a_flow_that_needs_no_replies_leaves_only_a_drained_node(lan, answers, drained, end):
+    lan.connect(VIPS[0], "b")  # the program sees the replies of other flows
     stream = Stream(lan, VIPS[0], is_answered=False)
     lan["b"].write_vips(scope=TrafficScope(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
@@ -83,7 +87,7 @@ def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(lan, answers, d
 
 
 @pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
-def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(lan, seen):
+def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_replies(lan, seen):
     for sees_server in seen:
         lan.connect(VIPS[0], "b", sees_server=sees_server)
     stream = Stream(lan, VIPS[0], is_answered=False)

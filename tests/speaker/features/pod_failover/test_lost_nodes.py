@@ -1,4 +1,7 @@
-"""Tests speaker/features/pod_failover/lost_nodes.py."""
+"""Tests when a node counts as down: gossip has lost its speaker, and a TCP probe gets no reply either.
+
+This is node a.  `update` takes the members of gossip, the names of all Nodes, and the time.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from speaker.features.pod_failover.lost_nodes import (
 from speaker.ipc.messages import MemberStatus
 
 TIME = 1e9
-"""Unix time of all answers."""
+"""Unix time of all replies."""
 
 
 def member(name: str, *, reachable: bool = True, address: str = "192.0.2.2") -> MemberStatus:
@@ -29,7 +32,7 @@ def probes(core: LostNodes, now: float) -> list[str]:
 
 
 def after_first_reply() -> LostNodes:
-    """Return the state after the node `b` has answered once."""
+    """Return the state after the node `b` has replied once."""
     core = LostNodes("a")
     core.update([member("a"), member("b")], ["a", "b"], 0.0)
     (probe,) = core.due(0.0)
@@ -61,7 +64,7 @@ def test_a_deleted_node_is_not_reported() -> None:
     assert core.down == {}
 
 
-def test_a_node_whose_port_never_answered_is_not_reported() -> None:
+def test_a_node_whose_port_never_replied_is_not_reported() -> None:
     """A firewall may drop the packets."""
     core = LostNodes("a")
     core.update([member("b")], ["a", "b"], 0.0)
@@ -72,7 +75,7 @@ def test_a_node_whose_port_never_answered_is_not_reported() -> None:
     assert probes(core, 1e6) == []
 
 
-def test_a_new_address_must_answer_first() -> None:
+def test_a_new_address_must_reply_first() -> None:
     core = after_first_reply()
     core.update([member("b", reachable=False, address="192.0.2.9")], ["a", "b"], 1.0)
     assert probes(core, 1e6) == []
@@ -82,7 +85,7 @@ def test_a_node_without_a_speaker_is_asked_again() -> None:
     """The node may lose power while its speaker restarts."""
     core = after_first_reply()
     probe, now, count = lose_speaker_b(core), 1.0, 1
-    while now < 1.0 + FAST_PERIOD:  # the kernel of a failing node may answer a little longer than its speaker
+    while now < 1.0 + FAST_PERIOD:  # the kernel of a failing node may reply a little longer than its speaker
         core.handle_result(probe, ConnectResult.REFUSED, now, TIME)
         assert core.next_deadline() == now + FAST_INTERVAL
         now = core.next_deadline()
@@ -129,7 +132,7 @@ def test_silence_before_the_speaker_was_lost_again_does_not_count() -> None:
     assert probes(core, 1.2) == ["b"]
 
 
-def test_an_answer_about_a_forgotten_member_is_ignored() -> None:
+def test_a_reply_about_a_forgotten_member_is_ignored() -> None:
     core = after_first_reply()
     probe = lose_speaker_b(core)
     core.update([], ["a", "b"], 1.1)
@@ -137,7 +140,7 @@ def test_an_answer_about_a_forgotten_member_is_ignored() -> None:
     assert core.down == {}
 
 
-def test_few_questions_at_a_time_and_lost_speakers_first() -> None:
+def test_few_probes_at_a_time_and_lost_speakers_first() -> None:
     core = after_first_reply()
     many = [member(f"n{number}") for number in range(100)]
     names = ["b", *(other.name for other in many)]

@@ -1,4 +1,8 @@
-"""Tests speaker/features/pod_failover/report_writer.py with the embedded API and TCP on loopback."""
+"""Tests how a speaker probes the nodes that gossip has lost, and reports the dead ones in its Lease.
+
+`running` runs the control plane of iris1 with the embedded API and a fake data plane.  The gossip port of
+iris2, which it probes by TCP, is a socket on loopback.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ def listening(port: int, *, silent: bool = False) -> Iterator[None]:
         yield
 
 
-async def test_the_answers_of_a_kernel() -> None:
+async def test_a_probe_is_refused_accepted_or_times_out() -> None:
     port = free_port()
     assert await connect(HERE, port) is ConnectResult.REFUSED
     with listening(port):
@@ -59,7 +63,7 @@ async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> Non
 
 
 async def wait_for_first_answer(speaker: Speaker) -> None:
-    """Wait until the port of `iris2` has answered, because its silence has no meaning before."""
+    """Wait until the port of `iris2` has replied, because its silence has no meaning before."""
     nodes = speaker.find_feature(PodFailover).writer._lost._nodes
     await until(lambda: "iris2" in nodes and nodes["iris2"].has_replied)
 
@@ -106,7 +110,7 @@ async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
         writer = speaker.find_feature(PodFailover).writer
         writer._list_speakers = lambda: names
         await until(lambda: lost in speaker.program.watches.nodes.objects)
-        await report_reachable(names)  # the kernel refuses the connections, which is an answer
+        await report_reachable(names)  # the kernel refuses the connections, which is a reply
         await until(
             lambda: {name for name, node in writer._lost._nodes.items() if node.has_replied} == chosen
         )

@@ -1,4 +1,10 @@
-"""The rules of symmetric routing in a real kernel."""
+"""Tests in a real kernel that replies leave by the gateway of the network on which the request came.
+
+The node has its default route on lan0 (10.70.0.0/24), and VIPs on lan1 and lan2, behind a stateful router.
+The client `far` is behind that router, `near` on lan0, and `branch` behind another host of lan1.  The
+backends are a `pod`, the node itself (`host`) and a pod of another node (`peer`).  `check(client, backends)`
+asserts that TCP and UDP work, and `list_paths` returns the gateways of lan1 and lan2.
+"""
 
 import socket
 from contextlib import closing
@@ -159,7 +165,7 @@ def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
     assert taken == dict.fromkeys((1, 2), "NetBird uses fwmark 0x1bd00/0xffffffff")
 
 
-def test_it_takes_nothing_that_another_program_uses(network, write):
+def test_the_rules_take_nothing_that_another_program_uses(network, write):
     paths = network.list_paths()
     for foreign, flag in (
         ("route {} 192.0.2.0/24 dev lan0 table 7947", "table"),

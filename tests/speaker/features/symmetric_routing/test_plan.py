@@ -1,4 +1,8 @@
-"""Which gateways a node uses, and on which interfaces."""
+"""Which gateways a node uses, and on which interfaces.
+
+Each gateway in use gets a *number*, from which its fwmark and its routing table follow.  In `locate`, `bare`
+are interfaces without an address, `named` those of the L2Advertisement, and `elsewhere` other nodes' subnets.
+"""
 
 from ipaddress import ip_network
 
@@ -39,7 +43,7 @@ def locate(text, *, bare=(), named=(), elsewhere=()):
         ("10.1.0.1/24 10.2.0.1/24", {}, ["vlan1"]),
     ],
 )
-def test_the_interface_of_a_gateway(text, more, interfaces):
+def test_a_gateway_is_on_the_interface_of_its_subnet_or_the_only_other_one(text, more, interfaces):
     assert [each.uplink and each.uplink.interface for each in locate(text, **more)] == interfaces
 
 
@@ -100,7 +104,7 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
         (0x1, 0xFF, 0x7C, set()),
     ],
 )
-def test_the_marks_that_a_foreign_rule_takes(fwmark, fwmask, mask, taken):
+def test_the_marks_that_a_foreign_rule_matches_count_as_taken(fwmark, fwmask, mask, taken):
     assert find_conflicting_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
 
 

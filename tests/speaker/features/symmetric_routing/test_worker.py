@@ -1,4 +1,8 @@
-"""The worker with a real kernel and a real gateway."""
+"""Tests the worker that finds the gateways of pools and writes their routes, with a real kernel.
+
+The node has VIPs on lan2 (10.70.2.0/24), behind a stateful router.  `check` asserts that a client reaches
+them.
+"""
 
 from types import SimpleNamespace
 
@@ -15,7 +19,7 @@ from tests.tools.waiting import wait_until
 pytestmark = pytest.mark.netns
 
 
-def test_it_uses_a_named_veth_without_an_address_and_avoids_the_marks_of_a_vpn(tmp_path):
+def test_the_worker_uses_a_named_veth_without_an_address_and_avoids_the_marks_of_a_vpn(tmp_path):
     config = configuration(
         ad_object(interfaces=["lan2", "absent"]), pools=[pool_object("p", "10.70.2.0/24", "fd00:72::/64")]
     )

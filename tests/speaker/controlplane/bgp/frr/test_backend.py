@@ -1,4 +1,9 @@
-"""Tests FrrBackend with real FRR daemons and routers."""
+"""Tests FrrBackend with real FRR daemons and routers.
+
+`Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at 10.9.0.N, all in
+network namespaces.  `apply` gives the backend peers and routes, and `session` returns its view of a session.
+`peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS 65001.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +66,7 @@ def lan(tmp_path: Path) -> Iterator[Rig]:
         yield made
 
 
-async def test_a_longer_as_path(lan: Rig, nursery: trio.Nursery) -> None:
+async def test_a_prepended_as_path_reaches_the_router(lan: Rig, nursery: trio.Nursery) -> None:
     bird, node_frr = Bird(lan, 1, local_as=65000), Speaker(lan)
     backend = FrrBackend(node_frr.paths)
     nursery.start_soon(backend.run)
@@ -169,7 +174,9 @@ async def test_peers_have_their_own_routes_and_do_not_affect_each_other(
     assert session(backend, "one").since == since
 
 
-async def test_restarts(lan: Rig, nursery: trio.Nursery) -> None:
+async def test_sessions_and_routes_survive_restarts_of_the_backend_and_of_the_daemons(
+    lan: Rig, nursery: trio.Nursery
+) -> None:
     """A restarted control plane changes nothing.  A restarted daemon gets the whole configuration."""
     bird, node_frr = Bird(lan, 1, extra="bfd on;"), Speaker(lan)
     peers, routes = [peer(bfd=FAST)], paths("203.0.113.9/32", path=WITH_ATTRIBUTES) | paths("203.0.113.10/32")
@@ -209,7 +216,7 @@ async def test_restarts(lan: Rig, nursery: trio.Nursery) -> None:
     await until(lambda: session(second).bfd == "Up")
 
 
-async def test_every_field_of_a_peer(lan: Rig, nursery: trio.Nursery) -> None:
+async def test_the_router_sees_the_settings_of_each_peer(lan: Rig, nursery: trio.Nursery) -> None:
     """The router requires the settings of the BGPPeers, and reports them."""
     frr, node_frr = Frr(lan, 1, peers=ROUTER_WITH_ALL_SETTINGS), Speaker(lan)
     ip("-n", node_frr.host, "addr", "add", "10.9.0.22/24", "dev", "eth0")
@@ -256,7 +263,7 @@ async def test_a_family_that_the_router_does_not_exchange_is_reported(
     await until(lambda: (session(backend).withheld, session(backend).last_error) == ((), ""))
 
 
-async def test_unnumbered(lan: Rig, nursery: trio.Nursery) -> None:
+async def test_an_unnumbered_session_carries_both_families(lan: Rig, nursery: trio.Nursery) -> None:
     frr, node_frr = Frr(lan, 1, peers=UNNUMBERED), Speaker(lan)
     backend = FrrBackend(node_frr.paths)
     nursery.start_soon(backend.run)

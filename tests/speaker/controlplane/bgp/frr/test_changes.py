@@ -1,4 +1,8 @@
-"""Tests the FRR commands for peers and routes, and for the change from any running configuration."""
+"""Tests the FRR commands for peers and routes, and for the change from any running configuration.
+
+`render` makes the lines for peers, `build_config` adds routes, and `changes` returns the commands that lead
+there.  A *class* is a route-map that tags a group of prefixes.  `FakeBgpd` applies commands as bgpd does.
+"""
 
 from __future__ import annotations
 
@@ -65,9 +69,7 @@ FAST, SLOW = BfdProfile(name="fast"), BfdProfile(name="slow")
         ({}, {"dual_stack": True}, False),
     ],
 )
-def test_a_session_stays_if_frr_can_change_it(
-    before: dict[str, Any], after: dict[str, Any], stays: bool
-) -> None:
+def test_a_session_stays_if_frr_can_change_it(before, after, stays):
     old, new = (build_config(render([peer(**fields)], NODE), {}) for fields in (before, after))
     running = after_changes(RunningConfig(), old)
     lines = [line for block in changes(running, new) if block.daemon == BGPD for line in block.lines]
@@ -76,6 +78,7 @@ def test_a_session_stays_if_frr_can_change_it(
     assert changes(after_changes(running, new), new) == []
 
 
+# The fields of a BGPPeer, and the lines of `PLAIN` that they replace.  "+" adds a line.
 FIELDS: list[tuple[dict[str, Any], dict[str, str | None]]] = [
     ({"peer_asn": 4200000000}, {"remote-as 65000": "remote-as 4200000000"}),
     ({"peer_asn": "external"}, {"remote-as 65000": "remote-as external"}),
@@ -95,7 +98,7 @@ FIELDS: list[tuple[dict[str, Any], dict[str, str | None]]] = [
 
 
 @pytest.mark.parametrize(("fields", "difference"), FIELDS, ids=[str(sorted(each[0])) for each in FIELDS])
-def test_every_field_of_a_peer(fields: dict[str, Any], difference: dict[str, str | None]) -> None:
+def test_every_field_of_a_peer_changes_its_line(fields, difference):
     lines = set(neighbor(peer(**fields)).lines)
     expected = set(PLAIN)
     for old, new in difference.items():
@@ -105,7 +108,7 @@ def test_every_field_of_a_peer(fields: dict[str, Any], difference: dict[str, str
     assert (neighbor(peer(**fields)).digest == neighbor(peer()).digest) == (not difference)
 
 
-def test_families() -> None:
+def test_the_families_follow_the_address_of_the_peer() -> None:
     assert neighbor(peer()).families == (4,)
     assert neighbor(peer(address="fd09::1")).families == (6,)
     assert neighbor(peer(dual_stack=True)).families == (4, 6)
@@ -123,7 +126,7 @@ def test_ipv6_peers_skip_the_check_for_a_connected_network() -> None:
     assert check not in neighbor(peer(address="fd09::1", peer_asn="internal")).lines
 
 
-def test_bfd_profiles() -> None:
+def test_a_bfd_profile_is_rendered_and_attached_to_its_peer() -> None:
     profile = BfdProfile(name="fast", receive_interval=100, echo_mode=True, minimum_ttl=7)
     base = render([peer(bfd=profile)], NODE)
     assert base.profiles == {"crier-bfd-fast": profile_lines(profile)}
@@ -156,7 +159,7 @@ def test_a_router_for_each_vrf() -> None:
     assert [each.peer for each in base.routers[""].neighbors] == ["a", "c"]
 
 
-def test_the_router_id() -> None:
+def test_the_router_id_is_set_only_if_it_is_given_or_the_node_has_no_ipv4() -> None:
     given = render([peer(router_id=ip_address("1.2.3.4"))], NODE)
     assert "bgp router-id 1.2.3.4" in given.routers[""].lines
     assert not any("router-id" in line for line in render([peer()], NODE).routers[""].lines)
@@ -178,7 +181,7 @@ def test_the_router_id() -> None:
         (peer("b", "10.9.0.3", password=b"\xff"), "spec.password: "),
     ],
 )
-def test_peers_that_frr_does_not_support(other: BgpPeer, why: str) -> None:
+def test_a_peer_that_frr_does_not_support_is_refused_with_the_reason(other: BgpPeer, why: str) -> None:
     """The unsupported peer gets no session, and the first one is not affected."""
     base = render([other, peer("a")], NODE)
     assert base.refused["b"].startswith(why)
@@ -203,7 +206,7 @@ def test_names_too_long_for_frr_stay_different() -> None:
     assert all(len(neighbor(peer(name)).description) <= 80 for name in names)
 
 
-def test_attributes() -> None:
+def test_each_attribute_of_a_path_becomes_a_set_line() -> None:
     path = Path(communities=(0xFFFF0000, 65001 << 16 | 7), large_communities=((1, 2, 3),), local_pref=250)
     assert set_lines(path) == (
         "set community 65001:7 65535:0 additive",
@@ -225,7 +228,7 @@ def test_attributes() -> None:
         (Path(), Path(), 0, 0),
     ],
 )
-def test_where_attributes_are_set(one: Path, other: Path, classes: int, entries: int) -> None:
+def test_common_attributes_are_set_once_for_all_peers(one, other, classes, entries):
     """The class sets attributes that are the same for all peers, unless FRR itself would obey them."""
     prefix = parse_prefix("203.0.113.9")
     base = render([peer("a"), peer("b", "10.9.0.3")], NODE)
@@ -281,7 +284,7 @@ exit
         assert not any(line.startswith("no router") for line in said)
 
 
-def test_a_whole_file() -> None:
+def test_a_rendered_file_is_parsed_as_the_same_configuration() -> None:
     wanted = build_config(render([peer()], NODE), {"tor": {parse_prefix("203.0.113.9"): Path()}})
     text = render_file(changes(RunningConfig(), wanted))
     (number,) = wanted.classes
@@ -321,7 +324,7 @@ steps = st.tuples(
     st.lists(st.sampled_from(PEERS), unique_by=lambda each: each.name),
     st.fixed_dictionaries({each.name: tables for each in PEERS}),
     st.sampled_from([65001, 65003]),
-    st.sampled_from(["remember", "read", "restart"]),
+    st.sampled_from(["remember", "read", "restart"]),  # how the speaker knows the running configuration
 )
 
 
@@ -338,9 +341,7 @@ def expected_routes(peers: list[BgpPeer], routes: dict[str, dict[Prefix, Path]])
 
 @settings(max_examples=80, deadline=None)
 @given(st.lists(steps, min_size=1, max_size=5))
-def test_no_router_gets_wrong_routes_during_a_change(
-    history: list[tuple[list[BgpPeer], dict[str, dict[Prefix, Path]], int, str]],
-) -> None:
+def test_no_router_gets_wrong_routes_during_a_change(history):
     bgpd, running = FakeBgpd(), RunningConfig()
     before: RoutesByNeighbor = {}
     for peers, routes, asn, how in history:

@@ -1,4 +1,9 @@
-"""Tests the ConfigMap `bgpextras`, as text and with real FRR."""
+"""Tests the ConfigMap `bgpextras`, whose lines users add to the configuration of FRR.
+
+In the last tests, `Speaker` runs FRR's daemons for the node 10.9.0.2, and `Bird` and `Frr` are routers at
+10.9.0.N, all in network namespaces.  `apply` gives the backend peers and routes, and `session` returns its
+view of the session with 10.9.0.1.
+"""
 
 from __future__ import annotations
 
@@ -189,7 +194,7 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(
 
 @pytest.mark.netns
 @pytest.mark.system
-async def test_without_sockets_it_is_in_the_file(
+async def test_without_sockets_the_extra_lines_come_and_go_by_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
     with rig(tmp_path) as lan:

@@ -1,4 +1,8 @@
-"""Tests FrrK8sBackend with the embedded API.  The test plays the role of FRR-K8s."""
+"""Tests FrrK8sBackend with the embedded API.  The test plays the role of FRR-K8s.
+
+The backend writes an FRRConfiguration for node-2.  `peer()` is `tor` at 10.9.0.1 in AS 65000, seen from AS
+65001, and `paths` builds routes to prefixes.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ bgp:
 """
 
 
-def test_every_field() -> None:
+def test_every_field_of_peers_and_routes_reaches_the_object() -> None:
     routes = paths("203.0.113.9/32", "2001:db8::9/128") | paths(
         "203.0.113.10/32",
         path=RoutePath(
@@ -101,7 +105,7 @@ def test_every_field() -> None:
     assert found == yaml.safe_load(EVERY_FIELD)
 
 
-def test_an_as_number_for_one_peer() -> None:
+def test_the_local_as_number_of_a_peer_leaves_that_of_the_router() -> None:
     found = document.spec([peer(local_asn=65009)], {}, "node-2", secrets=True)["bgp"]["routers"][0]
     assert (found["asn"], found["neighbors"][0]["localASN"]) == (65001, 65009)
 
@@ -238,9 +242,7 @@ async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nu
     assert (await cluster.configuration() or {})["spec"]["nodeSelector"] == {"matchLabels": labels}
 
 
-async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(
-    cluster: Cluster, nursery: trio.Nursery
-) -> None:
+async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(cluster, nursery):
     backend = FrrK8sBackend(cluster.api, "node-2", SPACE, own_namespace="other", secret_passthrough=True)
     nursery.start_soon(backend.run)
     backend.apply([peer(password_secret="tor-password")], {}, NODE)
@@ -251,9 +253,7 @@ async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(
     assert neighbor["passwordSecret"] == {"name": "tor-password"}
 
 
-async def test_a_write_under_way_does_not_outlive_the_speaker(
-    cluster: Cluster, nursery: trio.Nursery
-) -> None:
+async def test_a_write_under_way_does_not_outlive_the_speaker(cluster, nursery):
     """Otherwise FRR-K8s would keep the sessions of a speaker that has left."""
     faults = cluster.faults
     faults.set(FaultRule(verb="create", resource="frrconfigurations.frrk8s.metallb.io", latency=0.2))
@@ -288,9 +288,7 @@ async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nurser
     await wait_for_session(backend, "six", state="Established", bfd="Up")
 
 
-async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(
-    cluster: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(cluster, nursery, monkeypatch):
     """The API server drops fields that the CRD lacks.  The session would have the wrong AS number."""
     request = Api._request
 
@@ -324,7 +322,7 @@ async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nu
     await wait_for_session(backend, "tor", last_error="FRR-K8s: failed: peer x")
 
 
-async def test_without_frr_k8s(nursery: trio.Nursery) -> None:
+async def test_the_sessions_say_if_frr_k8s_is_not_installed(nursery: trio.Nursery) -> None:
     """The sessions report that the kinds do not exist."""
     async with open_embedded(metallb_crds=False) as server:
         api = Cluster(server).api

@@ -1,4 +1,9 @@
-"""Tests the control plane with METALLB_BGP_TYPE=frr and frr-k8s, from API objects to FRR's configuration."""
+"""Tests the control plane with METALLB_BGP_TYPE=frr and frr-k8s, from API objects to FRR's configuration.
+
+The cluster has the nodes iris1 and iris2, the pool 10.20.30.0/24 and an L2Advertisement.  `running` runs the
+control plane of iris1 with a fake data plane, whose `send` reports to it.  `frr.Speaker` runs FRR's daemons
+for it, and `Bird` is the router, both in network namespaces.
+"""
 
 from __future__ import annotations
 

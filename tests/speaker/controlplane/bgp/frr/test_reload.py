@@ -1,4 +1,8 @@
-"""Tests FrrBackend without sockets: a frr.conf for MetalLB's reloader or vtysh."""
+"""Tests FrrBackend without sockets: a frr.conf for MetalLB's reloader or vtysh.
+
+`apply` gives the backend peers and routes, and `session` returns its view of a session.  `peer()` is `tor` at
+10.9.0.1 in AS 65000, seen from AS 65001.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ async def wait_for_error(backend: FrrBackend, text: str) -> None:
     await until(lambda: text in session(backend).last_error)
 
 
-async def test_the_reloader(frr: FrrPaths, nursery: trio.Nursery) -> None:
+async def test_the_reloader_gets_the_whole_file_and_a_signal(frr: FrrPaths, nursery: trio.Nursery) -> None:
     """The reloader gets a signal for each change, and the sessions report its error."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
@@ -54,7 +58,7 @@ async def test_the_reloader(frr: FrrPaths, nursery: trio.Nursery) -> None:
         await wait_for_error(backend, "FRR's reloader could not apply the configuration")
 
 
-async def test_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
+async def test_vtysh_gets_only_the_changes(frr: FrrPaths, nursery: trio.Nursery) -> None:
     """vtysh gets the changes, and its messages, which may contain passwords, are not reported."""
     vtysh = frr.config_file.parents[1] / "bin" / "vtysh"
     record = frr.config_file.with_name("seen")
@@ -78,9 +82,7 @@ async def test_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
     assert "geheim" not in session(backend).last_error
 
 
-async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(
-    frr: FrrPaths, nursery: trio.Nursery
-) -> None:
+async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(frr, nursery):
     """Otherwise they would stay in FRR for good after their removal."""
     frr.reloader_pid_file.write_text(f"{os.getpid()}\n")
     with trio.open_signal_receiver(signal.SIGHUP) as hangups:
@@ -93,7 +95,7 @@ async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(
         assert [line.text for line in backend._extras._sent] == ["ip prefix-list mine permit 192.0.2.0/24"]
 
 
-async def test_without_reloader_and_vtysh(frr: FrrPaths, nursery: trio.Nursery) -> None:
+async def test_the_session_says_if_there_is_neither_a_reloader_nor_vtysh(frr, nursery):
     backend = FrrBackend(frr)
     nursery.start_soon(backend.run)
     apply(backend, [peer()], {})
@@ -102,7 +104,7 @@ async def test_without_reloader_and_vtysh(frr: FrrPaths, nursery: trio.Nursery) 
 
 
 @pytest.mark.parametrize("text", ["", "x", "0", "-1", "99999999999"])
-async def test_an_invalid_process_id_file(frr: FrrPaths, text: str, nursery: trio.Nursery) -> None:
+async def test_an_invalid_process_id_file_is_reported(frr, text, nursery):
     frr.reloader_pid_file.write_text(text)
     backend = FrrBackend(frr)
     nursery.start_soon(backend.run)

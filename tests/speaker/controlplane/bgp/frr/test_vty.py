@@ -22,7 +22,7 @@ texts = st.text(st.characters(min_codepoint=1, max_codepoint=0x2FF), max_size=40
 
 
 @given(st.lists(st.tuples(texts, st.integers(0, 255))), st.lists(st.integers(1, 9)))
-def test_answers_can_be_split_anywhere(responses: list[tuple[str, int]], cuts: list[int]) -> None:
+def test_replies_can_be_split_anywhere(responses: list[tuple[str, int]], cuts: list[int]) -> None:
     data = b"".join(text.encode() + b"\0\0\0" + bytes((status,)) for text, status in responses)
     decoder, found = Decoder(), list[Response]()
     for cut in [*cuts, len(data)]:
@@ -32,14 +32,14 @@ def test_answers_can_be_split_anywhere(responses: list[tuple[str, int]], cuts: l
 
 
 @given(st.lists(st.binary(max_size=20)))
-def test_any_octets_are_answers_or_raise_vty_error(pieces: list[bytes]) -> None:
+def test_any_bytes_are_replies_or_raise_vty_error(pieces: list[bytes]) -> None:
     decoder = Decoder(limit=64)
     with suppress(VtyError):
         for piece in pieces:
             assert all(0 <= response.status <= 255 for response in decoder.feed(piece))
 
 
-def test_an_answer_that_is_too_long() -> None:
+def test_a_reply_that_is_too_long_is_refused() -> None:
     decoder = Decoder(limit=100)
     decoder.feed(b"x" * 100)
     with pytest.raises(VtyError, match="more than 100 bytes"):
@@ -47,12 +47,12 @@ def test_an_answer_that_is_too_long() -> None:
 
 
 @pytest.mark.parametrize("command", ["", "one\0two", "one\ntwo", "a\x7f", "x" * (MAX_COMMAND + 1)])
-def test_invalid_commands(command: str) -> None:
+def test_an_invalid_command_is_refused(command: str) -> None:
     with pytest.raises(ValueError, match="command"):
         encode(command)
 
 
-def test_why() -> None:
+def test_the_reason_of_an_error_is_one_line() -> None:
     assert Response("% [BGP] Unknown command:\n  x\n\n", 2).why == "[BGP] Unknown command: x"
     assert Response("", 13).why == "status 13"
 
@@ -61,7 +61,7 @@ Serve = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 class Daemon:
-    """Opens a vty socket.  `serve` answers the commands."""
+    """Opens a vty socket.  `serve` replies to the commands."""
 
     def __init__(self, home: Path, serve: Serve, name: str = "bgpd") -> None:
         self.path, self._serve = home / f"{name}.vty", serve
@@ -81,7 +81,7 @@ class Daemon:
 
 
 async def echo_commands(stream: trio.SocketStream) -> None:
-    """Answer with the command itself, in pieces like FRR.  Commands that begin with "no" are unknown."""
+    """Reply with the command itself, in pieces like FRR.  Commands that begin with "no" are unknown."""
     rest = b""
     async for data in stream:
         *commands, rest = (rest + data).split(b"\0")
@@ -89,7 +89,7 @@ async def echo_commands(stream: trio.SocketStream) -> None:
             await stream.send_all(command + b"\0\0\0" + bytes((2 * command.startswith(b"no"),)))
 
 
-async def test_many_commands_and_their_answers(tmp_path: Path) -> None:
+async def test_many_commands_get_their_replies_in_order(tmp_path: Path) -> None:
     async with Daemon(tmp_path, echo_commands) as path:
         vty = await Vty.open(path)
         commands = [f"{'no ' if number % 3 == 0 else ''}network {number}" for number in range(2000)]
@@ -103,7 +103,7 @@ async def test_many_commands_and_their_answers(tmp_path: Path) -> None:
 
 
 async def like_mgmtd(stream: trio.SocketStream) -> None:
-    """Answer like mgmtd: commands that arrive together with another one are lost."""
+    """Reply like mgmtd: commands that arrive together with another one are lost."""
     async for data in stream:
         first, _, _ = data.partition(b"\0")
         await stream.send_all(first + b"\0\0\0\0")
@@ -147,14 +147,14 @@ async def garbled(stream: trio.SocketStream) -> None:
         (garbled, "bgpd: zero bytes in the middle"),
     ],
 )
-async def test_daemons_that_misbehave(tmp_path: Path, serve: Serve, why: str) -> None:
+async def test_a_daemon_that_violates_the_protocol_causes_a_vty_error(tmp_path, serve, why):
     async with Daemon(tmp_path, serve) as path:
         with pytest.raises(VtyError, match=why):
             await Vty.open(path)
 
 
-async def test_a_silent_daemon(autojump_clock: trio.testing.MockClock) -> None:
-    """The daemon neither reads nor answers."""
+async def test_a_silent_daemon_breaks_the_connection_after_the_timeout(autojump_clock):
+    """The daemon neither reads nor replies."""
     ours, _theirs = trio.testing.lockstep_stream_pair()
     vty = Vty(ours, "bgpd")
     started = trio.current_time()
@@ -165,7 +165,7 @@ async def test_a_silent_daemon(autojump_clock: trio.testing.MockClock) -> None:
         await vty.execute("x")
 
 
-async def test_no_daemon(tmp_path: Path) -> None:
+async def test_a_missing_socket_is_named(tmp_path: Path) -> None:
     with pytest.raises(VtyError, match=r"bgpd\.vty"):
         await Vty.open(tmp_path / "bgpd.vty")
 
@@ -187,7 +187,7 @@ def neighbor_state(**more: Any) -> NeighborState:
     return state.decode_neighbors(text)["", "10.9.0.1"]
 
 
-def test_a_session() -> None:
+def test_state_and_counters_of_a_session_are_decoded() -> None:
     found = neighbor_state()
     assert (found.state, found.established_at, found.error, found.sent) == ("Established", 1795444598, "", 7)
     assert (found.counters["updates_total"], found.counters["total_received"]) == (169, 7)
@@ -195,7 +195,7 @@ def test_a_session() -> None:
     assert neighbor_state(bgpState="Active").established_at is None
 
 
-def test_why_a_session_ended() -> None:
+def test_the_reason_for_the_end_of_a_session_is_decoded() -> None:
     fields = {
         "connectionsDropped": 1,
         "lastResetDueTo": "BGP Notification received",
@@ -223,7 +223,7 @@ def test_a_notification_from_the_router_is_explained() -> None:
     )
 
 
-def test_bfd() -> None:
+def test_bfd_sessions_are_found_by_address_and_by_interface() -> None:
     peers = '[{"peer":"10.9.0.1","interface":"eth0","status":"up"},{"peer":"10.9.0.3","status":"down"}]'
     counters = '[{"peer":"10.9.0.1","control-packet-input":7,"session-up":1}]'
     found = state.decode_bfd(peers, counters)
